@@ -37,20 +37,24 @@ pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + MAX_AUTHORITY_BYTES + FRA
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The magic bytes don't match.
-    #[error("it is not a backup: it does not begin with \"CVBACKUP\"")]
+    #[error("the file is not a backup: it does not begin with \"CVBACKUP\"")]
     NotABackup,
     /// A newer build wrote the file.
-    #[error("it has format {found}, and this build reads up to format {FORMAT}: use a newer build")]
+    #[error(
+        "the backup has format {found}, but this build reads up to format {FORMAT}: use a newer build"
+    )]
     UnsupportedFormat { found: u32 },
-    #[error("it is truncated: it has {found} bytes, and its header alone needs {HEADER_BYTES}")]
+    #[error(
+        "the backup is truncated: it has {found} bytes, but its header alone needs {HEADER_BYTES}"
+    )]
     TruncatedHeader { found: usize },
     /// The file was truncated, or something was appended.
-    #[error("it is damaged: it has {found} bytes, and its header says {expected}")]
+    #[error("the backup is damaged: expected {expected} bytes, got {found}")]
     Length { found: u64, expected: u64 },
-    #[error("it is damaged: its content does not match its checksum")]
+    #[error("the backup is damaged: checksum mismatch")]
     Checksum,
     /// The checksum matches, but the certificate authority can't be parsed.
-    #[error("its certificate authority is malformed")]
+    #[error("the backup's certificate authority is malformed")]
     Authority,
     /// The checksum matches, but this build can't decode the state.
     #[error(transparent)]
@@ -150,7 +154,7 @@ impl Backup {
         let length = file.metadata()?.len();
         anyhow::ensure!(
             length <= MAX_BACKUP_BYTES,
-            "it is not a backup: it has {length} bytes, and the limit is {MAX_BACKUP_BYTES}"
+            "the file is too large to be a backup: {length} bytes (the limit is {MAX_BACKUP_BYTES})"
         );
         let mut bytes = Vec::new();
         file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
@@ -187,7 +191,7 @@ pub fn summarize_state(cluster: &Cluster) -> String {
         _ => format!("{count} {noun}s"),
     };
     format!(
-        "{} ({} not over) and {}",
+        "{} ({} unfinished) and {}",
         count(cluster.job_count(), "job"),
         cluster.open_jobs().count(),
         count(cluster.nodes().count(), "node")

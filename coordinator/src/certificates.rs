@@ -72,7 +72,7 @@ impl CertificateSettings {
         let folder = self
             .folder
             .clone()
-            .context("it has no folder for credentials")?;
+            .context("the coordinator has no `credentials` folder configured")?;
         let renewed = Identity::coordinator(authority.clone(), &self.host, self.lifetime_s)?;
         let write = move || remember_authority(&folder).and_then(|()| authority.write(&folder));
         spawn_blocking(write).await??;

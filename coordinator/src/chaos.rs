@@ -41,7 +41,7 @@ pub(crate) enum ChaosError {
     )]
     Forbidden(ReplicaId),
     #[error(
-        "coordinator {} can't be paused: it is the first process of its container, which the kernel never stops. Let that be another one, by `docker run --init` or, in Kubernetes, shareProcessNamespace: true",
+        "coordinator {} can't be paused: it is PID 1 in its container, so it ignores SIGSTOP. Use `docker run --init` or, in Kubernetes, shareProcessNamespace: true",
         .0.0
     )]
     InitProcess(ReplicaId),
@@ -99,7 +99,7 @@ impl Chaos {
             }
             Fault::Heal => {
                 self.replica.isolate(None).await;
-                format!("coordinator {own_id} hears the others again")
+                format!("reconnected coordinator {own_id} to the others")
             }
         };
         tracing::warn!(done = description, "a fault is caused on purpose");

@@ -45,8 +45,8 @@ enum ShutdownMode {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "{address} is in use: stop the process that holds it, or have the coordinator listen elsewhere (`listen` in its \
-         configuration file, --listen of `convoy run`)"
+        "{address} is in use: stop the process that is using it, or choose another address \
+         (`listen` in the coordinator's configuration file, or --listen of `convoy run`)"
     )]
     AddressInUse { address: SocketAddr },
     /// The address would be open to unauthenticated peers.
@@ -54,8 +54,8 @@ pub enum StartError {
     Unprotected(#[from] ExposedListenerError),
     /// Listening failed for another reason.
     #[error(
-        "can't listen on {address}: {source}; have the coordinator listen elsewhere (`listen` in its configuration file, \
-         --listen of `convoy run`)"
+        "can't listen on {address}: {source}; choose another address (`listen` in the \
+         coordinator's configuration file, or --listen of `convoy run`)"
     )]
     Listen {
         address: SocketAddr,

@@ -106,9 +106,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
 fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<()> {
     let recovery::Recovered { name, cluster } = recovery::recover(config, source)?;
     convoy_output::print_line(format_args!(
-        "recovered {} into {}, as a new cluster whose only coordinator is {}\n\
-         put this line into its configuration, and into that of each coordinator that joins it; then start it as usual:\n\
-         cluster = {name:?}",
+        "recovered {} into {}, as a new cluster whose only coordinator is {}\nadd this line to \
+         the configuration of this coordinator and of any that join later, then start the \
+         coordinator as usual:\ncluster = {name:?}",
         backup::summarize_state(&cluster),
         config.data_dir.display(),
         config.id

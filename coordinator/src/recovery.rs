@@ -104,7 +104,7 @@ pub fn check_name(config: &CoordinatorConfig) -> anyhow::Result<()> {
     let (name, configured) = (name.trim(), &config.cluster);
     ensure!(
         name.is_empty() || name == configured,
-        "{} was recovered as a new cluster, and the configuration still names {configured:?}: set cluster = {name:?}",
+        "{} was recovered as a new cluster, but the configuration still names {configured:?}: set cluster = {name:?}",
         config.data_dir.display()
     );
     Ok(())
@@ -137,7 +137,7 @@ fn check_empty(target: &Path) -> anyhow::Result<()> {
     let files = data_files(target).with_context(|| format!("cannot read {folder}"))?;
     ensure!(
         files.is_empty(),
-        "data_dir {folder} is not empty, and recovery overwrites nothing: move it aside, for example to {folder}.old, which --recover-from can then read"
+        "data_dir {folder} is not empty, and recovery never overwrites data: move it aside, for example to {folder}.old. You can then pass that folder to --recover-from"
     );
     Ok(())
 }
@@ -152,11 +152,11 @@ fn remove_partial_files(target: &Path) {
 
 fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyhow::Result<()> {
     let folder = config.credentials.as_deref().context(
-        "the backup has a certificate authority: add credentials = \"FOLDER\" to the configuration, where it is written",
+        "the backup includes a certificate authority, but there is no folder to restore it to: add credentials = \"FOLDER\" to the configuration",
     )?;
     ensure!(
         fingerprint_in(folder).is_none_or(|existing| existing == authority.fingerprint()),
-        "{} holds the credentials of another cluster than the backup, or from before or after a rotation of its authority: move it aside",
+        "the credentials in {} don't match the backup (they belong to another cluster, or the certificate authority was rotated): move that folder aside",
         folder.display()
     );
     Ok(authority.write(folder)?)
@@ -164,12 +164,15 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
 
 fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster> {
     // Check first, because opening the folder would leave a lock file in it.
-    ensure!(!data_files(folder)?.is_empty(), "it holds no log");
+    ensure!(
+        !data_files(folder)?.is_empty(),
+        "the folder contains no Raft log"
+    );
     let disk = Arc::new(RealDisk::open(folder)?);
     let survivor = SurvivorLog::read(Arc::clone(&disk), limits)?;
     ensure!(
         survivor.identity.cluster != EMBEDDED_CLUSTER,
-        "it belongs to `convoy run`: continue that with `convoy run --resume`"
+        "the folder belongs to `convoy run`: use `convoy run --resume` instead"
     );
     replay(&survivor, disk, Cluster::default())
 }

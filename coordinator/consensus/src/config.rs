@@ -79,24 +79,24 @@ impl ReplicaConfig {
         let problem = if self.id.0 == 0 {
             "a replica's id must be a positive number".to_owned()
         } else if self.heartbeat_ticks == 0 {
-            "heartbeat_ticks is 0, and a leader must send heartbeats".to_owned()
+            "heartbeat_ticks must be at least 1".to_owned()
         } else if self.election_ticks <= self.heartbeat_ticks {
             format!(
-                "election_ticks is {} and heartbeat_ticks {}: a follower would time out between two heartbeats",
+                "election_ticks ({}) is too low for heartbeat_ticks ({}): followers would time out between heartbeats",
                 self.election_ticks, self.heartbeat_ticks
             )
         } else if limits.max_inflight_messages == 0 {
-            "max_inflight_messages is 0, so nothing would be replicated".to_owned()
+            "max_inflight_messages must be at least 1".to_owned()
         } else if limits.max_uncommitted_bytes < limits.max_message_bytes {
             format!(
-                "max_uncommitted_bytes is {} and max_message_bytes {}: no message could be filled",
+                "max_uncommitted_bytes ({}) must be at least max_message_bytes ({})",
                 limits.max_uncommitted_bytes, limits.max_message_bytes
             )
         } else if limits.journal.max_entry_bytes()
             < limits.max_entry_bytes.saturating_add(ENTRY_OVERHEAD_BYTES)
         {
             format!(
-                "max_entry_bytes is {} and an entry of the journal holds {}",
+                "max_entry_bytes ({}) is too large for the journal's limit of {} bytes per entry",
                 limits.max_entry_bytes,
                 limits.journal.max_entry_bytes()
             )

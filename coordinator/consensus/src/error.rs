@@ -14,17 +14,17 @@ pub enum ReplicaError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The folder holds a replica already.
-    #[error("this folder holds replica {id} already; it is opened, not created again")]
+    #[error("cannot create a replica: this folder already holds replica {id}")]
     AlreadyCreated { id: ReplicaId },
     /// The folder holds no replica, or one whose creation was interrupted.
     #[error(
-        "this folder holds no replica: a new one is created first. If replica {id} was here before, its disk was emptied: it must \
-         come back under a new id, added as a learner"
+        "this folder holds no replica. If it used to hold replica {id}, that data is lost: add \
+         the coordinator again under a new id"
     )]
     NotCreated { id: ReplicaId },
     /// The folder belongs to another replica or cluster.
     #[error(
-        "this folder belongs to replica {} of cluster {:016x}, and the configuration says replica {} of cluster {:016x}",
+        "this folder belongs to replica {} of cluster {:016x}, but the configuration specifies replica {} of cluster {:016x}",
         found.replica, found.cluster, configured.replica, configured.cluster
     )]
     IdentityMismatch {
@@ -35,12 +35,12 @@ pub enum ReplicaError {
     },
     /// The folder has a log but no storage id file.
     #[error(
-        "this folder holds a log up to entry {last_index}, but {file} is missing: put it back, or replace this replica by a \
-         new one"
+        "this folder holds a log up to entry {last_index}, but {file} is missing: restore the \
+         file, or replace this replica with a new one"
     )]
     StorageIdsMissing { file: &'static str, last_index: u64 },
     /// The storage id file is corrupt.
-    #[error("{file} is damaged: {reason}; restore it, or replace this replica by a new one")]
+    #[error("{file} is damaged: {reason}; restore it, or replace this replica with a new one")]
     StorageIdsCorrupt { file: &'static str, reason: String },
     /// A replica that bootstraps a cluster is missing from the initial voters.
     #[error("replica {id} is not among the voters of the new cluster: {voters:?}")]
@@ -58,8 +58,9 @@ pub enum FatalError {
     Journal(#[from] JournalError),
     /// The disk lost entries that this replica had acknowledged.
     #[error(
-        "replica {leader} knows that this replica had acknowledged entries up to {acknowledged}, and its log ends with {last_index}: \
-         the disk lost synced writes; it must come back empty, under a new id"
+        "replica {leader} reports that this replica acknowledged entry {acknowledged}, but the \
+         local log ends at entry {last_index}: the disk lost synced writes. Empty the data \
+         folder and rejoin under a new id"
     )]
     LostWrites {
         leader: ReplicaId,
@@ -69,8 +70,9 @@ pub enum FatalError {
     /// A peer knows this replica's id with a different storage id, so its disk was wiped or
     /// replaced.
     #[error(
-        "replica {by} knows replica {own_id} with another folder (birth {known:016x}, this one has {own:016x}): a replica whose disk was lost \
-         must come back under a new id, added as a learner"
+        "replica {own_id} has a new data folder: its storage id is {own:016x}, but \
+         replica {by} expects {known:016x}. A replica whose disk was lost must rejoin under a new \
+         id"
     )]
     ReplicaIdReused {
         /// The peer that reported the mismatch.
@@ -95,18 +97,20 @@ pub enum FatalError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The sender belongs to another cluster.
-    #[error("a message of cluster {received:016x} came to cluster {own:016x}")]
+    #[error(
+        "cluster mismatch: received a message from cluster {received:016x}, but this is cluster {own:016x}"
+    )]
     ClusterMismatch { received: u64, own: u64 },
     /// The message is addressed to another replica.
-    #[error("a message for replica {to} came to replica {own}")]
+    #[error("received a message for replica {to}, but this is replica {own}")]
     Misdirected { to: ReplicaId, own: ReplicaId },
     /// The sender has this replica's id.
-    #[error("a message came from another replica {own}: two folders have the same id")]
+    #[error("duplicate replica id: received a message from another replica with id {own}")]
     OwnId { own: ReplicaId },
     /// The sender's storage id has changed.
     #[error(
-        "replica {from} has another folder than before (birth {received:016x}, known is {known:016x}): a replica whose disk was lost must \
-         come back under a new id"
+        "the data folder of replica {from} was replaced: got storage id {received:016x}, expected \
+         {known:016x}. A replica whose disk was lost must rejoin under a new id"
     )]
     StorageIdMismatch {
         from: ReplicaId,
@@ -116,18 +120,18 @@ pub enum MessageError {
         received: u64,
     },
     /// A response came from a replica that is not a member.
-    #[error("an answer came from replica {from}, which does not belong to this cluster")]
+    #[error("received a response from replica {from}, which does not belong to this cluster")]
     UnknownSender { from: ReplicaId },
     /// A vote was requested, but this replica's log is empty. That happens only to a voter that
     /// lost its disk.
-    #[error("replica {from} asks for a vote, but this replica's log is empty")]
+    #[error("cannot vote for replica {from}, because this replica's log is empty")]
     EmptyLog { from: ReplicaId },
     /// The message has data to store, and the disk is nearly full. Votes and a new leader's empty
     /// entry are still accepted.
-    #[error("a message of replica {from} was rejected: {reason}")]
+    #[error("a message from replica {from} was rejected: {reason}")]
     DiskFull { from: ReplicaId, reason: String },
     /// The message violates the protocol.
-    #[error("a message of replica {from} is malformed: {reason}")]
+    #[error("a message from replica {from} is malformed: {reason}")]
     Malformed { from: ReplicaId, reason: String },
     /// This replica has stopped.
     #[error("this replica has stopped after an earlier failure")]
@@ -146,14 +150,14 @@ pub enum ProposalError {
     },
     /// Leadership was lost while the proposal was in flight. It may have been committed, or may
     /// still be.
-    #[error("leadership was lost while the command was on its way: it may or may not be applied")]
+    #[error("leadership was lost while the request was in flight: it may or may not be applied")]
     OutcomeUnknown,
     /// The command exceeds the entry size limit.
-    #[error("the command has {bytes} bytes, {limit_bytes} are allowed")]
+    #[error("the request is too large: {bytes} bytes (the limit is {limit_bytes})")]
     TooLarge { bytes: u64, limit_bytes: u64 },
     /// The proposal queue is full.
     #[error(
-        "commands of {waiting_bytes} bytes are already waiting, and the limit is {limit_bytes}"
+        "too many pending requests: {waiting_bytes} bytes are queued (the limit is {limit_bytes})"
     )]
     Busy {
         waiting_bytes: u64,
@@ -166,20 +170,22 @@ pub enum ProposalError {
     #[error("leadership is being handed over to replica {to}")]
     Transferring { to: ReplicaId },
     /// The read was not confirmed in time.
-    #[error("no majority confirmed the read within {ticks} ticks")]
+    #[error(
+        "the read timed out: a majority of the coordinators did not respond within {ticks} Raft ticks"
+    )]
     TimedOut { ticks: u64 },
     /// A new leader can't change the membership yet: a change by its predecessor may still be
     /// unapplied.
-    #[error("the leader is new and has committed nothing yet; try again")]
+    #[error("the newly elected leader is not ready yet; try again")]
     LeaderNotReady,
     /// Another membership change is in progress.
-    #[error("another change of members is under way")]
+    #[error("another membership change is in progress")]
     ChangeInProgress,
     /// The change is invalid for the current membership.
     #[error("{reason}")]
     InvalidChange { reason: String },
     /// The learner is too far behind to be promoted.
-    #[error("replica {replica} has entries up to {matched} of {last_index}{}; promote it when it has caught up", inactive_note(*is_active))]
+    #[error("replica {replica} has only {matched} of {last_index} log entries{}; promote it when it has caught up", inactive_note(*is_active))]
     NotCaughtUp {
         replica: ReplicaId,
         /// The last index replicated to the learner.
@@ -190,7 +196,7 @@ pub enum ProposalError {
         is_active: bool,
     },
     /// The change would remove the leader.
-    #[error("replica {leader} leads: transfer leadership before it is removed")]
+    #[error("replica {leader} is the leader: transfer leadership before removing it")]
     RemovesLeader { leader: ReplicaId },
     /// This replica has stopped.
     #[error("this replica has stopped after an earlier failure")]
@@ -200,7 +206,7 @@ pub enum ProposalError {
 fn not_leader_message(leader: Option<ReplicaId>) -> String {
     leader.map_or_else(
         || "no leader is known at the moment".to_owned(),
-        |leader| format!("replica {leader} leads"),
+        |leader| format!("replica {leader} is the leader"),
     )
 }
 

@@ -123,7 +123,7 @@ impl MembershipChange {
             && !members.learners.contains(&id)
         {
             return invalid(format!(
-                "replica {id} is not a learner (learners: {:?}): a new replica is added as a learner first",
+                "replica {id} is not a learner (learners: {:?}): a new replica must be added as a learner first",
                 raw_ids(&members.learners)
             ));
         }
@@ -195,7 +195,7 @@ pub(crate) fn decode(data: Bytes) -> Result<(ConfChangeV2, Option<v1::Proposer>)
     let mut steps = Vec::with_capacity(change.steps.len());
     for step in &change.steps {
         let kind = v1::MembershipStepKind::try_from(step.kind)
-            .map_err(|_| format!("step of unknown kind {}", step.kind))?;
+            .map_err(|_| format!("unknown type of membership change: {}", step.kind))?;
         let mut single = ConfChangeSingle::default();
         single.set_change_type(match kind {
             v1::MembershipStepKind::Voter => ConfChangeType::AddNode,

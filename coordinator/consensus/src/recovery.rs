@@ -21,7 +21,7 @@ pub enum SurvivorError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// No replica has used the folder.
-    #[error("it holds no log")]
+    #[error("the folder contains no Raft log")]
     Empty,
     /// An entry has a valid checksum but can't be decoded.
     #[error("entry {index} of its log is malformed: {source}")]

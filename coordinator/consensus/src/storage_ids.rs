@@ -123,7 +123,7 @@ fn read<D: Disk>(disk: &D) -> io::Result<Vec<u8>> {
 fn parse(bytes: &[u8]) -> Result<v1::Births, String> {
     let Some((header, payload)) = bytes.split_at_checked(HEADER_BYTES) else {
         return Err(format!(
-            "{} bytes, a header has {HEADER_BYTES}",
+            "the header is truncated: got {} of {HEADER_BYTES} bytes",
             bytes.len()
         ));
     };
@@ -138,13 +138,15 @@ fn parse(bytes: &[u8]) -> Result<v1::Births, String> {
     let checksum = u32::from_le_bytes(checksum.try_into().unwrap_or_default());
     if payload.len() != length as usize {
         return Err(format!(
-            "{} bytes follow the header, not {length}",
+            "length mismatch: got {} bytes after the header, expected {length}",
             payload.len()
         ));
     }
     let found = crc32c::crc32c(payload);
     if found != checksum {
-        return Err(format!("its checksum is {found:08x}, not {checksum:08x}"));
+        return Err(format!(
+            "checksum mismatch: expected {checksum:08x}, got {found:08x}"
+        ));
     }
     v1::Births::decode(payload).map_err(|error| error.to_string())
 }

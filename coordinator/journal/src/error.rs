@@ -22,8 +22,8 @@ pub enum JournalError {
     /// A write or sync failed, so what is on the disk is unknown. Fatal: the process must abort,
     /// and recover at its next start.
     #[error(
-        "cannot {operation} {file}: {source}; what of it is durable is unknown, so this process must stop and recover from \
-         the disk; check the disk's health"
+        "cannot {operation} {file}: {source}. The data may not have reached the disk, so this \
+         process must stop; check the disk's health, then restart it"
     )]
     Fatal {
         /// A verb: "write", "sync".
@@ -32,17 +32,15 @@ pub enum JournalError {
         source: io::Error,
     },
     /// The log was used again after a fatal error.
-    #[error(
-        "the log is closed since an earlier failure ({cause}); stop this process and start it again"
-    )]
+    #[error("the Raft log was closed after an earlier failure ({cause}); restart this process")]
     Poisoned {
         /// The earlier error.
         cause: String,
     },
     /// The disk is full. Nothing was changed; the call can be retried once there is free space.
     #[error(
-        "no room for {file}: {needed_bytes} bytes are needed and {free_bytes} are free; make room on the disk that holds \
-         the data folder"
+        "not enough disk space for {file}: {needed_bytes} bytes are needed and {free_bytes} are \
+         free; free up space on the disk that holds the data folder"
     )]
     Full {
         file: String,
@@ -51,7 +49,7 @@ pub enum JournalError {
     },
     /// Another process uses the folder.
     #[error(
-        "the data folder {} is in use by {}; two replicas cannot share one: stop that process or choose another folder",
+        "the data folder {} is in use by {}; two replicas cannot share a folder: stop that process or choose another folder",
         folder.display(), describe_process(*pid)
     )]
     Locked {
@@ -61,8 +59,9 @@ pub enum JournalError {
     },
     /// The file is not a Convoy file, or its first bytes are corrupt.
     #[error(
-        "{file} begins with {found:02x?} instead of {expected:02x?}: it is no {file_kind} of Convoy's, or it is damaged; put the \
-         right file back, or replace this replica by a new one (its data folder emptied, under a new id)"
+        "{file} is damaged or is not a Convoy {file_kind}: it begins with {found:02x?} instead of \
+         {expected:02x?}; restore the file, or replace this replica with a new one that has a new \
+         id and an empty data folder"
     )]
     WrongMagic {
         file: String,
@@ -74,8 +73,8 @@ pub enum JournalError {
     },
     /// The file was written by a release with another format version.
     #[error(
-        "{file} has format version {found} and this release reads version {supported}; start the release that wrote it, or a \
-         later one"
+        "{file} has format version {found}, but this release reads version {supported}; start the \
+         release that wrote it, or a later one"
     )]
     WrongVersion {
         file: String,
@@ -84,8 +83,9 @@ pub enum JournalError {
     },
     /// A file's length differs from the length recorded in it.
     #[error(
-        "{file} is {found_bytes} bytes long and should be {expected_bytes}: it was cut or extended from outside; put the right \
-         file back, or replace this replica by a new one (its data folder emptied, under a new id)"
+        "{file} was truncated or extended: it is {found_bytes} bytes long and should be \
+         {expected_bytes}; restore the file, or replace this replica with a new one that has a \
+         new id and an empty data folder"
     )]
     WrongLength {
         file: String,
@@ -95,8 +95,8 @@ pub enum JournalError {
     },
     /// Data that was durable is corrupt.
     #[error(
-        "{file} is damaged at byte {offset}: {reason}{}; restore the file, or replace this replica by a new one (its data folder \
-         emptied, under a new id)", describe_lost_entries(*entries)
+        "{file} is damaged at byte {offset}: {reason}{}; restore the file, or replace this \
+         replica with a new one that has a new id and an empty data folder", describe_lost_entries(*entries)
     )]
     Corrupt {
         file: String,
@@ -109,7 +109,7 @@ pub enum JournalError {
     },
     /// A required log segment is missing.
     #[error(
-        "{file} is missing{}; put it back, or replace this replica by a new one (its data folder emptied, under a new id)",
+        "{file} is missing{}; restore the file, or replace this replica with a new one that has a new id and an empty data folder",
         describe_lost_entries(*entries)
     )]
     MissingSegment {
@@ -119,8 +119,9 @@ pub enum JournalError {
     },
     /// No snapshot covers the entries that were compacted out of the log.
     #[error(
-        "the log begins after entry {needed_index} and no snapshot that can be read reaches it ({newest_snapshot}); put the snapshot \
-         back, or replace this replica by a new one (its data folder emptied, under a new id)"
+        "no readable snapshot covers the log up to entry {needed_index} ({newest_snapshot}); \
+         restore the snapshot, or replace this replica with a new one that has a new id and an \
+         empty data folder"
     )]
     MissingSnapshot {
         /// The last entry that was compacted away.
@@ -130,8 +131,9 @@ pub enum JournalError {
     },
     /// The stored commit index is beyond the end of the log.
     #[error(
-        "{file} says that entries up to {commit} are committed, but the log ends with {last}: its end was lost; replace this \
-         replica by a new one (its data folder emptied, under a new id)"
+        "the end of the log was lost: {file} records commits up to entry {commit}, but the log \
+         ends at entry {last}; replace this replica with a new one that has a new id and an empty \
+         data folder"
     )]
     CommittedEntriesMissing {
         /// The last segment.
@@ -143,7 +145,7 @@ pub enum JournalError {
     /// [`Journal::initialise`](crate::Journal::initialise) was called on a log that already has an
     /// identity.
     #[error(
-        "{file} already belongs to {found:?}, it cannot be given to {requested:?}; choose another data folder"
+        "{file} already belongs to {found:?} and cannot be reused for {requested:?}; choose another data folder"
     )]
     AlreadyInitialised {
         /// The last segment.
@@ -155,7 +157,7 @@ pub enum JournalError {
     },
     /// The call would have violated the log's invariants, which is a bug in the caller. Nothing was
     /// changed.
-    #[error("{file}: {reason}; this is a bug, and nothing was written")]
+    #[error("internal error: {file}: {reason}; nothing was written")]
     Misuse { file: String, reason: String },
 }
 
@@ -223,8 +225,8 @@ fn describe_process(pid: Option<u32>) -> String {
 /// Formats the clause of an error message that names the lost entries.
 fn describe_lost_entries(entries: Option<(u64, u64)>) -> String {
     match entries {
-        Some((first, last)) if first == last => format!(", entry {first} is lost with it"),
-        Some((first, last)) => format!(", entries {first} to {last} are lost with it"),
+        Some((first, last)) if first == last => format!(" (entry {first} is lost)"),
+        Some((first, last)) => format!(" (entries {first} to {last} are lost)"),
         None => String::new(),
     }
 }

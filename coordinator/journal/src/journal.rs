@@ -174,7 +174,7 @@ impl<D: Disk> Journal<D> {
             end.index == min_index && min_index > 0 && log_term != Some(end.term);
         if end.index < min_index || conflicts_with_committed {
             let reason = format!(
-                "it cannot begin after entry {} of term {}, entries to {min_index} are committed",
+                "it cannot begin after entry {} of term {}, because entries up to {min_index} are committed",
                 end.index, end.term
             );
             return Err(JournalError::misuse("the log", reason));
@@ -206,7 +206,7 @@ impl<D: Disk> Journal<D> {
         let Some(term) = log_index.term_at(end) else {
             let last = log_index.last().index;
             let reason =
-                format!("it cannot be compacted to begin with {keep_from}, it ends with {last}");
+                format!("cannot compact up to entry {keep_from}, because the last entry is {last}");
             return Err(JournalError::misuse("the log", reason));
         };
         let last = log_index.last().index;
@@ -279,7 +279,7 @@ impl<D: Disk> Journal<D> {
         if first.index <= committed {
             let index = first.index;
             return reject(format!(
-                "entry {index} is committed ({committed} are) and cannot be replaced"
+                "entry {index} is committed and cannot be replaced (the commit index is {committed})"
             ));
         }
         for pair in entries.windows(2) {
@@ -293,7 +293,7 @@ impl<D: Disk> Journal<D> {
         if let Some(entry) = entries.iter().find(is_too_large) {
             let (index, bytes) = (entry.index, entry.data.len());
             return reject(format!(
-                "entry {index} has {bytes} bytes, {max_bytes} are allowed"
+                "entry {index} is too large: {bytes} bytes (the limit is {max_bytes})"
             ));
         }
         Ok(())

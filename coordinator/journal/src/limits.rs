@@ -45,7 +45,7 @@ impl JournalLimits {
             return Ok(());
         }
         let reason = format!(
-            "a segment has {min_bytes} to {max_bytes} bytes and the reserve as many or none, not {} and {}",
+            "the segment size must be {min_bytes} to {max_bytes} bytes (got {}), and the reserve must be 0 or in the same range (got {})",
             self.segment_bytes, self.reserve_bytes
         );
         Err(JournalError::misuse("the log", reason))
@@ -88,13 +88,13 @@ impl fmt::Display for JournalSpace {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{} bytes are free on the disk of the data folder, writes are refused below {}",
+            "only {} bytes are free on the disk of the data folder; writes are refused below {} bytes",
             self.free_bytes, self.min_free_bytes
         )?;
         if self.reserve_bytes < self.reserve_target_bytes {
             write!(
                 out,
-                "; of the reserve of {} bytes {} are left",
+                "; the emergency reserve of {} bytes has {} bytes left",
                 self.reserve_target_bytes, self.reserve_bytes
             )?;
         }

@@ -77,10 +77,10 @@ impl Accounts for Api {
         let mut attempts = 0;
         loop {
             let cluster = self.state(ReadSource::Leader).await?;
-            // It may have only the old key, and could then not be sent the new one.
+            // A coordinator that joins now might get only the old key, and never the new one.
             if cluster.accounts().rotation().is_some() {
                 return Err(Status::failed_precondition(
-                    "no coordinator can join while the authority is rotated: finish that with `convoy cluster rotate-authority`",
+                    "coordinators can't join while the certificate authority is being rotated: finish the rotation with `convoy cluster rotate-authority`",
                 ));
             }
             let used_ids = cluster
@@ -116,7 +116,7 @@ impl Accounts for Api {
         } = caller
         else {
             return Err(Status::failed_precondition(
-                "tokens are issued to users: run `convoy login` first",
+                "only logged-in users can get a token: run `convoy login` first",
             ));
         };
         if request.read_only {
@@ -153,10 +153,10 @@ impl Accounts for Api {
         let from = super::peer_address(&request);
         let (caller, request) = self.split_request(request)?;
         let credentials = if caller == Principal::Joining(HostRole::Coordinator) {
-            // It could join too late to be waited for, and would then keep trusting the old key.
+            // The rotation could miss this coordinator, which would then keep trusting the old key.
             if self.gate.accounts().borrow().rotation().is_some() {
                 return Err(Status::failed_precondition(
-                    "its authority is being rotated: finish that with `convoy cluster rotate-authority`, and join with a new token",
+                    "the cluster's certificate authority is being rotated: finish the rotation with `convoy cluster rotate-authority`, then join with a new token",
                 ));
             }
             tracing::info!(?from, "gave the authority to a joining coordinator");
@@ -188,7 +188,7 @@ impl Accounts for Api {
             // An unrestricted caller gets a retryable error: this coordinator may not use TLS yet,
             // while another one does.
             return Err(match caller == Principal::Unrestricted {
-                true => Status::unavailable("it was called without a node's certificate"),
+                true => Status::unavailable("this request requires a node certificate"),
                 false => Rule::Node.denied(&caller).into(),
             });
         };

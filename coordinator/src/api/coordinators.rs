@@ -82,7 +82,8 @@ impl Coordinators for Api {
         } = request.into_inner();
         let (old, new) = (replica_id(old_id)?, replica_id(new_id)?);
         if old == new {
-            let reason = format!("{old} cannot replace itself: ids are never reused");
+            let reason =
+                format!("coordinator {old} cannot replace itself: give the replacement a new id");
             return Err(Status::invalid_argument(reason));
         }
         let address = host_and_port(&address)?;
@@ -123,7 +124,7 @@ impl Coordinators for Api {
             Ok(Some(leader)) => Ok(Response::new(v1::TransferLeaderReply { leader: leader.0 })),
             Ok(None) => Err(shutting_down()),
             Err(_) => Err(Status::deadline_exceeded(format!(
-                "nobody took over within {TRANSFER_TIMEOUT:?}"
+                "no other coordinator became the leader within {TRANSFER_TIMEOUT:?}"
             ))),
         }
     }
@@ -135,7 +136,7 @@ impl Coordinators for Api {
         let version = self.state(ReadSource::Leader).await?.version();
         if version < ClusterVersion::WEBHOOKS {
             return Err(Status::failed_precondition(format!(
-                "webhooks need cluster version {}, and this cluster has {version}: upgrade all coordinators",
+                "webhooks need cluster version {}, but this cluster is at version {version}: upgrade all coordinators",
                 ClusterVersion::WEBHOOKS
             )));
         }

@@ -70,7 +70,7 @@ impl Forwarder {
             .into_parts();
         if !is_tls && has_token(&request) {
             return Err(
-                "it has no certificate yet, and a token is not sent without TLS".to_owned(),
+                "the leader has no certificate yet, and tokens are only sent over TLS".to_owned(),
             );
         }
         let response = channel.oneshot(request.map(Body::new)).await;
@@ -130,7 +130,7 @@ pub(super) async fn forward_grpc(
     let leader_lost = || Redirect { leader: None }.undecided_status();
     let result = tokio::select! {
         result = forwarder.send(&address, request) => result,
-        () = forwarder.wait_until_replaced(leader) => Err("it was replaced".to_owned()),
+        () = forwarder.wait_until_replaced(leader) => Err("the leader changed during the request".to_owned()),
     };
     match result {
         Ok(mut response) => {

@@ -49,15 +49,17 @@ const MAX_BODY_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
 #[openapi(
     info(
         title = "Convoy",
-        description = "What a Convoy cluster does and why. Every coordinator answers; a follower asks the leader, unless `stale=ok` allows it \
-                       to answer from its own copy. Moments are milliseconds since 1970 in UTC. Off loopback each request carries \
-                       `Authorization: Bearer TOKEN`; `convoy token` prints one. A viewer reads, a member also changes their own jobs, an admin everything.",
+        description = "Monitor and control a Convoy cluster. Any coordinator accepts requests: a follower \
+                       forwards them to the leader, unless `stale=ok` lets it answer from its own copy of the \
+                       state. Timestamps are Unix time in milliseconds. Except on loopback, each request needs \
+                       `Authorization: Bearer TOKEN`; `convoy token` prints a token. Viewers can read, members \
+                       can also change their own jobs, and admins can change everything.",
         license(name = "MIT OR Apache-2.0", identifier = "MIT OR Apache-2.0"),
     ),
     tags(
         (name = "jobs", description = "Training runs"),
         (name = "nodes", description = "Machines with workers"),
-        (name = "cluster", description = "Coordinators and what happened"),
+        (name = "cluster", description = "Coordinators and cluster events"),
     )
 )]
 struct Description;
@@ -114,7 +116,7 @@ async fn not_found(request: Request) -> Response {
     if content_type
         .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
     {
-        let status = Status::unimplemented(format!("no call {}", request.uri().path()));
+        let status = Status::unimplemented(format!("unknown gRPC method {}", request.uri().path()));
         return status.into_http();
     }
     let path = request.uri().path();

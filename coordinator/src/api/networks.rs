@@ -57,7 +57,7 @@ impl NetworkStore {
     fn path(&self, sha256: &str) -> Result<PathBuf, Status> {
         match is_sha256(sha256) {
             true => Ok(self.folder.join(sha256)),
-            false => Err(Status::invalid_argument("that is not a valid SHA-256")),
+            false => Err(Status::invalid_argument("invalid SHA-256 checksum")),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Networks for NetworkStore {
         });
         let opened = opened.await;
         let opened = opened.map_err(|error| Status::internal(error.to_string()))?;
-        let file = opened.map_err(|_| Status::not_found("this coordinator has no such network"))?;
+        let file = opened.map_err(|_| Status::not_found("model not found on this coordinator"))?;
         let (parts, receiver) = mpsc::channel(BUFFERED_PARTS);
         tokio::spawn(async move {
             send_file(file, parts).await;
@@ -121,7 +121,7 @@ async fn next_part(
     parts: &mut Streaming<v1::NetworkPart>,
 ) -> Result<Option<v1::NetworkPart>, Status> {
     let part = timeout(PART_TIMEOUT, parts.message()).await;
-    part.map_err(|_| Status::deadline_exceeded("timed out waiting for the next part"))?
+    part.map_err(|_| Status::deadline_exceeded("timed out waiting for the model upload"))?
 }
 
 /// Writes the received parts to `path`, provided that they match `sha256`.
@@ -134,14 +134,14 @@ fn write_file(
     ensure_folder(folder).map_err(|error| error.to_string())?;
     if expected_bytes > MAX_MODEL_BYTES {
         return Err(format!(
-            "it has {expected_bytes} bytes, and the limit is {MAX_MODEL_BYTES}"
+            "the model is too large: {expected_bytes} bytes (the limit is {MAX_MODEL_BYTES})"
         ));
     }
     // The Raft log is on the same disk.
     let free = free_bytes(folder).unwrap_or(u64::MAX);
     if free < expected_bytes + RESERVED_BYTES && !path.exists() {
         return Err(format!(
-            "its disk has {free} free bytes, and {RESERVED_BYTES} of them are reserved for the journal"
+            "not enough disk space on the coordinator: {free} bytes are free, and {RESERVED_BYTES} are reserved for the journal"
         ));
     }
     let create_outcome = create_with_sha256(path, sha256, |file| {
@@ -149,7 +149,7 @@ fn write_file(
         while let Some(part) = receiver.blocking_recv() {
             bytes += part.len() as u64;
             if bytes > expected_bytes {
-                return Err(io::Error::other("it is longer than its declared size"));
+                return Err(io::Error::other("the upload exceeds its declared size"));
             }
             file.write_all(&part)?;
         }

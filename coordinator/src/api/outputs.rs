@@ -76,7 +76,7 @@ impl Api {
         part: &v1::OutputsPart,
     ) -> Result<v1::OutputsReply, Status> {
         if part.path.len().max(part.list_after.len()) > MAX_PATH_BYTES {
-            let reason = format!("a path has at most {MAX_PATH_BYTES} bytes");
+            let reason = format!("a path must be at most {MAX_PATH_BYTES} bytes long");
             return Err(Status::invalid_argument(reason));
         }
         if let Some(local) = &self.local_outputs {

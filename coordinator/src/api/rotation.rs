@@ -53,7 +53,7 @@ impl Api {
                     "the leader lacks the new key: run `convoy cluster transfer-leader` and try again",
                 ));
             }
-            // If the new key stayed with an earlier leader, another one takes its place.
+            // If only an earlier leader had the new key, generate another key.
             None | Some((_, None)) => self.begin_rotation(&cluster).await?,
         };
         self.install(keys.clone()).await?;
@@ -97,15 +97,15 @@ impl Api {
             // A coordinator that lags finds the keys of its own step too, but with another signer.
             let own_keys = rotation.and_then(|rotation| keys.for_step(rotation));
             let keys = own_keys.filter(|own| own.fingerprint() == keys.fingerprint());
-            let keys = keys.ok_or_else(|| Status::unavailable("it is at another step"))?;
+            let keys = keys.ok_or_else(|| {
+                Status::unavailable("not at the same stage of the rotation as the leader")
+            })?;
             if *installed_step != rotation {
                 api.certificates
                     .install(&identity, keys)
                     .await
                     .map_err(|error| {
-                        Status::failed_precondition(format!(
-                            "it can't store the new key: {error:#}"
-                        ))
+                        Status::failed_precondition(format!("can't store the new key: {error:#}"))
                     })?;
                 tracing::info!(?rotation, "stored the keys of a rotation");
                 *installed_step = rotation;
@@ -122,10 +122,10 @@ impl Api {
         match (access.identity(), access.key()) {
             (Some(identity), None) => Ok(identity),
             (Some(_), Some(_)) => Err(Status::failed_precondition(
-                "it still accepts the cluster key: finish the move to certificates by removing `cluster_key` on all hosts",
+                "the cluster key is still in use: finish the move to certificates by removing `cluster_key` on all hosts",
             )),
             (None, _) => Err(Status::failed_precondition(
-                "the cluster has no certificate authority: `convoy cluster init` gives it one",
+                "the cluster has no certificate authority: create one with `convoy cluster init`",
             )),
         }
     }
@@ -133,7 +133,7 @@ impl Api {
     async fn begin_rotation(&self, cluster: &Cluster) -> Result<(Rotation, Authority), Status> {
         if cluster.version() < ClusterVersion::AUTHORITY_ROTATION {
             return Err(Status::failed_precondition(format!(
-                "that needs cluster version {}, and the cluster has {}: upgrade all coordinators",
+                "rotating the certificate authority needs cluster version {}, but the cluster is at version {}: upgrade all coordinators",
                 ClusterVersion::AUTHORITY_ROTATION,
                 cluster.version()
             )));

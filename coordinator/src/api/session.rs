@@ -174,10 +174,10 @@ async fn read_hello<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Statu
     let hello_timeout = api.hello_timeout;
     let timed_out = |_| {
         Status::deadline_exceeded(format!(
-            "the session's first message, its hello, did not come within {hello_timeout:?}"
+            "handshake timed out: no hello message was received within {hello_timeout:?}"
         ))
     };
-    let ended = || Status::invalid_argument("the session ended before its hello");
+    let ended = || Status::invalid_argument("the connection closed before the handshake");
     timeout(hello_timeout, reports.message())
         .await
         .map_err(timed_out)??

@@ -67,11 +67,14 @@ impl Tunnels for TunnelService {
     ) -> Result<Response<Self::OpenStream>, Status> {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| {
-            Status::resource_exhausted(format!("{MAX_TUNNELS} tunnels are open; try again later"))
+            Status::resource_exhausted(format!(
+                "too many open tunnels (the limit is {MAX_TUNNELS}); try again later"
+            ))
         })?;
         let mut parts = request.into_inner();
         let first = timeout(OPEN_TIMEOUT, parts.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no node was named"))??;
+        let first =
+            first.map_err(|_| Status::deadline_exceeded("the request must specify a node"))??;
         let socket = self.connect(first.unwrap_or_default().node_id).await?;
         let (from_agent, to_agent) = socket.into_split();
         tokio::spawn(forward(parts, to_agent));

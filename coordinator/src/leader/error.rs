@@ -17,7 +17,7 @@ pub(crate) enum LeaderError {
     #[error("there is no job {job}")]
     NoSuchJob { job: JobId },
     #[error(
-        "{peer} (build {build}) speaks protocol {peer_version}, this coordinator speaks {own_version}: use the same version of Convoy on both ends"
+        "{peer} (build {build}) speaks protocol {peer_version}, but this coordinator speaks {own_version}: use the same version of Convoy on both ends"
     )]
     Protocol {
         peer: String,
@@ -28,22 +28,22 @@ pub(crate) enum LeaderError {
     #[error("{peer} opened a newer session, which replaces this one")]
     Replaced { peer: String },
     #[error(
-        "node {node} has an agent already, which answers at {existing_address}: the one at {new_address} was rejected; \
-         give each agent a node_id of its own (--name of `convoy join`)"
+        "node {node} already has an agent at {existing_address}, so the agent at {new_address} \
+         was rejected; give each agent a unique node_id (--name of `convoy join`)"
     )]
     DuplicateAgent {
         node: NodeId,
         existing_address: String,
         new_address: String,
     },
-    #[error("{peer} has left {queued} directives unread: it is too slow, and is dropped")]
+    #[error("{peer} was disconnected because it is too slow: it has {queued} unread messages")]
     Slow { peer: String, queued: usize },
     #[error("no heartbeat from {peer} for {}", Seconds { ms: *.silent_ms })]
     Silent { peer: String, silent_ms: u64 },
     #[error("{peer} was evicted while reconnecting: {reason}")]
     Evicted { peer: String, reason: String },
     #[error(
-        "this client used this sequence number before, for another command, which had the outcome {outcome:?}: use a higher number"
+        "this client already used this sequence number for another command (outcome: {outcome:?}): use a higher number"
     )]
     SequenceReused { outcome: Outcome },
     #[error("{0}")]
@@ -54,7 +54,7 @@ pub(crate) enum LeaderError {
         worker: WorkerRef,
         reason: String,
     },
-    #[error("node {node} has no log of {worker} to show: {reason}")]
+    #[error("the log of {worker} is not available on node {node}: {reason}")]
     NoLog {
         node: NodeId,
         worker: WorkerRef,
@@ -141,7 +141,7 @@ pub(super) fn find_job<'a>(cluster: &'a Cluster, id: &JobId) -> Result<&'a Job, 
 
 fn not_leader_message(leader: Option<&CoordinatorAddress>) -> String {
     match leader {
-        Some(leader) => format!("this coordinator is not the leader; {leader} is"),
+        Some(leader) => format!("this coordinator is not the leader; the leader is {leader}"),
         None => "this coordinator is not the leader, and no leader is known yet".to_owned(),
     }
 }

@@ -265,7 +265,9 @@ impl LiveJob {
         self.restart_forming();
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
-            let text = format!("the coordinator's own decision was refused twice: {rejection}");
+            let text = format!(
+                "internal error: the coordinator's update to the job was refused twice: {rejection}"
+            );
             self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
     }

@@ -38,8 +38,9 @@ impl<L: Log> Leader<L> {
         }
         if attach.hello.epoch > Some(self.cluster.epoch()) {
             let peer = agent_name(&agent.node);
-            let reason =
-                format!("{peer} has been with a cluster that was recovered to replace this one");
+            let reason = format!(
+                "this cluster is obsolete: {peer} has already joined its recovered replacement"
+            );
             tracing::warn!("{reason}: stop this coordinator");
             return attach.reply.send(Err(LeaderError::RetryLater(reason)));
         }
@@ -295,7 +296,7 @@ impl<L: Log> Leader<L> {
             && !self.is_placed_on(&hello.worker, node)
         {
             return Err(LeaderError::Invalid(format!(
-                "{} does not run on node {node}, whose token it presented",
+                "{} does not run on node {node}, but presented a token for that node",
                 hello.worker
             )));
         }

@@ -156,7 +156,7 @@ fn attach_timeout_error_names_the_worker_and_its_log() {
     fixture.advance_ms(119_000, &[0]);
     assert_eq!(fixture.phase(), JobPhase::Forming);
     fixture.advance_ms(2_000, &[0]);
-    fixture.assert_failed_with(&["worker 1 on node n1 did not attach", "/logs/worker-1.log"]);
+    fixture.assert_failed_with(&["worker 1 on node n1 did not connect", "/logs/worker-1.log"]);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn load_timeout_error_names_the_worker() {
         "waiting for worker 1 to load the data and model"
     );
     fixture.advance_ms(120_000, &[0, 1]);
-    fixture.assert_failed_with(&["worker 1 on node n1 did not attach and load the job"]);
+    fixture.assert_failed_with(&["worker 1 on node n1 did not connect and load the job"]);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn repeated_reconnects_do_not_extend_the_forming_deadline() {
         fixture.attach(1);
         fixture.take_directives(0);
     }
-    fixture.assert_failed_with(&["workers 0, 1", "within 120.0 s of attempt"]);
+    fixture.assert_failed_with(&["workers 0, 1", "within 120.0 s (attempt"]);
 }
 
 #[test]

@@ -156,7 +156,7 @@ impl<D: Disk> ReplicaAdapter<D> {
         let to = to
             .or(most_up_to_date)
             .ok_or_else(|| ProposalError::InvalidChange {
-                reason: "no other voter is active".to_owned(),
+                reason: "no other voting coordinator is reachable".to_owned(),
             })?;
         self.replica.transfer_leadership(to)?;
         Ok(to)

@@ -111,7 +111,7 @@ impl RaftService {
     ) -> Result<(Option<StreamId>, Vec<v1::RaftMessage>), Status> {
         let timed_out = |_| {
             Status::deadline_exceeded(format!(
-                "the introduction did not come within {INTRODUCTION_TIMEOUT:?}"
+                "handshake timed out: no introduction message was received within {INTRODUCTION_TIMEOUT:?}"
             ))
         };
         let first = timeout(INTRODUCTION_TIMEOUT, deliveries.message());
@@ -121,7 +121,9 @@ impl RaftService {
             messages,
         }) = first
         else {
-            return Err(malformed("a stream begins with an introduction"));
+            return Err(malformed(
+                "protocol error: a stream must begin with an introduction",
+            ));
         };
         let replica = ReplicaId(introduction.replica);
         self.handle_introduction(introduction).await?;
@@ -154,7 +156,9 @@ impl RaftService {
             match delivery {
                 None => return Ok(()),
                 Some(delivery) if delivery.introduction.is_some() => {
-                    return Err(malformed("a second introduction in one stream"));
+                    return Err(malformed(
+                        "protocol error: received a second introduction in one stream",
+                    ));
                 }
                 Some(delivery) => messages = delivery.messages,
             }
@@ -206,7 +210,7 @@ impl RaftService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "this is a coordinator of cluster {own_cluster:016x}, not of {peer_cluster:016x}: the name of the cluster differs"
+            "cluster name mismatch: this coordinator belongs to cluster {own_cluster:016x}, not {peer_cluster:016x}"
         )))
     }
 
@@ -216,18 +220,22 @@ impl RaftService {
         first: Option<v1::SnapshotPiece>,
     ) -> Result<(SnapshotMeta, v1::RaftMessage), Status> {
         let Some(Piece::Message(message)) = first.and_then(|piece| piece.piece) else {
-            return Err(malformed("a snapshot begins with its message"));
+            return Err(malformed(
+                "protocol error: a snapshot transfer must begin with a Raft message",
+            ));
         };
         self.check_cluster(message.cluster)?;
         let own_id = self.directory.own_id().0;
         if message.to != own_id {
             let to = message.to;
             return Err(malformed(&format!(
-                "a snapshot for replica {to} came to replica {own_id}"
+                "received a snapshot for replica {to}, but this is replica {own_id}"
             )));
         }
         let Some(Body::InstallSnapshot(header)) = &message.body else {
-            return Err(malformed("a snapshot's message must be InstallSnapshot"));
+            return Err(malformed(
+                "protocol error: a snapshot transfer must begin with InstallSnapshot",
+            ));
         };
         let meta = SnapshotMeta {
             index: header.index,
@@ -274,8 +282,10 @@ impl RaftService {
                         "received {received} of the snapshot's {sent} bytes"
                     )));
                 }
-                Ok(Some(Piece::Message(_))) => break Err(malformed("a second message")),
-                Ok(None) => break Err(malformed("the snapshot broke off")),
+                Ok(Some(Piece::Message(_))) => {
+                    break Err(malformed("extra Raft message"));
+                }
+                Ok(None) => break Err(malformed("incomplete snapshot")),
                 Err(status) => break Err(status),
             }
         };
@@ -311,8 +321,9 @@ fn check_protocol(introduction: &v1::Introduction) -> Result<(), Status> {
     }
     let v1::Introduction { replica, build, .. } = introduction;
     Err(Status::failed_precondition(format!(
-        "coordinator {replica} (build {build}) speaks protocol {peer_version} with other coordinators, this one (build {}) speaks \
-         {own_version}: use the same version of Convoy for both",
+        "coordinator {replica} (build {build}) speaks protocol {peer_version} with other \
+         coordinators, but this one (build {}) speaks {own_version}: use the same version of \
+         Convoy for both",
         crate::BUILD
     )))
 }

@@ -21,7 +21,7 @@ pub(crate) enum SnapshotError {
     State { index: u64, source: CodecError },
     #[error("the snapshot of entry {index} could not be written: {source}")]
     Content { index: u64, source: io::Error },
-    #[error("the snapshot of entry {index} broke off")]
+    #[error("the snapshot of entry {index} is incomplete")]
     Truncated { index: u64 },
     #[error("can't start a thread to write a snapshot: {0}")]
     NoThread(io::Error),

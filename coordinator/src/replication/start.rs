@@ -51,14 +51,15 @@ pub enum ReplicationError {
     },
     /// `--create-cluster` was given, but the folder already holds data.
     #[error(
-        "{} holds data of {id} already, so the cluster is not created again: start without --create-cluster", folder.display()
+        "cannot create a cluster: {} already holds the data of coordinator {id}; start without --create-cluster", folder.display()
     )]
     AlreadyCreated { folder: PathBuf, id: ReplicaId },
     /// The folder is empty, but `--create-cluster` was not given.
     #[error(
-        "{} is empty. If this is the first start of a new cluster, start each of its coordinators once with --create-cluster. \
-         If {id} was here before, its data is lost and it must not come back under this id: `convoy cluster replace {} NEW_ID \
-         ADDRESS`, then start it with the new id and `join = true`", folder.display(), id.0
+        "{} is empty. If this is the first start of a new cluster, start each of its coordinators \
+         once with --create-cluster. If coordinator {id} used this folder before, its data is \
+         lost and it needs a new id: run `convoy cluster replace {} NEW_ID ADDRESS`, then start \
+         it with the new id and `join = true`", folder.display(), id.0
     )]
     Empty { folder: PathBuf, id: ReplicaId },
     /// The state can't be read.

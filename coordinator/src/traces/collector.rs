@@ -36,7 +36,7 @@ pub(super) fn connect(address: &str) -> Result<SpanExporter, ExporterBuildError>
             #[expect(deprecated, reason = "ring, which needs a C compiler only")]
             let tls = HttpsConnectorBuilder::new().with_native_roots();
             let tls = tls.map_err(|error| {
-                let message = format!("no certificates to trust: {error}");
+                let message = format!("cannot load trusted CA certificates: {error}");
                 ExporterBuildError::InvalidConfiguration(message)
             })?;
             let connector = tls.https_only().enable_http1().build();
@@ -45,8 +45,9 @@ pub(super) fn connect(address: &str) -> Result<SpanExporter, ExporterBuildError>
             exporter.with_http_client(client).build()
         }
         Some(other) => {
-            let message =
-                format!("{OTEL_EXPORTER_OTLP_PROTOCOL} is {other}, not grpc or http/protobuf");
+            let message = format!(
+                "{OTEL_EXPORTER_OTLP_PROTOCOL} must be grpc or http/protobuf (got {other})"
+            );
             Err(ExporterBuildError::InvalidConfiguration(message))
         }
     }

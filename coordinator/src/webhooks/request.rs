@@ -44,7 +44,11 @@ pub(super) async fn send(config: &WebhookConfig, message: &Message) -> Result<()
     // Not the runtime's blocking pool, for which a shutdown would wait.
     let thread = thread::Builder::new().spawn(move || drop(sender.send(post(&config, id, &body))));
     thread.map_err(|error| PostError::NoResponse(format!("cannot start a thread: {error}")))?;
-    let panicked = |_| Err(PostError::NoResponse("the request panicked".to_owned()));
+    let panicked = |_| {
+        Err(PostError::NoResponse(
+            "internal error: the request panicked".to_owned(),
+        ))
+    };
     result.await.unwrap_or_else(panicked)
 }
 
@@ -97,13 +101,13 @@ fn read_line(path: &Path) -> anyhow::Result<String> {
     let metadata = fs::metadata(path)?;
     ensure!(
         metadata.is_file() && metadata.len() <= MAX_FILE_BYTES,
-        "it is not a regular file of at most {MAX_FILE_BYTES} bytes"
+        "the path must be a regular file of at most {MAX_FILE_BYTES} bytes"
     );
     let text = io::read_to_string(File::open(path)?.take(MAX_FILE_BYTES))?;
     let line = text.trim();
     ensure!(
         !line.contains(char::is_whitespace),
-        "it has more than one word"
+        "the file must contain a single line without spaces"
     );
     Ok(line.to_owned())
 }

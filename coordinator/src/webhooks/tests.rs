@@ -99,7 +99,11 @@ fn long_text_is_cut_between_escapes() {
 fn errors_about_settings_show_neither_address_nor_secret() {
     for (url, secret, expected) in [
         ("hooks.example/hidden", "", "begins with https://"),
-        ("https://a/hidden\nhttps://b", "", "more than one word"),
+        (
+            "https://a/hidden\nhttps://b",
+            "",
+            "a single line without spaces",
+        ),
         ("https://a/hidden", "whsec_hidden", "no valid key"),
     ] {
         let (_folder, config) = config(url, secret);

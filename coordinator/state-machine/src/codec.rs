@@ -43,13 +43,15 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"CVYSTATE";
 /// An encoding or decoding error. `subject` names the value, e.g. "a command".
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("{subject} has more than the {max_bytes} bytes that it may have")]
+    #[error("{subject} exceeds the limit of {max_bytes} bytes")]
     TooLarge {
         subject: &'static str,
         max_bytes: u64,
     },
     /// The leading bytes identify another kind of value.
-    #[error("these bytes are no {subject}: they begin with {found:02x?}, not with {expected:02x?}")]
+    #[error(
+        "cannot decode {subject}: the data begins with {found:02x?} instead of {expected:02x?}"
+    )]
     WrongKind {
         subject: &'static str,
         found: Vec<u8>,
@@ -57,7 +59,7 @@ pub enum CodecError {
     },
     /// The value was written by another build.
     #[error(
-        "{subject} has format {found}, this build reads format {supported}: start this replica with the build that wrote it"
+        "{subject} has format {found}, but this build reads format {supported}: start this replica with the build that wrote it"
     )]
     UnsupportedFormat {
         subject: &'static str,
@@ -67,7 +69,7 @@ pub enum CodecError {
     /// The state needs a newer build.
     #[error(transparent)]
     BuildTooOld(#[from] BuildTooOld),
-    #[error("{subject} can't be read: {source}; it is damaged, or of a newer build than this one")]
+    #[error("{subject} can't be read: {source}; it is damaged, or was written by a newer build")]
     Malformed {
         subject: &'static str,
         source: rmp_serde::decode::Error,

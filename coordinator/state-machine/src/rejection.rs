@@ -32,7 +32,7 @@ pub enum Rejection {
     UnknownJob { job: JobId },
     #[error("there is no node {node}")]
     UnknownNode { node: NodeId },
-    #[error("job {job} has no worker {worker}: it has {workers}")]
+    #[error("job {job} has no worker {worker} (number of workers: {workers})")]
     UnknownWorker {
         job: JobId,
         worker: WorkerId,
@@ -52,17 +52,17 @@ pub enum Rejection {
     },
     #[error(transparent)]
     Range(InvalidRange),
-    #[error("the job requires {labels} labels, and a node has at most {MAX_LABELS}")]
+    #[error("the job requires {labels} labels, but a node can have at most {MAX_LABELS}")]
     TooManyRequirements { labels: usize },
     #[error("job {job} changed before it could be resized: its size is {size}")]
     StaleResize { job: JobId, size: u32 },
-    #[error("command {given} of client {client_id} is older than its last one, {newest}")]
+    #[error("request {given} from client {client_id} is older than its latest request ({newest})")]
     StaleSequence {
         client_id: String,
         given: u64,
         newest: u64,
     },
-    #[error("{open} jobs are open, which is the limit: wait for one to end or cancel one")]
+    #[error("too many unfinished jobs (limit: {open}): wait for one to end or cancel one")]
     TooManyOpenJobs { open: usize },
     #[error("job {job} has already ended ({phase})")]
     JobOver { job: JobId, phase: PhaseName },
@@ -72,9 +72,9 @@ pub enum Rejection {
     JobRemoved { job: JobId },
     #[error("a command runs with a fixed number of workers, and can't be resized; {PORTING_HINT}")]
     CommandNotResizable,
-    #[error("job {job} would lose its work: only a command with --resumable can be paused")]
+    #[error("job {job} can't be paused, because it was not submitted with --resumable")]
     CommandNotResumable { job: JobId },
-    #[error("{user} may use priorities up to {max}: ask an admin to run `convoy limit set`")]
+    #[error("{user} may only use priorities up to {max}: ask an admin to run `convoy limit set`")]
     PriorityNotAllowed { user: UserName, max: Priority },
     #[error("job {job} is {phase}, not {wanted}")]
     WrongPhase {
@@ -88,7 +88,7 @@ pub enum Rejection {
     )]
     JobHasWorkers { job: JobId, workers: usize },
 
-    #[error("{field} has {bytes} bytes, not {min} to {max}")]
+    #[error("{field} must be {min} to {max} bytes long (got {bytes})")]
     TextLength {
         #[serde(rename = "what")]
         field: TextField,
@@ -99,21 +99,21 @@ pub enum Rejection {
         max: usize,
     },
     #[error(
-        "job {job} has {annotations} annotations, the limit is {MAX_ANNOTATIONS}: remove one first"
+        "job {job} has {annotations} annotations (the limit is {MAX_ANNOTATIONS}): remove one first"
     )]
     TooManyAnnotations { job: JobId, annotations: usize },
 
-    #[error("this needs cluster version {needed}, and {committed} is committed")]
+    #[error("this feature needs cluster version {needed} (current version: {committed})")]
     ClusterVersionNeeded {
         needed: ClusterVersion,
         committed: ClusterVersion,
     },
-    #[error("cluster version {given} is lower than the committed one, {committed}")]
+    #[error("cannot downgrade the cluster from version {committed} to {given}")]
     ClusterVersionLower {
         given: ClusterVersion,
         committed: ClusterVersion,
     },
-    #[error("cluster version {given} is unknown to this build, which knows {known} at most")]
+    #[error("this build supports cluster versions up to {known} (got {given})")]
     ClusterVersionUnknown {
         given: ClusterVersion,
         known: ClusterVersion,
@@ -128,17 +128,17 @@ pub enum Rejection {
         needed: ClusterVersion,
     },
     #[error(
-        "{replicas} coordinators are known, the limit is {MAX_REPLICAS}: remove one before coordinator {replica} is added"
+        "cannot add coordinator {replica}: the cluster already has {replicas} coordinators (the limit is {MAX_REPLICAS}); remove one first"
     )]
     TooManyReplicas { replica: ReplicaId, replicas: usize },
 
-    #[error("node {node} has {labels} labels, the limit is {MAX_LABELS}")]
+    #[error("node {node} has {labels} labels (the limit is {MAX_LABELS})")]
     TooManyLabels { node: NodeId, labels: usize },
     #[error(
-        "{nodes} nodes are known and each is alive or has workers, the limit is {MAX_NODES}: node {node} can't be added"
+        "cannot add node {node}: the cluster already has {nodes} nodes in use (the limit is {MAX_NODES})"
     )]
     TooManyNodes { node: NodeId, nodes: usize },
-    #[error("node {node} offers {slots} slots, not 1 to {max}")]
+    #[error("node {node} must have 1 to {max} slots (got {slots})")]
     SlotsOutOfRange {
         node: NodeId,
         slots: u32,
@@ -146,21 +146,21 @@ pub enum Rejection {
         max: u32,
     },
     #[error(
-        "agent incarnation {given} of node {node} was replaced by {current}: two agents use this node id, or an old one came back"
+        "agent incarnation {given} of node {node} was replaced by {current}: two agents use this node id, or an old agent reconnected"
     )]
     AgentReplaced {
         node: NodeId,
         given: AgentIncarnation,
         current: AgentIncarnation,
     },
-    #[error("worker {worker} of job {job} is not gone: it can't be replaced")]
+    #[error("worker {worker} of job {job} can't be replaced while it is still running")]
     #[serde(rename = "WorkerLives")]
     WorkerIsLive { job: JobId, worker: WorkerId },
     #[error("the agent of node {node} is still connected: drain the node and stop its agent first")]
     #[serde(rename = "NodeIsHeard")]
     NodeIsAlive { node: NodeId },
     #[error(
-        "{workers} of node {node} were not evicted yet, though its agent is lost: try again in a few seconds", workers = count_workers(*workers)
+        "node {node} is lost, but still has {workers} to evict: try again in a few seconds", workers = count_workers(*workers)
     )]
     NodeHasWorkers { node: NodeId, workers: usize },
     #[error(
@@ -175,7 +175,7 @@ pub enum Rejection {
     #[error("node {node} is draining: {reason}")]
     NodeDrains { node: NodeId, reason: String },
 
-    #[error("job {job} avoids node {node}: {reason}")]
+    #[error("node {node} is excluded from job {job}: {reason}")]
     #[serde(rename = "NodeIsBarred")]
     NodeIsExcluded {
         job: JobId,
@@ -183,13 +183,13 @@ pub enum Rejection {
         reason: String,
     },
 
-    #[error("{given} slots were given to job {job}, it wants {wanted}")]
+    #[error("wrong number of slots for job {job}: expected {wanted}, got {given}")]
     WrongSlotCount {
         job: JobId,
         given: usize,
         wanted: u32,
     },
-    #[error("node {node} has no slot {slot}: it has {slots}")]
+    #[error("node {node} has no slot {slot} (number of slots: {slots})")]
     NoSuchSlot {
         node: NodeId,
         slot: SlotIndex,
@@ -201,7 +201,7 @@ pub enum Rejection {
         slot: SlotIndex,
         holder: WorkerRef,
     },
-    #[error("slot {slot} of node {node} is named twice")]
+    #[error("slot {slot} of node {node} is listed twice")]
     SlotNamedTwice { node: NodeId, slot: SlotIndex },
 
     #[error("{given} is stale: the current incarnation of that worker is {current}")]
@@ -228,9 +228,7 @@ pub enum Rejection {
         given: Generation,
         current: Generation,
     },
-    #[error(
-        "attempt {given} did not form generation {generation} of job {job}: attempt {formed} did"
-    )]
+    #[error("generation {generation} of job {job} was formed by attempt {formed}, not {given}")]
     WrongAttempt {
         job: JobId,
         generation: Generation,
@@ -250,7 +248,7 @@ pub enum Rejection {
     },
     #[error("generation {planned} of job {job} is already committed and has not started yet")]
     PlannedAlready { job: JobId, planned: Generation },
-    #[error("{given} members were given for job {job}, it wants {wanted}")]
+    #[error("wrong number of workers for job {job}: expected {wanted}, got {given}")]
     WrongMemberCount {
         job: JobId,
         given: usize,
@@ -263,29 +261,29 @@ pub enum Rejection {
         index: usize,
         rank: Rank,
     },
-    #[error("{worker} is named as a member twice")]
+    #[error("{worker} is listed as a member twice")]
     MemberNamedTwice { worker: WorkerRef },
-    #[error("data shard {shard} of {data_shards} has {owners} owners, not 1")]
+    #[error("data shard {shard} of {data_shards} must have exactly one owner (got {owners})")]
     ShardsDoNotTile {
         shard: ShardIndex,
         data_shards: u32,
         owners: usize,
     },
     #[error(
-        "a generation of job {job} can't start at step {given}, before its parent's start {parent_start}"
+        "a generation of job {job} can't start at step {given}: the previous generation started at step {parent_start}"
     )]
     StartBeforeParent {
         job: JobId,
         given: StepIndex,
         parent_start: StepIndex,
     },
-    #[error("job {job} trains on {pinned}, not on {given}")]
+    #[error("dataset mismatch in job {job}: expected {pinned}, got {given}")]
     DatasetDiffers {
         job: JobId,
         given: DatasetFingerprint,
         pinned: DatasetFingerprint,
     },
-    #[error("workers of job {job} must have the canary digest {pinned}, not {given}")]
+    #[error("numerics self-test mismatch in job {job}: expected checksum {pinned}, got {given}")]
     NumericsDiffer {
         job: JobId,
         given: Digest,
@@ -295,21 +293,23 @@ pub enum Rejection {
     NotStarted { job: JobId, generation: Generation },
 
     #[error(
-        "the evaluation after step {step} looked at {given} samples, the test split has {expected}"
+        "the evaluation after step {step} covered {given} samples, but the test split has {expected}"
     )]
     EvaluationIncomplete {
         step: StepIndex,
         given: u64,
         expected: u64,
     },
-    #[error("the evaluation after step {step} has {correct} correct samples out of {samples}")]
+    #[error(
+        "the evaluation after step {step} reports {correct} correct samples out of only {samples}"
+    )]
     EvaluationImpossible {
         step: StepIndex,
         correct: u64,
         samples: u64,
     },
     #[error(
-        "the evaluation after step {step} counted {given} correct samples, the one recorded first {recorded}"
+        "the evaluation after step {step} counted {given} correct samples, but an earlier report counted {recorded}"
     )]
     EvaluationDiffers {
         step: StepIndex,
@@ -319,7 +319,7 @@ pub enum Rejection {
     #[error("the checkpoint of step {step} is the newest of job {job}, which is always kept")]
     NewestCheckpoint { job: JobId, step: StepIndex },
     #[error(
-        "the epoch that ended after step {step} took {} samples with hash sum {:016x}, another worker reported {} with {:016x}", given.samples,
+        "workers disagree on the epoch that ended after step {step}: one reported {} samples with checksum {:016x}, another {} with {:016x}", given.samples,
         given.hash_sum, recorded.samples, recorded.hash_sum
     )]
     EpochDiffers {
@@ -327,10 +327,10 @@ pub enum Rejection {
         given: EpochSums,
         recorded: EpochSums,
     },
-    #[error("the evaluation after step {given} comes after the one after step {newest}")]
+    #[error("the evaluation of step {given} was reported after that of step {newest}")]
     EvaluationTooLate { given: StepIndex, newest: StepIndex },
 
-    #[error("a checkpoint after step {step} does not belong to generation {generation}: it starts at step {start} and reaches {}", describe_end(*.end))]
+    #[error("a checkpoint after step {step} does not belong to generation {generation}, which starts at step {start} and reaches {}", describe_end(*.end))]
     CheckpointOutside {
         step: StepIndex,
         generation: Generation,
@@ -338,7 +338,7 @@ pub enum Rejection {
         end: Option<StepIndex>,
     },
     #[error(
-        "the checkpoint after step {step} has {given} slices, generation {generation} has {members} members: rank {rank} has {slices}, not 1"
+        "the checkpoint after step {step} must have one slice per rank, but rank {rank} has {slices} (total slices: {given}, workers in generation {generation}: {members})"
     )]
     SlicesIncomplete {
         step: StepIndex,
@@ -363,7 +363,9 @@ pub enum Rejection {
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     CopiesDiffer { step: StepIndex, nodes: Vec<NodeId> },
-    #[error("a checkpoint after step {step} is committed with weights {committed}, not {given}")]
+    #[error(
+        "weights checksum mismatch for the checkpoint of step {step}: expected {committed}, got {given}"
+    )]
     CheckpointDiffers {
         step: StepIndex,
         given: Digest,

@@ -82,7 +82,7 @@ pub fn startup_failure(job: &Job) -> Option<String> {
         }
     };
     Some(format!(
-        "no worker could join the job: each exited {} times in a row while starting; worker {id} on node {} last: {description}{hint}",
+        "no worker could join the job: each exited {} times in a row while starting; last error from worker {id} on node {}: {description}{hint}",
         job.failed_starts_after(*id),
         last.node
     ))
@@ -95,8 +95,8 @@ pub fn interruption_failure(job: &Job, id: WorkerId) -> Option<String> {
     let node = &job.workers.get(&id)?.node;
     (times >= MAX_INTERRUPTED_STARTS).then(|| {
         format!(
-            "worker {id} lost its node {times} times while starting, last node {node}; check whether loading the job \
-             uses up the nodes' memory, then run `convoy resume {}`",
+            "worker {id} lost its node {times} times while starting (most recently node {node}); \
+             check whether loading the job uses up the nodes' memory, then run `convoy resume {}`",
             job.id
         )
     })

@@ -193,7 +193,7 @@ impl fmt::Display for ClusterVersion {
 /// The committed version is newer than this build. The replica would diverge if it continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cluster version {committed} is committed, this build knows {known} at most: start this replica with a newer build"
+    "the cluster is at version {committed}, but this build only supports versions up to {known}: start this replica with a newer build"
 )]
 pub struct BuildTooOld {
     pub committed: ClusterVersion,

@@ -81,7 +81,7 @@ async fn coordinator_with_an_empty_folder_fails_to_start_with_a_hint() {
     let error = group.start(follower).await.unwrap_err();
     assert_mentions(
         &error.to_string(),
-        &["--create-cluster", "must not come back"],
+        &["--create-cluster", "it needs a new id"],
     );
 }
 

@@ -59,14 +59,14 @@ async fn incompatible_coordinator_is_rejected_with_both_values() {
     assert_eq!(
         rejection_message(&group, |introduction| introduction.cluster = other_cluster).await,
         format!(
-            "this is a coordinator of cluster {cluster:016x}, not of {other_cluster:016x}: the name of the cluster differs"
+            "cluster name mismatch: this coordinator belongs to cluster {cluster:016x}, not {other_cluster:016x}"
         )
     );
     let build = env!("CARGO_PKG_VERSION");
     assert_eq!(
         rejection_message(&group, |introduction| introduction.protocol_version = 7).await,
         format!(
-            "coordinator 4 (build 9.9.9) speaks protocol 7 with other coordinators, this one (build {build}) speaks \
+            "coordinator 4 (build 9.9.9) speaks protocol 7 with other coordinators, but this one (build {build}) speaks \
              {PROTOCOL_VERSION}: use the same version of Convoy for both"
         )
     );
@@ -87,7 +87,10 @@ async fn stream_without_an_introduction_is_refused() {
     let group = Group::start_three().await;
     let status = introduce(&group, 1, None).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
-    assert_eq!(status.message(), "a stream begins with an introduction");
+    assert_eq!(
+        status.message(),
+        "protocol error: a stream must begin with an introduction"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ async fn replace(
 fn assert_address_mismatch(group: &Group, error: &Status, id: u64, requested: u64) {
     let (registered, requested) = (group.endpoint(id), group.endpoint(requested));
     let expected =
-        format!("coordinator {id} is a member at {registered} already, not at {requested}: ");
+        format!("coordinator {id} is already a member at {registered}, not at {requested}. ");
     assert_mentions(&error.message(), &[&expected]);
 }
 
@@ -103,7 +103,7 @@ async fn learner_can_replace_another_only_at_its_registered_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_coordinator_cannot_be_removed_or_replaced() {
     let group = with_a_learner().await;
-    let expected = "there is no coordinator 9, there are 1, 2, 3, 4";
+    let expected = "there is no coordinator 9 (current coordinators: 1, 2, 3, 4)";
     let error = remove(&group, UNKNOWN_ID).await.unwrap_err();
     assert_mentions(&error.message(), &[expected]);
     for new in [1, 5] {
@@ -121,7 +121,7 @@ async fn removal_is_idempotent_and_the_id_cannot_be_reused() {
     let remaining: Vec<u64> = (1..=3).filter(|id| *id != removed).collect();
     wait_for_voters(&group, &remaining).await;
     remove(&group, removed).await.unwrap();
-    let expected = format!("there was a coordinator {removed} before");
+    let expected = format!("id {removed} belonged to an earlier coordinator");
     let error = add(&group, removed, removed).await.unwrap_err();
     assert_mentions(&error.message(), &[&expected]);
     let error = replace(&group, other, removed, removed).await.unwrap_err();

@@ -258,7 +258,7 @@ async fn node_and_worker_act_only_as_themselves_until_the_node_is_revoked() {
     let cluster = SecuredCluster::start(false).await;
     assert_contains(
         open_agent(&cluster, &cluster.node("n2")).await.unwrap_err(),
-        "that of node n2, not of n1",
+        "issued to node n2, not to n1",
     );
     let mut agent = open_agent(&cluster, &cluster.node("n1")).await.unwrap();
     submit(&cluster, &cluster.user("one", "member").await).await;

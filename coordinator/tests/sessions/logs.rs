@@ -112,8 +112,7 @@ async fn missing_log_or_unreachable_node_is_reported_with_the_reason() {
         .await;
     });
     let error = result.await.unwrap_err();
-    let expected =
-        "node n1 has no log of worker 0 of job talk-1 (incarnation 1) to show: it was removed";
+    let expected = "the log of worker 0 of job talk-1 (incarnation 1) is not available on node n1: it was removed";
     assert!(error.ends_with(expected), "{error}");
 
     // The agent disconnects while the request is in flight.

@@ -440,7 +440,7 @@ async fn port_in_use_fails_with_a_hint() {
     assert!(matches!(error, StartError::AddressInUse { .. }));
     let error = error.to_string();
     for setting in [
-        "`listen` in its configuration file",
+        "`listen` in the coordinator's configuration file",
         "--listen of `convoy run`",
     ] {
         assert!(error.contains(setting), "{error}");

@@ -197,11 +197,11 @@ async fn coordinator_refuses_the_keys_of_a_step_that_it_is_not_at_and_new_peers(
     let refused = v1::accounts_client::AccountsClient::new(cluster.connect(&peer).await)
         .install_authority(v1::InstallAuthorityRequest { authority })
         .await;
-    assert_contains(refused.unwrap_err(), "another step");
+    assert_contains(refused.unwrap_err(), "not at the same stage");
     let accounts = AccountsClient::new(cluster.caller(&peer));
     assert_contains(
         accounts.reserve_coordinator().await.unwrap_err(),
-        "is rotated",
+        "is being rotated",
     );
 }
 

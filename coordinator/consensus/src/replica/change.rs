@@ -91,7 +91,9 @@ impl<D: Disk> Replica<D> {
             Err(error) => return Err(error),
         }
         if to == self.config.id || !self.members.is_voter(to) {
-            let reason = format!("replica {to} is no other voter, so it cannot become leader");
+            let reason = format!(
+                "cannot transfer leadership to replica {to}: the target must be a voter other than the current leader"
+            );
             return Err(ProposalError::InvalidChange { reason });
         }
         self.raw.transfer_leader(to.0);

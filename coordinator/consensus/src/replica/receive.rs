@@ -180,7 +180,7 @@ impl<D: Disk> Replica<D> {
             && message.index > last_index
         {
             let reason = format!(
-                "it acknowledges entry {}, and the leader's log ends with {last_index}",
+                "it acknowledges entry {}, but the leader's log ends at entry {last_index}",
                 message.index
             );
             return Err(MessageError::Malformed { from, reason });

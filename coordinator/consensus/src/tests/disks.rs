@@ -206,11 +206,11 @@ fn folder_is_created_once_and_belongs_to_one_replica() {
     drop(TestReplica::create(shared(), config(1, 1, limits()), &ids(3)).unwrap());
     check(
         TestReplica::create(shared(), config(1, 2, limits()), &ids(3)).err(),
-        "holds replica 1 already",
+        "already holds replica 1",
     );
     check(
         TestReplica::open(shared(), config(2, 3, limits())).err(),
-        "belongs to replica 1 of cluster 000000000000004d, and the configuration says replica 2",
+        "belongs to replica 1 of cluster 000000000000004d, but the configuration specifies replica 2",
     );
 }
 
@@ -222,5 +222,5 @@ fn corrupt_storage_id_file_is_rejected() {
     let error = TestReplica::open(Arc::new(disk), config(1, 2, limits()))
         .err()
         .unwrap();
-    assert!(error.to_string().contains("its checksum is"), "{error}");
+    assert!(error.to_string().contains("checksum mismatch"), "{error}");
 }

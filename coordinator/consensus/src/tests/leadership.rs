@@ -334,7 +334,7 @@ fn oversized_command_is_rejected() {
     let proposal_error = &group.member(1).rejected[&proposal];
     assert_eq!(
         proposal_error.to_string(),
-        "the command has 2032 bytes, 1000 are allowed"
+        "the request is too large: 2032 bytes (the limit is 1000)"
     );
 }
 
@@ -402,16 +402,16 @@ fn invalid_configuration_error_names_the_values() {
     check(|config| config.id = ReplicaId(0), "positive");
     check(
         |config| config.heartbeat_ticks = 6,
-        "election_ticks is 6 and heartbeat_ticks 6",
+        "election_ticks (6) is too low for heartbeat_ticks (6)",
     );
-    check(|config| config.heartbeat_ticks = 0, "heartbeat_ticks is 0");
+    check(|config| config.heartbeat_ticks = 0, "heartbeat_ticks must");
     let too_large = |config: &mut crate::ReplicaConfig| {
         config.limits = ReplicaLimits {
             max_entry_bytes: 100_000,
             ..config.limits
         };
     };
-    check(too_large, "max_entry_bytes is 100000");
+    check(too_large, "max_entry_bytes (100000)");
     check(
         |config| config.id = ReplicaId(4),
         "replica 4 is not among the voters",

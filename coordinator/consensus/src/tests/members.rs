@@ -123,19 +123,22 @@ fn invalid_changes_are_rejected_with_the_reason() {
     );
     check(
         Promote(ReplicaId(9)),
-        "a new replica is added as a learner first",
+        "a new replica must be added as a learner first",
     );
     check(
         Remove(ReplicaId(9)),
         "replica 9 does not belong to the cluster",
     );
-    check(Remove(ReplicaId(1)), "replica 1 leads: transfer leadership");
+    check(
+        Remove(ReplicaId(1)),
+        "replica 1 is the leader: transfer leadership",
+    );
     check(
         Replace {
             remove: ReplicaId(1),
             promote: ReplicaId(4),
         },
-        "replica 1 leads",
+        "replica 1 is the leader",
     );
 }
 

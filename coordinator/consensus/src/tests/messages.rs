@@ -54,28 +54,28 @@ fn snapshot(voters: &[u64], learners: &[u64]) -> Body {
 #[test]
 fn malformed_messages_are_refused_and_change_nothing() {
     let cases: [(u64, Body, &str); 13] = [
-        (0, append(4, 2, &[]), "its term is 0"),
-        (u64::MAX, append(4, 2, &[]), "its term is"),
+        (0, append(4, 2, &[]), "must not be 0"),
+        (u64::MAX, append(4, 2, &[]), "is out of range"),
         (
             2,
             append(4, 2, &[1]),
-            "entry 5 has term 1 after one of term 2",
+            "entry 5 has term 1, which must be between the previous entry's term (2)",
         ),
         (
             2,
             append(4, 2, &[2, 3]),
-            "entry 6 has term 3 after one of term 2, in a message of term 2",
+            "entry 6 has term 3, which must be between the previous entry's term (2) and the message's term (2)",
         ),
         (2, append(u64::MAX, 2, &[]), "index or term too large"),
-        (2, append(9, 0, &[2]), "entry 9 before its own has term 0"),
-        (2, append(9, 0, &[]), "entry 9 before its own has term 0"),
+        (2, append(9, 0, &[2]), "entry (9) has the invalid term 0"),
+        (2, append(9, 0, &[]), "entry (9) has the invalid term 0"),
         (2, snapshot(&[], &[2]), "its snapshot is invalid"),
         (2, snapshot(&[1, 2], &[2]), "its snapshot is invalid"),
         (2, snapshot(&[0, 1], &[2]), "its snapshot is invalid"),
         (
             2,
             Body::ReadIndex(v1::ReadIndex { read: Bytes::new() }),
-            "it names no read",
+            "request id is missing",
         ),
         (
             2,
@@ -129,19 +129,19 @@ fn invalid_envelope_is_rejected_with_a_specific_error() {
     };
     check(
         |message| message.cluster = 78,
-        "cluster 000000000000004e came to cluster 000000000000004d",
+        "cluster 000000000000004e, but this is cluster 000000000000004d",
     );
     check(
         |message| message.to = 3,
-        "a message for replica 3 came to replica 2",
+        "a message for replica 3, but this is replica 2",
     );
-    check(|message| message.from = 2, "another replica 2");
+    check(|message| message.from = 2, "another replica with id 2");
     check(|message| message.from = 0, "its sender is 0");
     check(
         |message| message.birth = 5,
-        "replica 1 has another folder than before (birth 0000000000000005",
+        "replica 1 was replaced: got storage id 0000000000000005",
     );
-    check(|message| message.body = None, "it has no body");
+    check(|message| message.body = None, "body is missing");
 }
 
 #[test]

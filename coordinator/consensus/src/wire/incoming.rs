@@ -28,7 +28,7 @@ pub(crate) enum IncomingMessage {
 pub(crate) fn from_wire(message: v1::RaftMessage) -> Result<IncomingMessage, String> {
     let body = message
         .body
-        .ok_or("it has no body, or one of a newer release")?;
+        .ok_or("the message body is missing, or comes from a newer release")?;
     let header = MessageHeader {
         from: message.from,
         to: message.to,
@@ -37,10 +37,10 @@ pub(crate) fn from_wire(message: v1::RaftMessage) -> Result<IncomingMessage, Str
     // raft-rs treats a message of term 0 as local. Read requests are exempt because they carry no
     // term.
     if header.term == 0 && !matches!(body, Body::ReadIndex(_) | Body::Refusal(_)) {
-        return Err("its term is 0".to_owned());
+        return Err("the Raft term must not be 0".to_owned());
     }
     if header.term > MAX_INDEX {
-        return Err(format!("its term is {}", header.term));
+        return Err(format!("Raft term {} is out of range", header.term));
     }
     let mut storage_ids = Vec::new();
     let converted = match body {
@@ -107,7 +107,7 @@ impl MessageHeader {
         // end of its log.
         if append.previous_index > 0 && append.previous_term == 0 {
             return Err(format!(
-                "entry {} before its own has term 0",
+                "the preceding log entry ({}) has the invalid term 0",
                 append.previous_index
             ));
         }
@@ -117,7 +117,7 @@ impl MessageHeader {
             let entry_index = append.previous_index + 1 + offset as u64;
             if entry.term < term || entry.term > message.term {
                 return Err(format!(
-                    "entry {entry_index} has term {} after one of term {term}, in a message of term {}",
+                    "entry {entry_index} has term {}, which must be between the previous entry's term ({term}) and the message's term ({})",
                     entry.term, message.term
                 ));
             }
@@ -233,7 +233,7 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
 
 fn with_read_context(mut message: Message, read: Bytes) -> Result<Message, String> {
     if read.is_empty() {
-        return Err("it names no read".to_owned());
+        return Err("the read request id is missing".to_owned());
     }
     let entry = Entry {
         data: read,

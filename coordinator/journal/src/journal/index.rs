@@ -63,7 +63,7 @@ impl LogIndex {
         if !(first..=next).contains(&at.index) {
             let index = at.index;
             return Some(format!(
-                "entry {index} does not follow the log, which takes entries {first} to {next}"
+                "entry {index} is out of sequence: expected an index from {first} to {next}"
             ));
         }
         let previous_term = self.term_at(at.index - 1)?;
@@ -222,8 +222,8 @@ mod tests {
         let mut log = log_with_terms(&[1, 1, 2]);
         log.restart(at(1, 1), 3);
         for (invalid, expected) in [
-            (at(5, 2), "takes entries 2 to 4"),
-            (at(1, 2), "takes entries 2 to 4"),
+            (at(5, 2), "an index from 2 to 4"),
+            (at(1, 2), "an index from 2 to 4"),
             (at(4, 1), "below its predecessor's 2"),
         ] {
             let reason = log.append_error(invalid).unwrap();

@@ -176,21 +176,21 @@ pub(super) fn parse(segment: &[u8], offset: usize, seed: u32) -> ParseOutcome<'_
         return if rest.iter().all(|byte| *byte == 0) {
             ParseOutcome::Zero
         } else {
-            ParseOutcome::Invalid("too few bytes for a record are left")
+            ParseOutcome::Invalid("a record is truncated")
         };
     };
     if header.iter().all(|byte| *byte == 0) {
         return ParseOutcome::Zero;
     }
     if checksum(seed, offset, header) != u32_at(header, 20) {
-        return ParseOutcome::Invalid("the checksum of a record's header is wrong");
+        return ParseOutcome::Invalid("checksum mismatch in a record's header");
     }
     let length = to_usize(u64::from(u32_at(header, 0)));
     let Some(payload) = body.get(..length) else {
-        return ParseOutcome::Invalid("a record reaches beyond the segment's end");
+        return ParseOutcome::Invalid("a record extends past the end of the segment");
     };
     if crc32c::crc32c(payload) != u32_at(header, 16) {
-        return ParseOutcome::Invalid("the checksum of a record's payload is wrong");
+        return ParseOutcome::Invalid("checksum mismatch in a record's payload");
     }
     let Some(record) = Record::decode(header[4], payload) else {
         return ParseOutcome::Invalid(

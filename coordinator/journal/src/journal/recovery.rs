@@ -59,7 +59,9 @@ pub(super) fn open<D: Disk>(
 /// the file beyond the length in its header.
 fn check_seal_fits(name: &str, active_tail: &ActiveTail) -> Result<(), JournalError> {
     if (active_tail.offset + SEAL_BYTES) as u64 > active_tail.header.length_bytes {
-        let reason = format!("its records leave no room for its seal of {SEAL_BYTES} bytes");
+        let reason = format!(
+            "its records overlap the {SEAL_BYTES} bytes reserved for the end-of-segment marker"
+        );
         return Err(JournalError::corrupt(
             name,
             active_tail.offset as u64,
@@ -157,7 +159,7 @@ fn plan_recovery(
     // A snapshot may replace uncommitted entries, but must agree with committed ones.
     if !matches_log && meta.index <= commit.max(start.index) {
         let reason = format!(
-            "it ends with entry {} of term {}, and the log has another committed entry there",
+            "it ends with entry {} of term {}, which conflicts with the committed entry in the log",
             meta.index, meta.term
         );
         let name = snapshots::name(meta.position());
@@ -215,8 +217,9 @@ fn sync_and_open<D: Disk>(
     } = replayed;
     let name = segment::name(active_tail.header.sequence);
     if let Some(file) = files.last_mut() {
-        tail::erase(file, active_tail.offset, active_tail.torn_bytes)
-            .map_err(|source| JournalError::fatal("zero the torn tail of", &name, source))?;
+        tail::erase(file, active_tail.offset, active_tail.torn_bytes).map_err(|source| {
+            JournalError::fatal("erase the incomplete write at the end of", &name, source)
+        })?;
     }
     for file in &mut files {
         file.sync()

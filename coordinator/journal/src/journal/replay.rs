@@ -264,7 +264,7 @@ impl Replayer {
         JournalError::Corrupt {
             file: name.to_owned(),
             offset: offset as u64,
-            reason: format!("{found}, and what comes after it shows that it was durable"),
+            reason: format!("{found}, in data that had already been synced to disk"),
             entries: (last_lost_index >= first).then_some((first, last_lost_index)),
         }
     }

@@ -131,7 +131,7 @@ impl Header {
         }
         let checksum = checksum(bytes);
         if checksum != u32_at(bytes, 12) {
-            let reason = "the checksum of the segment's header is wrong";
+            let reason = "checksum mismatch in the segment's header";
             return Err(JournalError::corrupt(name, 0, reason));
         }
         let header = Self::decode_fields(bytes);
@@ -167,7 +167,7 @@ impl Header {
     fn check_matches_file(&self, name: &str, length_bytes: u64) -> Result<(), JournalError> {
         if parse_sequence(name) != Some(self.sequence) {
             let reason = format!(
-                "it says it is {}: it was renamed",
+                "the file was renamed: its header identifies it as {}",
                 super::segment::name(self.sequence)
             );
             return Err(JournalError::corrupt(name, 16, reason));

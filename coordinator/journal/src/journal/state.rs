@@ -48,7 +48,7 @@ impl LogState {
         if header.hard_state != self.hard_state {
             return Err((
                 48,
-                "its hard state differs from that at the end of the previous segment",
+                "its Raft state (term, vote and commit index) does not match the end of the previous segment",
             ));
         }
         if (header.start, header.last) != (self.log_index.start(), self.log_index.last()) {
@@ -94,7 +94,7 @@ impl LogState {
                     || (keeps_suffix && *last != log_end)
                 {
                     return Err(format!(
-                        "a new start at {} up to {last} does not fit a log from {log_start} to {log_end}",
+                        "a record trims the log to entries {} to {last}, but the log spans {log_start} to {log_end}",
                         start.index
                     ));
                 }
@@ -103,7 +103,7 @@ impl LogState {
                     && log_term != start.term
                 {
                     return Err(format!(
-                        "a new start at {} has term {}, where the log has {log_term}",
+                        "a record trims the log at entry {} with term {}, but that entry has term {log_term}",
                         start.index, start.term
                     ));
                 }

@@ -92,7 +92,7 @@ pub(super) fn decode_header_len(name: &str, head: &[u8]) -> Result<usize, Journa
     let max_length = FIXED_HEADER_BYTES + MAX_MEMBERS * 8;
     if !(FIXED_HEADER_BYTES..=max_length).contains(&length) {
         let reason = format!(
-            "its header would have {length} bytes, {FIXED_HEADER_BYTES} to {max_length} are possible"
+            "the header must be {FIXED_HEADER_BYTES} to {max_length} bytes long (got {length})"
         );
         return Err(JournalError::corrupt(name, 16, reason));
     }
@@ -106,7 +106,7 @@ pub(super) fn decode_header(
 ) -> Result<(SnapshotMeta, u32), JournalError> {
     let checksum = header_checksum(header);
     if checksum != u32_at(header, 12) {
-        let reason = "the checksum of the snapshot's header is wrong";
+        let reason = "checksum mismatch in the snapshot's header";
         return Err(JournalError::corrupt(name, 0, reason));
     }
     let mut ids = header[FIXED_HEADER_BYTES..]
@@ -127,7 +127,8 @@ pub(super) fn decode_header(
     };
     let Position { index, term } = meta.position();
     if super::parse_position(name) != Some(meta.position()) {
-        let reason = format!("it says it ends with entry {index} of term {term}: it was renamed");
+        let reason =
+            format!("the file was renamed: its header is for entry {index} of term {term}");
         return Err(JournalError::corrupt(name, 24, reason));
     }
     Ok((meta, checksum))

@@ -56,7 +56,7 @@ impl<D: Disk> SnapshotReader<D> {
         let mut trailer = [0; TRAILER_BYTES];
         read_exactly(&file, end, &mut trailer).map_err(read_error)?;
         let Some(trailer) = Trailer::decode(&trailer, seed) else {
-            let reason = "it does not end with a trailer: it was cut, or its end is damaged";
+            let reason = "the trailer is missing: the file is truncated, or its end is damaged";
             return Err(JournalError::corrupt(&name, end, reason));
         };
         if trailer.file_bytes(header_bytes) != length {
@@ -113,7 +113,7 @@ impl<D: Disk> SnapshotReader<D> {
         let length = to_usize(u64::from(u32_at(&head, 0)));
         let remaining = self.trailer.payload_bytes - self.progress.payload_bytes;
         if length == 0 || length > MAX_CHUNK_BYTES || length as u64 > remaining {
-            return Err(self.corruption_error("the length of a chunk is wrong"));
+            return Err(self.corruption_error("a chunk has an invalid length"));
         }
         self.chunk.resize(length, 0);
         let payload_offset = self.offset + CHUNK_HEADER_BYTES as u64;
@@ -121,7 +121,7 @@ impl<D: Disk> SnapshotReader<D> {
         let checksum = format::chunk_checksum(self.seed, self.progress.chunks, &self.chunk);
         if checksum != u32_at(&head, 4) {
             self.chunk.clear();
-            return Err(self.corruption_error("the checksum of a chunk is wrong"));
+            return Err(self.corruption_error("checksum mismatch in a chunk"));
         }
         self.offset = payload_offset + length as u64;
         self.progress.payload_bytes += length as u64;

@@ -111,7 +111,7 @@ fn every_missing_file_is_refused() {
         damaged.remove(&name).unwrap();
         let error = recover(&damaged).unwrap_err().to_string();
         assert!(
-            error.contains("missing") || error.contains("no snapshot"),
+            error.contains("missing") || error.contains("no readable snapshot"),
             "{name}: {error}"
         );
     }

@@ -31,7 +31,7 @@ fn low_space_is_reported_while_the_reserve_is_still_unused() {
     assert_eq!(space.reserve_bytes, 512);
     assert_eq!(
         space.to_string(),
-        "512 bytes are free on the disk of the data folder, writes are refused below 1500"
+        "only 512 bytes are free on the disk of the data folder; writes are refused below 1500 bytes"
     );
 }
 
@@ -50,7 +50,7 @@ fn full_disk_uses_the_reserve_then_fails_until_space_is_freed() {
     assert!(
         space
             .to_string()
-            .contains("of the reserve of 512 bytes 0 are left"),
+            .contains("the emergency reserve of 512 bytes has 0 bytes left"),
         "{space}"
     );
 

@@ -92,7 +92,7 @@ fn longest_entry_fits_and_one_byte_more_is_refused() {
     assert!(
         error
             .to_string()
-            .contains("entry 4 has 825 bytes, 824 are allowed"),
+            .contains("entry 4 is too large: 825 bytes (the limit is 824)"),
         "{error}"
     );
     let (_, recovered) = open(&disk).unwrap();
@@ -307,12 +307,11 @@ type Operation = fn(&mut Log) -> Result<(), JournalError>;
 #[test]
 fn invalid_calls_are_rejected_and_change_nothing() {
     let cases: [(&str, Operation); 14] = [
+        ("is out of sequence: expected an index from 1 to 6", |log| {
+            log.append(None, &[entry(7, 3)], true)
+        }),
         (
-            "does not follow the log, which takes entries 1 to 6",
-            |log| log.append(None, &[entry(7, 3)], true),
-        ),
-        (
-            "entry 3 is committed (3 are) and cannot be replaced",
+            "entry 3 is committed and cannot be replaced (the commit index is 3)",
             |log| log.append(None, &[entry(3, 3)], true),
         ),
         ("entry 6 has term 1, below its predecessor's 2", |log| {
@@ -339,10 +338,10 @@ fn invalid_calls_are_rejected_and_change_nothing() {
         ("cannot follow HardState", |log| {
             log.append(Some(hard_state(3, 1, 2)), &[], true)
         }),
-        ("entries to 3 are committed", |log| {
+        ("entries up to 3 are committed", |log| {
             log.restart_after(at(2, 2))
         }),
-        ("entries to 3 are committed", |log| {
+        ("entries up to 3 are committed", |log| {
             log.restart_after(at(3, 9))
         }),
         ("an entry that no snapshot contains", |log| {

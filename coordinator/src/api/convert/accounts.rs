@@ -18,7 +18,7 @@ pub(in crate::api) fn account_change(
 ) -> Result<AccountChange, Status> {
     let expiry = |token: &v1::NewToken| Some(now_unix_s + token.lifetime_s?.min(MAX_LIFETIME_S));
     Ok(
-        match change.ok_or_else(|| invalid("change", "none that this version knows"))? {
+        match change.ok_or_else(|| invalid("change", "missing, or unknown to this version"))? {
             Change::AddUser(token) => AccountChange::AddUser {
                 user: User {
                     role: parse("role", &token.role)?,
@@ -35,7 +35,7 @@ pub(in crate::api) fn account_change(
                 role: parse("role", &token.role)?,
                 token_hash: parse("token_hash", &token.token_hash)?,
                 expires_unix_s: expiry(&token)
-                    .ok_or_else(|| invalid("lifetime_s", "a join token needs one"))?,
+                    .ok_or_else(|| invalid("lifetime_s", "required for a join token"))?,
             }),
             Change::RevokeJoinTokens(_) => AccountChange::RevokeJoinTokens,
             Change::RevokeNode(node) => AccountChange::RevokeNode {

@@ -74,7 +74,7 @@ pub(in crate::api) fn node_id(text: String) -> Result<NodeId, Status> {
 pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello, Status> {
     let Some(FromAgent::Hello(hello)) = message.report else {
         return Err(Status::invalid_argument(
-            "an agent's session begins with its hello",
+            "protocol error: an agent's session must begin with a hello message",
         ));
     };
     Ok(AgentHello {
@@ -110,7 +110,9 @@ fn withheld(message: v1::Withheld) -> Option<WithheldSlots> {
 pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentReport, Status> {
     Ok(match message.report.ok_or_else(unknown_report)? {
         FromAgent::Hello(_) => {
-            return Err(Status::invalid_argument("a second hello in one session"));
+            return Err(Status::invalid_argument(
+                "protocol error: received a second hello message in one session",
+            ));
         }
         FromAgent::Heartbeat(heartbeat) => AgentReport::Heartbeat {
             load: heartbeat.load.map(load::parse),
@@ -142,7 +144,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
 pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHello, Status> {
     let Some(FromWorker::Hello(hello)) = sizes::checked(message)? else {
         return Err(Status::invalid_argument(
-            "a worker's session begins with its hello",
+            "protocol error: a worker's session must begin with a hello message",
         ));
     };
     Ok(WorkerHello {
@@ -180,7 +182,9 @@ fn worker_heartbeat(heartbeat: v1::Heartbeat) -> WorkerReport {
 pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerReport, Status> {
     Ok(match sizes::checked(message)?.ok_or_else(unknown_report)? {
         FromWorker::Hello(_) => {
-            return Err(Status::invalid_argument("a second hello in one session"));
+            return Err(Status::invalid_argument(
+                "protocol error: received a second hello message in one session",
+            ));
         }
         FromWorker::Heartbeat(heartbeat) => worker_heartbeat(heartbeat),
         FromWorker::Stopped(stopped) => WorkerReport::Stopped {
@@ -355,7 +359,7 @@ fn digest_with_length(length: usize, bytes: Vec<u8>) -> Result<Digest, Status> {
         return Ok(Digest(bytes));
     }
     Err(Status::invalid_argument(format!(
-        "malformed message: a digest of {} bytes instead of {length}",
+        "malformed message: a digest must be {length} bytes long (got {})",
         bytes.len()
     )))
 }

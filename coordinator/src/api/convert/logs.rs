@@ -45,7 +45,7 @@ pub(super) fn outcome(outcome: Outcome) -> Result<Result<LogPart, String>, Statu
     };
     if part.bytes.len() > MAX_LOG_PART_BYTES {
         return Err(Status::invalid_argument(format!(
-            "a part of a log has {} bytes, which exceeds the limit of {MAX_LOG_PART_BYTES}",
+            "a log chunk has {} bytes, which exceeds the limit of {MAX_LOG_PART_BYTES}",
             part.bytes.len()
         )));
     }

@@ -52,7 +52,7 @@ fn script_fingerprint(wire: v1::ScriptFingerprint) -> Result<ScriptFingerprint, 
         || names.any(|name| name.len() > MAX_FINGERPRINT_NAME_BYTES)
     {
         return Err(Status::invalid_argument(format!(
-            "a script's fingerprint has at most {MAX_FINGERPRINT_FILES} files and {MAX_FINGERPRINT_VERSIONS} versions, with names of at most {MAX_FINGERPRINT_NAME_BYTES} bytes"
+            "a worker's list of script dependencies is limited to {MAX_FINGERPRINT_FILES} files and {MAX_FINGERPRINT_VERSIONS} versions, with names of at most {MAX_FINGERPRINT_NAME_BYTES} bytes"
         )));
     }
     let files = wire.files.into_iter().map(|file| {

@@ -22,7 +22,7 @@ pub(super) fn checked(message: v1::WorkerReport) -> Result<Option<Report>, Statu
     };
     match message.encoded_len() {
         bytes if bytes > limit => Err(Status::invalid_argument(format!(
-            "malformed message: a worker's report has {bytes} bytes, at most {limit} are allowed"
+            "malformed message: a worker's report has {bytes} bytes, but at most {limit} are allowed"
         ))),
         _ => Ok(message.report),
     }

@@ -41,7 +41,7 @@ pub(in crate::api) fn parse_losses_query(
 ) -> Result<FolderQuery, Status> {
     let part = request.part.unwrap_or_default();
     if part.file.len().max(part.list_after.len()) > MAX_NAME_BYTES {
-        let reason = format!("a file name has at most {MAX_NAME_BYTES} bytes");
+        let reason = format!("a file name must be at most {MAX_NAME_BYTES} bytes long");
         return Err(Status::invalid_argument(reason));
     }
     Ok(FolderQuery {

@@ -42,14 +42,14 @@ pub(super) async fn livez(State(api): State<Api>) -> (StatusCode, String) {
     match timeout(HEALTH_TIMEOUT, api.status(request)).await {
         Ok(Ok(status)) => {
             let id = status.into_inner().id;
-            (StatusCode::OK, format!("coordinator {id} lives\n"))
+            (StatusCode::OK, format!("coordinator {id} is healthy\n"))
         }
         Ok(Err(error)) => (
             StatusCode::SERVICE_UNAVAILABLE,
             format!("{}\n", error.message()),
         ),
         Err(_) => {
-            let text = format!("nothing moved for {HEALTH_TIMEOUT:?}\n");
+            let text = format!("the coordinator did not respond within {HEALTH_TIMEOUT:?}\n");
             (StatusCode::SERVICE_UNAVAILABLE, text)
         }
     }
@@ -66,12 +66,12 @@ pub(super) async fn readyz(State(api): State<Api>) -> (StatusCode, String) {
     match status.leader {
         None => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "no leader is known: an election is under way, or there is no majority\n".to_owned(),
+            "no leader is known: an election is under way, or no majority of the coordinators is reachable\n".to_owned(),
         ),
         Some(_) if lag > MAX_APPLY_LAG => {
-            let text = format!("{lag} entries behind what is committed\n");
+            let text = format!("this coordinator is {lag} entries behind the committed log\n");
             (StatusCode::SERVICE_UNAVAILABLE, text)
         }
-        Some(leader) => (StatusCode::OK, format!("coordinator {leader} leads\n")),
+        Some(leader) => (StatusCode::OK, format!("coordinator {leader} is the leader\n")),
     }
 }

@@ -80,7 +80,7 @@ pub(super) struct NewId {
 /// job.
 #[utoipa::path(
     post, path = "/v1/jobs", tag = "jobs",
-    params(TomlJob, ("Idempotency-Key" = Option<String>, Header, description = "Names this submission")),
+    params(TomlJob, ("Idempotency-Key" = Option<String>, Header, description = "A unique key for safe retries")),
     request_body(content((NewJob = "application/json"), (String = "application/toml"))),
     responses((status = 201, body = NewId), ErrorResponses)
 )]
@@ -276,7 +276,7 @@ impl FromRequestParts<Api> for Requester {
         let key = key.and_then(|key| key.to_str().ok()).unwrap_or_default();
         if key.is_empty() {
             return Err(ApiError::invalid(
-                "the Idempotency-Key is not visible ASCII",
+                "the Idempotency-Key header must contain only visible ASCII characters",
             ));
         }
         let caller = api.caller(&parts.extensions)?;

@@ -244,7 +244,7 @@ pub(super) fn acquire_stream_permit(
     let permit = Arc::clone(streams).try_acquire_owned();
     permit.map_err(|_| {
         ApiError::busy(format!(
-            "{MAX_STREAMS} streams are open here already: ask another coordinator"
+            "too many open event streams (the limit is {MAX_STREAMS}): use another coordinator"
         ))
     })
 }

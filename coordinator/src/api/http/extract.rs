@@ -55,7 +55,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
         let bytes = Bytes::from_request(request, state).await;
         let bytes = bytes.map_err(|error| match error.into_response().status() {
             StatusCode::PAYLOAD_TOO_LARGE => ApiError::payload_too_large(MAX_BODY_BYTES),
-            _ => ApiError::invalid("the body is incomplete"),
+            _ => ApiError::invalid("the request body is incomplete"),
         })?;
         Ok(Self { media_type, bytes })
     }

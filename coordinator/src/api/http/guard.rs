@@ -147,7 +147,7 @@ impl AccessGuard {
             || address.is_ok_and(|address| address.to_canonical().is_loopback());
         if self.requires_local_host && !is_loopback {
             return Err(ApiError::forbidden(format!(
-                "{host:?} is not a name of this machine, and other hosts are rejected without a cluster key: use 127.0.0.1 or localhost"
+                "host {host:?} is not allowed: without a cluster key, only local requests are accepted; use 127.0.0.1 or localhost"
             )));
         }
         Ok(())

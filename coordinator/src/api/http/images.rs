@@ -140,8 +140,9 @@ pub(super) async fn image(
         return Err(ApiError::not_found(sentences.join("; ")));
     };
     let bytes = download(&api, &job, source).await?;
-    check_png(&bytes)
-        .map_err(|error| Status::failed_precondition(format!("{subject} is not shown: {error}")))?;
+    check_png(&bytes).map_err(|error| {
+        Status::failed_precondition(format!("{subject} can't be shown: {error}"))
+    })?;
     let headers = [(CONTENT_TYPE, "image/png"), (CACHE_CONTROL, CACHING)];
     Ok((headers, bytes).into_response())
 }
@@ -208,7 +209,7 @@ async fn list_node(
         }
     }
     Err(Status::failed_precondition(format!(
-        "node {node} has over {MAX_LISTED_IMAGES} images, which are left out: delete some, or list later ones with `from_step`"
+        "the images on node {node} are not listed, because there are over {MAX_LISTED_IMAGES}: delete some, or list later ones with `from_step`"
     )))
 }
 

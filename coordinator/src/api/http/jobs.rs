@@ -331,7 +331,7 @@ pub(super) async fn log(
     let entry = entry.ok_or_else(|| {
         let workers = workers.len();
         ApiError::not_found(format!(
-            "job {job} has no worker {worker}, it has {workers}"
+            "job {job} has no worker {worker} (number of workers: {workers})"
         ))
     })?;
     let request = v1::ReadLogRequest {

@@ -70,23 +70,23 @@ fn register_coordinator(registry: &mut Registry, status: &v1::StatusReply, is_le
     };
     set_gauge(
         "coordinator_leads",
-        "1 where this coordinator leads",
+        "1 if this coordinator is the leader",
         is_leader.into(),
     );
     set_gauge(
         "coordinator_knows_leader",
-        "1 where some leader is known",
+        "1 if a leader is known",
         status.leader.is_some().into(),
     );
     set_gauge("raft_term", "Elections so far", status.term);
     set_gauge(
         "raft_commit_index",
-        "Newest entry that is committed",
+        "Index of the last committed log entry",
         status.commit,
     );
     set_gauge(
         "raft_applied_index",
-        "Newest entry that the state contains",
+        "Index of the last applied log entry",
         status.applied,
     );
     set_gauge(
@@ -94,7 +94,7 @@ fn register_coordinator(registry: &mut Registry, status: &v1::StatusReply, is_le
         "Newest entry in the newest snapshot",
         status.snapshot_index,
     );
-    set_gauge("raft_log_bytes", "The log on disk", status.log_bytes);
+    set_gauge("raft_log_bytes", "Log size on disk", status.log_bytes);
     set_gauge(
         "cluster_version",
         "The committed cluster version",
@@ -137,7 +137,7 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
     }
     withheld.register(registry);
     registry.register("nodes", "Nodes by state", by_state);
-    registry.register("slots", "Slots of nodes that are there", slots);
+    registry.register("slots", "Total slots on live nodes", slots);
     registry.register("slots_used", "Slots that workers hold", used);
     Ok(())
 }
@@ -188,7 +188,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
         .iter()
         .filter(|job| has_ended_recently(job))
         .for_each(|job| evaluation_metrics.add(job));
-    registry.register("jobs", "Jobs that are not over, by state", by_state);
+    registry.register("jobs", "Unfinished jobs, by state", by_state);
     evaluation_metrics.register(registry);
     training.register(registry);
     data_waits.register(registry);
@@ -281,7 +281,7 @@ impl EvaluationMetrics {
     fn register(self, registry: &mut Registry) {
         let help = "Each metric of the newest evaluation, by split";
         registry.register("job_evaluation", help, self.metrics);
-        let help = "Share of right answers in the newest evaluation";
+        let help = "Accuracy in the most recent evaluation";
         registry.register("job_test_accuracy_ratio", help, self.accuracy);
     }
 }

@@ -81,7 +81,7 @@ impl ApiError {
     }
 
     pub(super) fn payload_too_large(max_bytes: usize) -> Self {
-        let detail = format!("the body has more than {max_bytes} bytes");
+        let detail = format!("the request body exceeds the limit of {max_bytes} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     }
 

@@ -45,7 +45,7 @@ impl AgentSecrets {
         };
         if node != claimed {
             return Err(Status::permission_denied(format!(
-                "the certificate is that of node {node}, not of {claimed}: set node_id = \"{node}\", or run `convoy join` with --name {claimed}"
+                "the certificate was issued to node {node}, not to {claimed}: set node_id = \"{node}\", or run `convoy join` with --name {claimed}"
             )));
         }
         Ok(Some(Self {
@@ -174,7 +174,11 @@ pub(super) fn convert_with_run_key(
     Box::pin(directives.map(|directive| {
         let mut message = convert::worker_directive(directive?);
         if let Some(ring_key) = ring_key_field(&mut message) {
-            let no_key = |error| Status::internal(format!("cannot generate a ring's key: {error}"));
+            let no_key = |error| {
+                Status::internal(format!(
+                    "cannot generate an encryption key for the workers: {error}"
+                ))
+            };
             *ring_key = KEY.as_ref().map_err(no_key)?.0.to_vec();
         }
         Ok(message)

@@ -102,7 +102,7 @@ fn not_sent_error(
             unreachable_reason(&node, cluster)
         }
         CallSendError::Busy => format!("its agent is already injecting {MAX_IN_FLIGHT} faults"),
-        CallSendError::QueueFull => "its agent's directive queue is full".to_owned(),
+        CallSendError::QueueFull => "its agent has too many pending requests".to_owned(),
     };
     LeaderError::FaultNotSent { node, reason }
 }

@@ -60,7 +60,7 @@ pub(super) enum ReadTarget {
 }
 
 /// The error with which an older agent, which can only read logs, responds to any other read.
-const OLD_AGENT_ERROR: &str = "malformed message: no worker";
+const OLD_AGENT_ERROR: &str = "malformed message: no worker was specified";
 
 impl ReadTarget {
     fn not_sent_error(
@@ -83,7 +83,7 @@ impl ReadTarget {
                 "the agent of node {node} is already reading {MAX_LOG_READS} files"
             )),
             CallSendError::QueueFull => LeaderError::RetryLater(format!(
-                "the directive queue of the agent of node {node} is full"
+                "the agent of node {node} has too many pending requests"
             )),
         }
     }

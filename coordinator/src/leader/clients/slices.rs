@@ -160,8 +160,8 @@ fn slice_file(query: SliceQuery, cluster: &Cluster) -> Result<SliceFile, LeaderE
         }),
         None => {
             let reason = match checkpoint {
-                Some(_) => "it is not stored there, or has no such part",
-                None => "it is not kept",
+                Some(_) => "the requested checkpoint file is not stored on that node",
+                None => "the job has no such checkpoint",
             };
             let reason = reason.to_owned();
             Err(ReadTarget::Slice { job, step }.read_error(node, reason))

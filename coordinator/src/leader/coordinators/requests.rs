@@ -81,7 +81,8 @@ impl Coordinators {
         }
         if replica == directory.own_id() {
             if self.members.voters.len() == 1 {
-                let reason = format!("{replica} is the last voter");
+                let reason =
+                    format!("coordinator {replica} is the last voter and can't be removed");
                 return reply.send(Err(LeaderError::MembershipChange(reason)));
             }
             // A leader can't remove itself. The client retries at the next leader.
@@ -156,16 +157,16 @@ impl Coordinators {
             }
             let known = known.first();
             let known = known.map_or_else(
-                || "an address that is not known".to_owned(),
+                || "an unknown address".to_owned(),
                 |known| format!("http://{known}"),
             );
             return Err(LeaderError::MembershipChange(format!(
-                "coordinator {replica} is a member at {known} already, not at http://{address}: give its current address to continue an interrupted change, or give a new coordinator an id that has never been used"
+                "coordinator {replica} is already a member at {known}, not at http://{address}. To continue an interrupted change, pass its current address. To add a new coordinator, choose an id that has never been used"
             )));
         }
         if departed.contains(&replica) {
             return Err(LeaderError::MembershipChange(format!(
-                "there was a coordinator {replica} before, and an id is not used again: give the new one an id that has never been used"
+                "id {replica} belonged to an earlier coordinator and can't be reused: choose an id that has never been used"
             )));
         }
         Ok(())
@@ -198,7 +199,7 @@ impl Coordinators {
         let member_list: Vec<String> = ids.iter().map(ReplicaId::to_string).collect();
         let member_list = member_list.join(", ");
         LeaderError::MembershipChange(format!(
-            "there is no coordinator {replica}, there are {member_list}"
+            "there is no coordinator {replica} (current coordinators: {member_list})"
         ))
     }
 }

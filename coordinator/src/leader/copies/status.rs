@@ -35,7 +35,7 @@ impl<L: Log> Leader<L> {
     pub(in crate::leader) fn duplicate_run_warning(&self, job: &Job) -> Option<String> {
         let address = self.copies.uploads.duplicate_run(job)?;
         Some(format!(
-            "another run continues the same training, in {address}; cancel one of the two, unless you want both"
+            "another run is continuing the same training in {address}; cancel one of the two, unless you want both"
         ))
     }
 
@@ -93,7 +93,9 @@ impl<L: Log> Leader<L> {
     /// expendable.
     pub(in crate::leader) fn drain_waits_for(&self, node: &NodeId) -> Option<String> {
         if !self.leadership.is_leader() {
-            return Some("only the leader knows whether its files are copied".to_owned());
+            return Some(
+                "the status of its file copies is only available from the leader".to_owned(),
+            );
         }
         let mut pending = CheckpointList::default();
         for (job, shortfall) in self.shortfalls_on(node) {
@@ -146,8 +148,8 @@ impl<L: Log> Leader<L> {
                 reason = Some(obstacle);
             }
         }
-        let checkpoints =
-            reason.map(|reason| format!("{last_copies} would be lost with its disk: {reason}"));
+        let checkpoints = reason
+            .map(|reason| format!("{last_copies} would be lost with the node's disk: {reason}"));
         let all = checkpoints.into_iter().chain(self.inputs.would_lose(node));
         all.reduce(|checkpoints, inputs| format!("{checkpoints}; {inputs}"))
     }

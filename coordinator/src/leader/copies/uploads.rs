@@ -27,7 +27,7 @@ use crate::leader::sessions::{SessionId, Sessions};
 /// Marks the note of a job whose folder lacks older checkpoints.
 const WITHOUT_STEPS: &str = ", still without steps";
 
-/// A new leader, as that of a resumed run, has no sessions until the agents have connected.
+/// How long agents get to connect to a new leader, such as that of a resumed run.
 const RECONNECT_GRACE_MS: u64 = 10_000;
 
 /// The generations of checkpoints, by step.
@@ -177,7 +177,9 @@ impl BucketState {
             .get_or_insert(now.plus_ms(RECONNECT_GRACE_MS));
         if is_unreadable || now >= *deadline {
             let step = missing.key.step;
-            self.problem = Some(format!("no connected node can read step {step}"));
+            self.problem = Some(format!(
+                "no connected node can read the checkpoint of step {step}"
+            ));
         }
     }
 

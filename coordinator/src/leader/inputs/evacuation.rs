@@ -117,7 +117,9 @@ impl Inputs {
         let at_risk = self.evacuations.get(node)?.at_risk.as_ref()?;
         let lost = at_risk.describe()?;
         let obstacle = &at_risk.obstacle;
-        Some(format!("{lost} would be lost with its disk: {obstacle}"))
+        Some(format!(
+            "{lost} would be lost with the node's disk: {obstacle}"
+        ))
     }
 
     /// What only this lost node may have. Scans all jobs.

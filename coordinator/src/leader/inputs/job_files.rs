@@ -27,7 +27,9 @@ impl Inputs {
             return Some(self.why_unavailable(node, round).to_owned());
         };
         if round.cluster.version() < ClusterVersion::FILE_COPIES {
-            return Some("some coordinators are too old for such copies: upgrade them".to_owned());
+            return Some(
+                "some coordinators are too old to copy job files: upgrade them".to_owned(),
+            );
         }
         let is_staying = |other: &&NodeId| self.is_staying(other, round.cluster, round.sessions);
         let staying = || self.stores.keys().filter(is_staying);
@@ -77,8 +79,8 @@ impl Inputs {
             Some(agent) if agent.offer.copies_address.is_empty() => {
                 "its agent can't listen on its copy_port"
             }
-            Some(_) if self.copies_job_files(node) => "its store has too many inputs to list",
-            Some(_) => "its agent is too old for such copies: upgrade it",
+            Some(_) if self.copies_job_files(node) => "the node stores too many uploads to list",
+            Some(_) => "its agent is too old to copy job files: upgrade it",
         }
     }
 

@@ -231,7 +231,7 @@ impl ActivityTracker {
                 .all(|observed| observed.stalled_ms() >= timeout_ms) =>
             {
                 let reason = format!(
-                    "all workers waited for each other after step {} for {}",
+                    "deadlock: all workers waited for each other after step {} for {}",
                     longest_waiter.activity.position.step,
                     stall_time(longest_waiter)
                 );

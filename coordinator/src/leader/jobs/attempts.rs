@@ -115,8 +115,9 @@ impl LiveJob {
         let since = *attempts.since.get_or_insert(cx.now);
         attempts.current = Some(FormationAttempt::new(attempt, input, since));
         // Whatever the outcome, the previous generation can't continue.
-        self.recovery
-            .mark_broken(format!("its members were stopped for attempt {attempt}"));
+        self.recovery.mark_broken(format!(
+            "the workers were stopped to regroup (attempt {attempt})"
+        ));
         tracing::info!(job = %cx.job.id, %attempt, workers = workers.len(), "attempt begins");
         cx.invalidate_view();
         for worker in workers {
@@ -275,7 +276,7 @@ pub(super) fn explain(job: &Job, error: &FormationError) -> String {
         return error.to_string();
     }
     format!(
-        "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command. A streamed object that was uploaded again also counts, even with the same bytes: `convoy fork {}` continues with the current data",
+        "{error}. A job that resumes from a bucket scans its dataset again. If files were added, move them elsewhere and repeat the command. Uploading a streamed object again also counts as a change, even with the same bytes. `convoy fork {}` continues with the current data",
         job.id
     )
 }

@@ -131,7 +131,7 @@ impl LiveJob {
         tracing::info!(%worker, %attempt, "no such attempt is in progress");
         let has_left = attempt > cx.job.newest_attempt() && cx.job.last_member(worker).is_some();
         if has_left && cx.survives_worker_loss() {
-            let reason = format!("its members were stopped for attempt {attempt}");
+            let reason = format!("the workers were stopped to regroup (attempt {attempt})");
             self.on_generation_broken(cx, reason);
         }
     }
@@ -191,7 +191,7 @@ impl LiveJob {
         reason: String,
     ) {
         tracing::warn!(%worker, reason, "a worker failed");
-        // The signal that stops it also ends a script's subprocesses, which causes errors.
+        // Errors are expected from a stopping worker: the signal also ends its subprocesses.
         if cx.is_evicted(worker) {
             return;
         }

@@ -150,7 +150,7 @@ impl LiveJob {
         let Some(reports) = collect_reports(cx, worker, (generation, step), report, states) else {
             return;
         };
-        let subject = format!("the digest of their state after step {step}");
+        let subject = format!("the checksum of the training state after step {step}");
         let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
         match find_mismatch(cx.job, subject, digests) {
             None => self
@@ -179,7 +179,7 @@ impl LiveJob {
         else {
             return;
         };
-        let subject = format!("their results for data shard {shard} in step {step}");
+        let subject = format!("the result for data shard {shard} in step {step}");
         let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
         let mismatch = find_mismatch(cx.job, subject, digests);
         let inconsistent = reports.iter().filter(|(_, report)| {

@@ -15,15 +15,15 @@ use super::JobContext;
 use super::activity::ActivityTracker;
 use crate::config::ms;
 
-/// A smaller share is not worth a change of the spec.
+/// Below this share of time spent waiting for data, no change to the spec is suggested.
 const MIN_SHARE_FOR_ADVICE: f64 = 0.1;
 
 #[derive(Debug, Default)]
 pub(super) struct DataWaits {
-    /// Of the workers that wait for a store.
+    /// One entry per worker that is waiting for a data store.
     reasons: BTreeMap<WorkerRef, String>,
     last_reported_at: Option<MonotonicTime>,
-    /// Cached, because it takes parsing the spec.
+    /// Cached, because computing it requires parsing the spec.
     advice: OnceLock<&'static str>,
 }
 
@@ -94,7 +94,7 @@ fn advice(job: &Job) -> &'static str {
     };
     match images.stream {
         true => {
-            "raise training.data_threads; if downloads are the limit, raise data.cache_mb, pack the images with `convoy data pack`, or use a store closer to the nodes"
+            "raise training.data_threads; if downloads are the bottleneck, raise data.cache_mb, pack the images with `convoy data pack`, or use a store closer to the nodes"
         }
         false => "raise training.data_threads, or pack the images with `convoy data pack`",
     }

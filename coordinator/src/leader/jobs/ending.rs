@@ -88,7 +88,7 @@ impl Ending {
         }
         Some(Command::EvictWorker {
             worker: late.worker.clone(),
-            reason: format!("it had not finished {waited} after the others"),
+            reason: format!("it was still running {waited} after the other workers finished"),
         })
     }
 
@@ -138,10 +138,13 @@ impl LiveJob {
         }
         let detail = match last {
             None => format!(
-                "{} of its slices were reported",
+                "the workers reported {} of its parts as written",
                 self.results.max_reported_parts()
             ),
-            Some(last) => format!("its manifest in {} was not reported", last.key.folder),
+            Some(last) => format!(
+                "no worker reported writing its manifest in {}",
+                last.key.folder
+            ),
         };
         Some(format!(
             "the final checkpoint was not complete within {waited} of the last step: {detail}"

@@ -32,7 +32,7 @@ pub(super) fn evict_suspect(job: &Job) -> Option<Command> {
     let (worker, count) = suspicion.top_suspect(|worker| live(worker).is_some())?;
     let worker = live(worker)?;
     let reason = format!(
-        "its neighbours could not reach it {count} times in {failed} attempts to form a generation"
+        "other workers could not reach it {count} times in {failed} attempts to form a group"
     );
     (failed >= MAX_FAILED_ATTEMPTS).then_some(Command::EvictWorker { worker, reason })
 }

@@ -75,7 +75,7 @@ impl ExitErrors {
         workers.retain(|id| is_failing_to_start(job, *id));
         let FailedStart { node, cause } = self.failed_starts.get(workers.first()?)?;
         Some(format!(
-            "{} failed to start repeatedly, last on node {node}: {cause}; fix that node or add another, and the next try will use it",
+            "{} failed to start repeatedly, last on node {node}: {cause}; fix that node or add another, and Convoy will retry automatically",
             format_workers(&workers)
         ))
     }

@@ -49,8 +49,9 @@ impl GpuUsage {
             peak_memory_bytes: self.peak_memory_bytes,
             no_nvlink: (!nodes.is_empty()).then(|| {
                 format!(
-                    "its workers on {} don't use NVLink, because the sandbox hides each one's GPU from the others; \
-                     a job gets NVLink where it starts or resumes with a whole node; or ask an admin to set member_nvlink",
+                    "the workers on {} don't use NVLink, because the sandbox hides each worker's GPU from the \
+                     others. To use NVLink, start or resume the job on a whole node, or ask an admin to set \
+                     member_nvlink",
                     short_list(&nodes)
                 )
             }),

@@ -1,8 +1,8 @@
 //! Acts on workers that send heartbeats but have made no progress for the job's step timeout.
 //!
-//! They are evicted, whether or not others wait for them. If all wait for each other, the group is
-//! re-formed. Hangs that keep a job from getting past a step fail it; a new leader restarts that
-//! count.
+//! A hung worker is evicted, even if no other worker is waiting for it. If the workers are
+//! deadlocked, their group is re-formed instead. The job fails after [`MAX_HANGS`] hangs without
+//! getting past the same step. The count is not replicated, so it resets when the leader changes.
 
 use convoy_common::ids::{Generation, Phase, Position, StepIndex, WorkerRef};
 use convoy_common::script_failure::HANG_MARKER;
@@ -17,15 +17,16 @@ use super::poison::describe_samples;
 use super::stacks::{MAX_EXPLAINED_EVICTIONS, StackReport};
 use super::{JobContext, LiveJob};
 
-/// As for crashes: one or two may be the fault of a node or a file server.
+/// The number of hangs that fails a job. Earlier hangs are retried, because a faulty node or file
+/// server may have caused them.
 const MAX_HANGS: u32 = 3;
 
-/// The generations that have hung since the job last got further.
+/// Counts the generations that hung without getting past `step`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HangCount {
-    /// The completed steps at the first of them.
+    /// The number of completed steps at the first hang.
     step: StepIndex,
-    /// The newest of them.
+    /// The most recent generation that hung.
     generation: Generation,
     count: u32,
 }
@@ -49,7 +50,7 @@ impl HangCount {
     }
 }
 
-/// Workers that are due to be evicted.
+/// The hung workers to evict, and where they stopped making progress.
 struct Hang {
     workers: Vec<WorkerRef>,
     position: Position,
@@ -57,7 +58,8 @@ struct Hang {
 }
 
 impl LiveJob {
-    /// Evicts the workers that hang once their stacks are known, or records that the job fails.
+    /// Collects the stack traces of hung workers, then evicts those workers. Fails the job instead
+    /// if it has hung [`MAX_HANGS`] times.
     pub(super) fn evict_hung(&mut self, cx: &mut JobContext<'_>) -> Vec<Command> {
         let hang = self.awaited_hang(cx).or_else(|| self.hang_of_all(cx));
         let Some(hang) = hang else {
@@ -66,7 +68,8 @@ impl LiveJob {
         let Some(stack_report) = self.locate(cx, &hang.workers) else {
             return Vec::new();
         };
-        // The positions of older workers lag within a step.
+        // Workers of older releases (which can't report stacks) report their position late, so
+        // their hangs don't count towards the limit.
         if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
             let hangs = HangCount::after(self.hangs, hang.position);
             self.hangs = Some(hangs);
@@ -118,13 +121,15 @@ impl LiveJob {
         }
     }
 
-    /// Finds the busy members of a job in which nothing moves, also between two generations.
+    /// If the whole job has made no progress for the step timeout, returns the members that are not
+    /// waiting for another member. Also applies between two generations.
     fn hang_of_all(&self, cx: &JobContext<'_>) -> Option<Hang> {
         let standstill = self.standstill(cx)?;
         if standstill.ms < cx.job.spec.step_timeout_ms()? || standstill.busy.is_empty() {
             return None;
         }
-        // An eviction would lose the state that is being saved. Older workers don't report that.
+        // Don't evict during a checkpoint write, which would lose the state being saved. Workers of
+        // older releases don't report such writes, so they are never evicted here.
         let mut busy = standstill.busy.iter();
         if standstill.waits_for_disk || !busy.all(|worker| cx.reports_stacks(worker)) {
             return None;
@@ -147,7 +152,7 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
     );
     let timeout_s = job.spec.step_timeout_ms().unwrap_or_default() / 1_000;
     let mut advice = format!(
-        "; if the step is expected to take longer than {timeout_s} s, raise elastic.step_timeout_s"
+        "; if the workers are only slow and need more than {timeout_s} s, raise elastic.step_timeout_s"
     );
     if job.restorable_checkpoint(None).is_some() {
         advice += &format!(
@@ -159,7 +164,8 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
     stack_report.explain(&reason, &advice).trim_end().to_owned()
 }
 
-/// The samples of the hung step, if Convoy's readers load them. A script's loaders name their own.
+/// Describes the samples of the hung step, if the job uses Convoy's data readers. A script's own
+/// data loaders report their samples themselves.
 fn reader_samples(job: &Job, hang: &Hang) -> Option<String> {
     let spec = JobSpec::from_json(job.spec.json()).ok()?;
     if spec.data.is_none() || hang.position.phase != Phase::Train {

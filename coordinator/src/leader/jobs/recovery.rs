@@ -181,15 +181,18 @@ impl Recovery {
             let reason = match node.map(|node| &node.state) {
                 // Wait first: if only the agent is silent, the worker will connect soon.
                 Some(NodeState::Lost { reason })
-                    if waited_ms >= heartbeat_timeout_ms && cx.sessions.worker(&worker).is_none() =>
+                    if waited_ms >= heartbeat_timeout_ms
+                        && cx.sessions.worker(&worker).is_none() =>
                 {
                     format!("node {} was lost: {reason}", assigned.node)
                 }
-                Some(NodeState::Lost { .. } | NodeState::Alive) | None if stalled_ms < attach_timeout_ms => {
+                Some(NodeState::Lost { .. } | NodeState::Alive) | None
+                    if stalled_ms < attach_timeout_ms =>
+                {
                     return None;
                 }
                 Some(NodeState::Lost { .. } | NodeState::Alive) | None => format!(
-                    "it did not attach and load the job within {} of its last progress (attach_ms){}",
+                    "it did not connect and load the job: no progress for {} (attach_ms){}",
                     Seconds { ms: stalled_ms },
                     status.map_or_else(String::new, |status| format!(": its agent is {status}"))
                 ),

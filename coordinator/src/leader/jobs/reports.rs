@@ -129,7 +129,7 @@ impl LiveJob {
                 tracing::info!(%worker, refusal = %rejection, "report not used");
             }
             Err(rejection) => {
-                let text = format!("a report of {worker} was refused: {rejection}");
+                let text = format!("the coordinator rejected a report from {worker}: {rejection}");
                 self.record_fault(cx, Cause::CoordinatorDecision(text));
             }
         }

@@ -188,8 +188,9 @@ impl LiveJob {
         };
         let reported_rank = report.slice.rank;
         if rank != reported_rank {
-            let text =
-                format!("{worker} reported a slice of rank {reported_rank}, its rank is {rank}");
+            let text = format!(
+                "internal error: {worker} reported a checkpoint slice of rank {reported_rank}, but its rank is {rank}"
+            );
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         // Agents verify, copy and delete what is in this folder, so it must be the job's own.

@@ -49,7 +49,7 @@ impl LiveJob {
         let gets_slot =
             cx.plan?.job(job)?.target > remaining || replacement_slot_count(cx.cluster, job) > 0;
         let (names, timeout) = (format_workers(&workers), Seconds { ms: timeout_ms });
-        let reason = format!("{names} found no slot within {timeout}");
+        let reason = format!("no slot became free for {names} within {timeout}");
         (!gets_slot).then_some(Resize::Shrink { workers, reason })
     }
 }
@@ -73,7 +73,7 @@ fn release_slow(cx: &JobContext<'_>, worker_set: &WorkerSet, switch: &Switch) ->
         false => (ended, job.size() as usize),
     };
     workers.truncate(available.saturating_sub(job.active_size() as usize));
-    let reason = format!("it replaces the slow {}", format_workers(&workers));
+    let reason = format!("replacing the slow {}", format_workers(&workers));
     (!workers.is_empty()).then_some(Resize::Shrink { workers, reason })
 }
 

@@ -156,7 +156,7 @@ impl LiveJob {
         let process = match &assigned.process {
             WorkerProcess::Assigned => match cx.inputs.status_on(&job.id, node) {
                 Some(status) => format!("its agent is {status}"),
-                None => "its agent did not report its start".to_owned(),
+                None => "its agent has not reported starting the process".to_owned(),
             },
             WorkerProcess::Started { pid, log_path } => {
                 format!("its process {pid} was started; its log is {log_path}")
@@ -165,7 +165,7 @@ impl LiveJob {
             WorkerProcess::Ended(exit_report) => exit_report.description.clone(),
         };
         let timeout = format!(
-            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms)"
+            "worker {worker} on node {node} did not connect and load the job: no progress for {waited} (attach_ms)"
         );
         let advice = format!(
             "; {process}; if it is only slow, raise attach_ms or {}",

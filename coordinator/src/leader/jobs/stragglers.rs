@@ -30,7 +30,7 @@ impl LiveJob {
     ) {
         self.activities.record(worker, activity, cx.now);
         let step = activity.position.step;
-        // Totals of 0 don't show an older build: a newer one may still be filling its cache.
+        // Totals of 0 don't imply an older build: the worker may still be filling its cache.
         let is_old = |worker: &WorkerRef| {
             let session = cx.sessions.worker(worker);
             session.is_some_and(|session| !session.supports_shortcuts && !session.supports_spares)
@@ -76,7 +76,7 @@ impl LiveJob {
             return self.stragglers.replace(window, &chosen);
         }
         self.stragglers
-            .keep(window, &chosen, "that would save too little time");
+            .keep(window, &chosen, "a replacement would save too little time");
         Vec::new()
     }
 

@@ -169,7 +169,7 @@ impl Switch {
         let failed_plans = std::mem::take(&mut self.failed_plans);
         self.suspects.clear();
         let reason = format!(
-            "it prevented the next generation from forming {count} times in {failed_plans} attempts"
+            "it prevented the workers from regrouping {count} times in {failed_plans} attempts"
         );
         let is_joiner = job.is_live(&worker) && !job.was_member(&worker);
         is_joiner.then_some(Command::EvictWorker { worker, reason })

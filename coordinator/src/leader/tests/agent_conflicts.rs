@@ -26,7 +26,7 @@ fn duplicate_of_a_live_agent_is_rejected_with_both_addresses() {
     fixture.advance_ms(2_000, &[0, 1]);
     let error = duplicate.response().unwrap().unwrap_err().to_string();
     assert!(
-        error.starts_with("node n1 has an agent already, which answers at 127.0.0.1")
+        error.starts_with("node n1 already has an agent at 127.0.0.1")
             && error.contains("10.0.0.6:4002"),
         "{error}"
     );

@@ -78,7 +78,7 @@ fn other_results_on_the_same_hardware_are_no_move_even_if_no_listed_file_changed
     let mut fleet = resumed_as(script(2, 1));
     assert_eq!(fleet.job().state(), PhaseName::Failed);
     let reason = fleet.fixture.reason();
-    assert!(reason.contains("a file that it does not pin"), "{reason}");
+    assert!(reason.contains("an unpinned file"), "{reason}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn write_error_on_the_final_checkpoint_is_shown_and_suspends_the_timeout() {
     fixture.advance_ms(limit_ms - 1_000, &[0, 1]);
     assert!(!fixture.reason().ends_with(suffix));
     let is_evicted =
-        |fixture: &mut Fixture<_>| fixture.reason().contains("it had not finished 300");
+        |fixture: &mut Fixture<_>| fixture.reason().contains("it was still running 300");
     assert!(!is_evicted(&mut fixture), "it has all the time again");
     fixture.advance_ms(2_000, &[0, 1]);
     assert!(is_evicted(&mut fixture), "{}", fixture.reason());

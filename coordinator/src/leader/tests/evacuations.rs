@@ -217,7 +217,8 @@ impl Site {
 fn drain_names_the_files_and_why_they_are_not_copied() {
     let mut site = Site::new();
     site.set_drained("n1", true);
-    let expected = format!("{FILES} would be lost with its disk: no other node is available");
+    let expected =
+        format!("{FILES} would be lost with the node's disk: no other node is available");
     assert_eq!(site.would_lose(), expected);
 
     site.connect("n2", InputReport::default());

@@ -12,7 +12,7 @@ use super::leadership::{lose_leadership, win_leadership};
 
 fn mismatch_message() -> String {
     let peer_version = PROTOCOL_VERSION + 1;
-    format!("speaks protocol {peer_version}, this coordinator speaks {PROTOCOL_VERSION}")
+    format!("speaks protocol {peer_version}, but this coordinator speaks {PROTOCOL_VERSION}")
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn transfer_times_out_only_when_it_stalls_and_the_error_shows_its_status() {
     );
     report_staging(&mut fixture, 4, Pins::new());
     fixture.advance_ms(attach_timeout_ms() / 2 + 5_000, &[]);
-    fixture.assert_failed_with(&["its last progress (attach_ms)", STATUS]);
+    fixture.assert_failed_with(&["no progress for", "(attach_ms)", STATUS]);
 }
 
 #[test]

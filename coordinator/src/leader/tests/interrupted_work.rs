@@ -299,7 +299,10 @@ fn member_that_is_not_done_long_after_the_others_is_evicted() {
     assert!(loss_reason(&fixture, 1).is_none());
     fixture.advance_ms(2_000, &[0, 1]);
     let description = loss_reason(&fixture, 1).unwrap();
-    assert!(description.contains("after the others"), "{description}");
+    assert!(
+        description.contains("after the other workers"),
+        "{description}"
+    );
 }
 
 fn loss_reason(fixture: &Fixture<InMemoryLog>, index: u32) -> Option<String> {

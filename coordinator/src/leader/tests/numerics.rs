@@ -206,7 +206,7 @@ fn diverged_member_is_evicted_and_the_job_rolls_back_to_a_verified_checkpoint() 
     report_state_digests(&mut fixture, 20, &[1, 1, 2]);
     let reason = loss_reason(&fixture, 2).unwrap();
     assert!(
-        reason.contains("the digest of their state after step 20 was 0202"),
+        reason.contains("the checksum of the training state after step 20 was 0202"),
         "{reason}"
     );
     assert!(reason.contains("on worker 2 on node n3"), "{reason}");

@@ -84,7 +84,7 @@ fn read_of_an_unretained_checkpoint_is_not_forwarded() {
     fixture.report_completion(Generation(1));
     assert_error(
         &mut read_slice(&mut fixture, slice_query(1)),
-        "it is not kept",
+        "the job has no such checkpoint",
     );
     assert_eq!(take_slice_request(&mut fixture), None);
 }

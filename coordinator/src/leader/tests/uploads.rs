@@ -59,7 +59,11 @@ fn unreadable_copy_is_a_warning_until_a_later_order_uploads_it() {
     let mut fixture = finished();
     for _ in 0..2 {
         let [warning, note] = answer(&mut fixture, Ok(Default::default()));
-        assert!(warning.unwrap().ends_with("can read step 2"));
+        assert!(
+            warning
+                .unwrap()
+                .ends_with("can read the checkpoint of step 2")
+        );
         assert_eq!(note, None);
         fixture.advance_ms(40_000, &[]);
         assert!(!fixture.take_agent_directives().iter().any(is_order));
@@ -81,7 +85,7 @@ fn other_data_in_a_job_with_a_bucket_are_explained_by_added_files() {
         fixture.report_stopped_with_dataset(worker, attempt, dataset(9));
     }
     fixture.advance_ms(100, &[0, 1]);
-    fixture.assert_failed_with(&["files that were added since count too: move them"]);
+    fixture.assert_failed_with(&["If files were added, move them"]);
 }
 
 #[test]
@@ -94,7 +98,11 @@ fn node_gets_time_to_connect_before_its_absence_is_a_warning() {
         fixture.leader.bucket_warning(job)
     };
     assert_eq!(warning_after(2_000), None);
-    assert!(warning_after(20_000).unwrap().ends_with("can read step 2"));
+    assert!(
+        warning_after(20_000)
+            .unwrap()
+            .ends_with("can read the checkpoint of step 2")
+    );
 }
 
 /// The steps that the agent was told to upload since the last call, and `None` for a cancellation.

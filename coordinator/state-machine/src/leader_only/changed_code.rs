@@ -126,13 +126,13 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
     let suspects = if seems_alike {
         "its code or its data"
     } else if is_same_platform(own, kind) {
-        "its data, a file that it does not pin, an installed package or a variable"
+        "its data, an unpinned file, an installed package or an environment variable"
     } else {
         return None;
     };
     let id = &job.id;
     explain_results(job, node, own, kind).or(Some(format!(
-        "job {id} gives different results on node {node}, although the hardware and the versions of the libraries are the same: {suspects} has changed, or its results vary between processes, which `convoy validate` checks; undo the change, or keep it and continue with `convoy fork {id}`"
+        "job {id} gives different results on node {node} with the same hardware and library versions. Either {suspects} has changed, or the script is not deterministic (check with `convoy validate`). Undo the change, or keep it and continue with `convoy fork {id}`"
     )))
 }
 

@@ -150,9 +150,9 @@ impl<'a> HardwareSearch<'a> {
         let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
         let hint = if self.job.spec.needs_same_hardware() {
-            "elastic.same_hardware forbids a move".to_owned()
+            "elastic.same_hardware forbids moving to other hardware".to_owned()
         } else if self.is_move_requested() {
-            "the job will move there unless an untried node matches".to_owned()
+            "the job will move there unless another node turns out to match".to_owned()
         } else if self.leaves_gpus(other_kind) {
             format!("only `convoy resume {id}` moves the job from GPUs to CPUs")
         } else {

@@ -86,7 +86,7 @@ pub enum FormationStep {
 
 /// A late or duplicate reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message_kind} of {worker} for attempt {given} is not used: attempt {current} {stage}")]
+#[error("{message_kind} from {worker} for attempt {given} was ignored: attempt {current} {stage}")]
 pub struct StaleReply {
     message_kind: &'static str,
     worker: WorkerRef,

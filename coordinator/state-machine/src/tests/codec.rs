@@ -98,13 +98,13 @@ fn wrong_kind_format_or_trailing_bytes_are_rejected() {
     let message = error_message(codec::decode_result(&bytes));
     assert_eq!(
         message,
-        "these bytes are no answer: they begin with [43], not with [41]"
+        "cannot decode answer: the data begins with [43] instead of [41]"
     );
     let mut newer = bytes.clone();
     newer[1] = 9;
     let message = error_message(decode_command(&newer));
     assert!(
-        message.starts_with("command has format 9, this build reads format 1"),
+        message.starts_with("command has format 9, but this build reads format 1"),
         "{message}"
     );
     let mut trailing = bytes;
@@ -120,7 +120,7 @@ fn wrong_kind_format_or_trailing_bytes_are_rejected() {
     snapshot[8] = 7;
     let message = error_message(read_snapshot(&snapshot[..]));
     assert!(
-        message.starts_with("state has format 7, this build reads format 1"),
+        message.starts_with("state has format 7, but this build reads format 1"),
         "{message}"
     );
     snapshot[0] = b'X';
@@ -138,7 +138,7 @@ fn snapshot_of_a_newer_cluster_version_is_rejected() {
     assert_eq!(
         message,
         format!(
-            "cluster version {newer} is committed, this build knows {known} at most: start this replica with a newer build"
+            "the cluster is at version {newer}, but this build only supports versions up to {known}: start this replica with a newer build"
         )
     );
 }
@@ -166,7 +166,7 @@ fn command_that_is_too_large_is_not_written() {
     ));
     assert_eq!(
         message,
-        format!("a command has more than the {MAX_COMMAND_BYTES} bytes that it may have")
+        format!("a command exceeds the limit of {MAX_COMMAND_BYTES} bytes")
     );
 }
 

@@ -421,7 +421,7 @@ fn stale_replies_are_ignored() {
     };
     assert_eq!(
         stale.to_string(),
-        "Stopped of worker 0 of job digits-1 (incarnation 1) for attempt 1.0 is not used: attempt 1.1 is stopping its workers"
+        "Stopped from worker 0 of job digits-1 (incarnation 1) for attempt 1.0 was ignored: attempt 1.1 is stopping its workers"
     );
     let early = formation_attempt
         .on_ready(&worker(&scenario.id, 0, 1), attempt(1), digest(1))
@@ -449,7 +449,7 @@ fn overdue_attempt_names_the_missing_workers() {
             .overdue(1_000, MonotonicTime::from_ms(1_500))
             .unwrap()
             .to_string(),
-        "worker 1 of job digits-1 did not stop and report the current step within 1.5 s of attempt 1.1"
+        "worker 1 of job digits-1 did not stop and report the current step within 1.5 s (attempt 1.1)"
     );
 }
 

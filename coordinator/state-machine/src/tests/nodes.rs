@@ -62,7 +62,7 @@ fn node_can_be_removed_once_its_agent_is_lost_and_its_workers_are_evicted() {
     };
     assert_eq!(
         workers(2).to_string(),
-        "2 workers of node a were not evicted yet, though its agent is lost: try again in a few seconds"
+        "node a is lost, but still has 2 workers to evict: try again in a few seconds"
     );
     scenario.assert_rejected(remove(), &workers(2));
     evict(&mut scenario, 0);

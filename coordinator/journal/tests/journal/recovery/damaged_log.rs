@@ -79,50 +79,50 @@ pub(super) const CASES: &[Case] = &[
     case(
         "the record before two that were not synced is damaged",
         || flip_bit(unsynced_log(), &segment_file(1), 300),
-        "log-00000000000000000001.wal is damaged at byte 176: the checksum of a record's payload is wrong, and what comes \
-         after it shows that it was durable, entries 1 to 3 are lost with it",
+        "log-00000000000000000001.wal is damaged at byte 176: checksum mismatch in a record's payload, in data that had \
+         already been synced to disk (entries 1 to 3 are lost)",
     ),
     case(
         "a record was damaged after a later one was synced",
         || flip_bit(standard_log(), &segment_file(3), 200),
-        "log-00000000000000000003.wal is damaged at byte 128: the checksum of a record's payload is wrong, and what comes \
-         after it shows that it was durable, entries 7 to 8 are lost with it",
+        "log-00000000000000000003.wal is damaged at byte 128: checksum mismatch in a record's payload, in data that had \
+         already been synced to disk (entries 7 to 8 are lost)",
     ),
     case(
         "a record's header was damaged after a later one was synced",
         || flip_bit(standard_log(), &segment_file(3), 140),
-        "log-00000000000000000003.wal is damaged at byte 128: the checksum of a record's header is wrong, and what comes \
-         after it shows that it was durable, entries 7 to 8 are lost with it",
+        "log-00000000000000000003.wal is damaged at byte 128: checksum mismatch in a record's header, in data that had \
+         already been synced to disk (entries 7 to 8 are lost)",
     ),
     case(
         "a record was zeroed after a later one was synced",
         || zero_range(standard_log(), &segment_file(3), 128, 368),
-        "log-00000000000000000003.wal is damaged at byte 128: found zeroes instead of a record, and what comes after it \
-         shows that it was durable, entries 7 to 8 are lost with it",
+        "log-00000000000000000003.wal is damaged at byte 128: found zeroes instead of a record, in data that had already \
+         been synced to disk (entries 7 to 8 are lost)",
     ),
     case(
         "a record in a middle segment was damaged",
         || flip_bit(standard_log(), &segment_file(2), 400),
-        "log-00000000000000000002.wal is damaged at byte 368: the checksum of a record's payload is wrong, and what comes \
-         after it shows that it was durable, entries 5 to 6 are lost with it",
+        "log-00000000000000000002.wal is damaged at byte 368: checksum mismatch in a record's payload, in data that had \
+         already been synced to disk (entries 5 to 6 are lost)",
     ),
     case(
         "the last entry of a middle segment and its seal were zeroed",
         || zero_range(standard_log(), &segment_file(2), 608, 1024),
-        "log-00000000000000000002.wal is damaged at byte 608: found zeroes instead of a record, and what comes after it \
-         shows that it was durable, entry 6 is lost with it",
+        "log-00000000000000000002.wal is damaged at byte 608: found zeroes instead of a record, in data that had already \
+         been synced to disk (entry 6 is lost)",
     ),
     case(
         "the hard state in the first segment was damaged",
         || flip_bit(standard_log(), &segment_file(1), 160),
-        "log-00000000000000000001.wal is damaged at byte 128: the checksum of a record's payload is wrong, and what comes \
-         after it shows that it was durable, entries 1 to 3 are lost with it",
+        "log-00000000000000000001.wal is damaged at byte 128: checksum mismatch in a record's payload, in data that had \
+         already been synced to disk (entries 1 to 3 are lost)",
     ),
     case(
         "the seal of a middle segment was damaged",
         || flip_bit(standard_log(), &segment_file(2), 860),
-        "log-00000000000000000002.wal is damaged at byte 848: the checksum of a record's header is wrong, and what comes \
-         after it shows that it was durable",
+        "log-00000000000000000002.wal is damaged at byte 848: checksum mismatch in a record's header, in data that had \
+         already been synced to disk",
     ),
     case(
         "the padding behind a record was damaged: it means nothing",
@@ -132,53 +132,53 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment's magic was damaged",
         || flip_bit(standard_log(), &segment_file(2), 0),
-        "log-00000000000000000002.wal begins with [42, 4f, 4e, 56, 4f, 59, 57, 4c] instead of [43, 4f, 4e, 56, 4f, 59, 57, 4c]: \
-         it is no log segment of Convoy's, or it is damaged",
+        "log-00000000000000000002.wal is damaged or is not a Convoy log segment: it begins with [42, 4f, 4e, 56, 4f, 59, \
+         57, 4c] instead of [43, 4f, 4e, 56, 4f, 59, 57, 4c]",
     ),
     case(
         "a segment is of a later release",
         || edit(standard_log(), &segment_file(3), |bytes| bytes[8] = 2),
-        "log-00000000000000000003.wal has format version 2 and this release reads version 1",
+        "log-00000000000000000003.wal has format version 2, but this release reads version 1",
     ),
     case(
         "a segment's header was damaged",
         || flip_bit(standard_log(), &segment_file(2), 50),
-        "log-00000000000000000002.wal is damaged at byte 0: the checksum of the segment's header is wrong",
+        "log-00000000000000000002.wal is damaged at byte 0: checksum mismatch in the segment's header",
     ),
     case(
         "the newest segment's header was damaged",
         || flip_bit(standard_log(), &segment_file(3), 90),
-        "log-00000000000000000003.wal is damaged at byte 0: the checksum of the segment's header is wrong",
+        "log-00000000000000000003.wal is damaged at byte 0: checksum mismatch in the segment's header",
     ),
     case(
         "a segment was cut at its last record",
         || resize(standard_log(), &segment_file(3), 608),
-        "log-00000000000000000003.wal is 608 bytes long and should be 1024: it was cut or extended from outside",
+        "log-00000000000000000003.wal was truncated or extended: it is 608 bytes long and should be 1024",
     ),
     case(
         "a segment was cut in its header",
         || resize(standard_log(), &segment_file(1), 100),
-        "log-00000000000000000001.wal is 100 bytes long and should be 128: it was cut or extended from outside",
+        "log-00000000000000000001.wal was truncated or extended: it is 100 bytes long and should be 128",
     ),
     case(
         "a segment is empty",
         || resize(standard_log(), &segment_file(3), 0),
-        "log-00000000000000000003.wal is 0 bytes long and should be 128: it was cut or extended from outside",
+        "log-00000000000000000003.wal was truncated or extended: it is 0 bytes long and should be 128",
     ),
     case(
         "a segment is one byte too long",
         || resize(standard_log(), &segment_file(2), 1025),
-        "log-00000000000000000002.wal is 1025 bytes long and should be 1024: it was cut or extended from outside",
+        "log-00000000000000000002.wal was truncated or extended: it is 1025 bytes long and should be 1024",
     ),
     case(
         "the first segment is missing",
         || without_files(standard_log(), &[segment_file(1)]),
-        "log-00000000000000000001.wal is missing, entries 1 to 3 are lost with it",
+        "log-00000000000000000001.wal is missing (entries 1 to 3 are lost)",
     ),
     case(
         "a middle segment is missing",
         || without_files(standard_log(), &[segment_file(2)]),
-        "log-00000000000000000002.wal is missing, entries 1 to 6 are lost with it",
+        "log-00000000000000000002.wal is missing (entries 1 to 6 are lost)",
     ),
     case(
         "the last segment is missing",
@@ -215,7 +215,8 @@ pub(super) const CASES: &[Case] = &[
             disk.put(&segment_file(4), &disk.contents(&segment_file(1)).unwrap());
             without_files(disk, &[])
         },
-        "log-00000000000000000004.wal is damaged at byte 16: it says it is log-00000000000000000001.wal: it was renamed",
+        "log-00000000000000000004.wal is damaged at byte 16: the file was renamed: its header identifies it as \
+         log-00000000000000000001.wal",
     ),
     case(
         "a segment was swapped with another replica's",
@@ -225,8 +226,8 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment was put back from an older copy",
         || with_file_from(standard_log(), &mid_rollover(), &segment_file(2)),
-        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, and what comes after it \
-         shows that it was durable",
+        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, in data that had already \
+         been synced to disk",
     ),
     case(
         "a segment was put back from another history",

@@ -49,8 +49,8 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment has no seal and the next has a record",
         || zero_range(standard_log(), &segment_file(2), 848, 1024),
-        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, and what comes after it \
-         shows that it was durable",
+        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, in data that had already \
+         been synced to disk",
     ),
     case(
         "stopped in initialise before the rename",
@@ -86,12 +86,12 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment is missing that compaction would remove",
         || without_files(with_snapshots(), &[segment_file(1)]),
-        "log-00000000000000000001.wal is missing, entries 1 to 3 are lost with it",
+        "log-00000000000000000001.wal is missing (entries 1 to 3 are lost)",
     ),
     case(
         "the record of a compaction was damaged",
         || flip_bit(compacted_log(), &segment_file(3), 660),
-        "log-00000000000000000002.wal is missing, entries 1 to 6 are lost with it",
+        "log-00000000000000000002.wal is missing (entries 1 to 6 are lost)",
     ),
     case(
         "stopped before a snapshot was renamed",

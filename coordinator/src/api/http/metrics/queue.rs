@@ -94,7 +94,7 @@ impl QueueMetrics {
             Unit::Seconds,
             self.expected_start,
         );
-        let help = "Queued jobs that need more slots than the nodes have that they may use";
+        let help = "Queued jobs that need more slots than their eligible nodes have";
         registry.register("jobs_never_fitting", help, self.never_fitting);
     }
 }

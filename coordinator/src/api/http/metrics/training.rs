@@ -102,9 +102,9 @@ impl TrainingMetrics {
             "Members of the current generation, without spares",
             self.workers,
         );
-        let help = "Steps that a total loss would cost now";
+        let help = "Steps lost if all workers failed now";
         registry.register("job_unsaved_steps", help, self.unsaved_steps);
-        let help = "Training time that a total loss would cost now";
+        let help = "Training time lost if all workers failed now";
         registry.register_with_unit("job_unsaved", help, Unit::Seconds, self.unsaved_seconds);
         let help = "Spare workers that the job should have";
         registry.register("job_spares_wanted", help, self.spares_wanted);
@@ -114,15 +114,14 @@ impl TrainingMetrics {
         registry.register("job_speed_ratio", help, self.speed);
         let help = "Relative speed after one more worker is lost";
         registry.register("job_speed_after_loss_ratio", help, self.speed_after_loss);
-        let help =
-            "What somebody should do something about, such as checkpoints that can't be written";
+        let help = "Warnings that need attention, such as checkpoints that can't be written";
         registry.register("job_warnings", help, self.warnings);
         let help = "1 while a worker can't write a checkpoint";
         registry.register("job_cannot_save", help, self.cannot_save);
         registry.register("job_loss", "Loss of the newest step", self.loss);
         registry.register(
             "job_images_per_second",
-            "Images over all workers",
+            "Total image throughput",
             self.images_per_second,
         );
         registry.register(

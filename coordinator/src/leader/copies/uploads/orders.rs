@@ -16,7 +16,8 @@ use crate::leader::copies::SWEEP_JOBS;
 use crate::leader::proposals::Waiter;
 use crate::leader::{AgentDirective, Leader};
 
-/// A disk may recover, or the copy be repaired. Each retry reads the copy, so they are rare.
+/// An unreadable copy is retried, because its disk may recover or the copy may be repaired. The
+/// interval is long because each retry reads the copy.
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 
 impl<L: Log> Leader<L> {
@@ -73,7 +74,7 @@ impl<L: Log> Leader<L> {
             order.checkpoint != saved
         };
         let is_leaving = |node: &NodeId| !self.cluster.node(node).is_some_and(Node::is_in_service);
-        // A job whose own uploads fail would stop those of others for nothing.
+        // Don't cancel other jobs' uploads for a job whose own uploads are failing.
         let is_blocked = state.problem.is_none()
             && !planner.is_running(&number)
             && holders.iter().all(|node| planner.order(node).is_some());
@@ -136,7 +137,7 @@ impl<L: Log> Leader<L> {
         let record = encode_record(&job.record(masked_spec(job.spec.json()))).ok();
         let Some(record) = record.filter(|record| record.len() <= MAX_RECORD_BYTES) else {
             state.problem = Some(format!(
-                "the job's record exceeds {MAX_RECORD_BYTES} bytes; keep fewer checkpoints"
+                "the job's metadata exceeds {MAX_RECORD_BYTES} bytes; keep fewer checkpoints"
             ));
             return None;
         };

@@ -38,7 +38,7 @@ pub(in crate::leader::jobs) struct StragglerDetector {
     /// Each worker's activity at `window_start`.
     baselines: BTreeMap<WorkerRef, Activity>,
     suspects: BTreeMap<WorkerRef, Suspect>,
-    /// The data shards whose owners were replaced, until that has helped.
+    /// The data shards whose owners were replaced, until the replacement proves to have helped.
     replaced_shards: BTreeMap<ShardIndex, ReplacedShard>,
     /// How often workers were replaced that mostly waited for data. Never reset: a slow store
     /// delays one worker after another, so each replacement would seem to help.
@@ -48,10 +48,10 @@ pub(in crate::leader::jobs) struct StragglerDetector {
 #[derive(Debug)]
 struct Suspect {
     score: u32,
-    /// From its latest slow window.
+    /// Measured in the worker's latest slow window.
     slowness: Slowness,
     is_reported: bool,
-    /// Why it is not replaced.
+    /// Why the worker is not being replaced.
     keep_reason: Option<&'static str>,
 }
 
@@ -265,7 +265,11 @@ impl StragglerDetector {
             let is_due = timing.since == window.generation
                 && self.suspects[&timing.member.worker].score == REPLACEMENT_SCORE;
             if window.is_estimate {
-                self.keep(window, &[index], "the job has workers of an older release");
+                self.keep(
+                    window,
+                    &[index],
+                    "some of the job's workers run an older release",
+                );
             } else if is_futile {
                 self.keep(window, &[index], "earlier replacements did not help");
             } else if is_due {

@@ -10,15 +10,17 @@ use crate::time::Seconds;
 
 /// The hint for workers whose results are not bit-identical. No setting makes CPUs of two vendors
 /// agree.
-const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the same numerics in `convoy --version`: take the other \
-                             nodes out with `convoy drain`, or ask for no more workers than one node has slots";
+const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the same numerics version (see \
+                             `convoy --version`). Exclude the other nodes with `convoy drain`, or request only as \
+                             many workers as fit on one node";
 
 fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
     match first.is_script() {
         // The nodes are alike, and the contrast has the hint.
         true if first.declared == other.declared => String::new(),
-        true => "; the workers of a job need the same versions of Python and its packages, and the same CPU or GPU model: install the \
-                 same on all nodes, or take the others out with `convoy drain`".to_owned(),
+        true => "; the workers of a job need the same versions of Python and its packages, and the same \
+                 CPU or GPU model. Install the same versions on all nodes, or exclude the nodes that \
+                 differ with `convoy drain`".to_owned(),
         false => format!("; {NUMERICS_HINT}"),
     }
 }
@@ -78,7 +80,7 @@ pub enum FormationError {
     },
     #[error("{0}")]
     States(DigestMismatch),
-    #[error("{missing_workers} of job {job} did not {action} within {} of attempt {attempt}", Seconds { ms: *.waited_ms })]
+    #[error("{missing_workers} of job {job} did not {action} within {} (attempt {attempt})", Seconds { ms: *.waited_ms })]
     Overdue {
         job: JobId,
         missing_workers: String,
@@ -108,7 +110,7 @@ pub(super) fn check_same_states<'a>(
     digests: impl Iterator<Item = (WorkerId, &'a Digest)>,
 ) -> Result<(), Box<FormationError>> {
     let reports = digests.filter_map(|(worker, digest)| Some((input.location(worker)?, digest)));
-    let subject = format!("the digest of their state after step {step}");
+    let subject = format!("the checksum of the training state after step {step}");
     match DigestMismatch::detect(&input.job, subject, reports) {
         None => Ok(()),
         Some(mismatch) => Err(Box::new(FormationError::States(mismatch))),

@@ -161,7 +161,7 @@ impl SwitchAttempt {
                 worker: worker.clone(),
                 given: attempt,
                 current: self.attempt,
-                stage: "is prepared beside the running generation",
+                stage: "is being prepared while training continues",
             });
         };
         let was_ready = *is_ready;

@@ -161,7 +161,7 @@ impl fmt::Display for WaitReason {
             ),
             Self::PreviousNodes { nodes } => write!(
                 f,
-                "waiting for slots on {nodes}, where its files are; after `convoy drain` or `convoy forget` it starts elsewhere without them"
+                "waiting for slots on {nodes}, where its files are; to start it elsewhere without those files, use `convoy drain` or `convoy forget`"
             ),
             Self::GrantedToOthers => {
                 f.write_str("waiting for slots: jobs ahead in the queue get the free ones")
@@ -170,7 +170,7 @@ impl fmt::Display for WaitReason {
                 let explanation = if *is_older {
                     "was submitted earlier"
                 } else {
-                    "comes first by quota, priority, fair share or length"
+                    "comes first by quota, priority, fair share or expected run time"
                 };
                 write!(f, "waiting behind job {first}, which {explanation}")
             }

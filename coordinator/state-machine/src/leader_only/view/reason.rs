@@ -126,7 +126,7 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String
 
 fn lost_state_message(job: &Job) -> String {
     format!(
-        "its state is lost: restore a disk that has its checkpoint, or start over with `convoy resume {} --from-start`",
+        "its training state is lost: restore a disk that has its checkpoint, or start over with `convoy resume {} --from-start`",
         job.id
     )
 }
@@ -246,7 +246,7 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
 fn describe_min_members(job: &Job) -> String {
     let workers = pluralize(job.min_members(), "worker");
     if job.min_workers_for_memory() > job.spec.bounds().min_workers {
-        return format!("{workers} to fit its ranks in memory");
+        return format!("{workers} for the job to fit in memory");
     }
     workers
 }
@@ -263,7 +263,7 @@ fn vacant_reason(job: &Job) -> String {
             .filter(|_| assigned.incarnation == worker.incarnation)
     });
     let cause = first.map_or_else(String::new, |cause| format!(" ({cause})"));
-    format!("resuming from step {step} after all workers stopped{cause}")
+    format!("all workers stopped after step {step}{cause}")
 }
 
 fn lost_reason(job: &Job, worker_set: &WorkerSet) -> String {
@@ -341,7 +341,8 @@ fn switch_suffix(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
         ),
         (None, Some(switch_attempt)) => format!("; {}", switch_attempt.describe_wait()),
         (None, None) if job.scheduling.has_fallen && job.active_size() < job.max_workers => {
-            "; scaled down after losing workers, and will scale up when that is faster".to_owned()
+            "; scaled down after losing workers, and will scale up when that speeds up training"
+                .to_owned()
                 + &replacement_suffix(cluster, job, live.plan)
         }
         (None, None) => replacement_suffix(cluster, job, live.plan),
