@@ -204,7 +204,8 @@ impl MaskEncoding<'_> {
         );
         let nearest = unlisted.len() > MAX_LISTED;
         let mut note =
-            "masks are read by the colours of the label map (data.masks.palette)".to_owned();
+            "mask colours are mapped to classes using the label map (data.masks.palette)"
+                .to_owned();
         if nearest {
             let is_far = |rgb: &[u8; 3]| {
                 listed_colours

@@ -27,7 +27,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
     let stats = &PixelStats::new(sampled.filter_map(|index| images.read(files, index).ok()));
     if let Some(range) = value_range(stats).filter(|_| spec.value_range.is_none()) {
         let loss = match spec.has_floats() {
-            true => "are scaled by the range of their type",
+            true => "are scaled by the full range of their data type and may lose contrast",
             false => "are reduced to 8 bits",
         };
         let levels = describe_levels(stats);
@@ -40,7 +40,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         .and_then(|range| without_outliers(stats, range))
     {
         files.audit.warn(format!(
-            "apart from a few outliers, such as hot pixels or missing data, the images use only a small part of data.pixels.value_range and have little contrast: replace the outliers, or set the range to [{low}, {high}]"
+            "the images have little contrast: apart from a few outliers, such as hot pixels or missing data, they use only a small part of data.pixels.value_range. Replace the outliers, or set the range to [{low}, {high}]"
         ));
     }
     if stats.has_more_pages {
@@ -91,7 +91,7 @@ pub(crate) fn suggest_pixels(
     }
     if let Some(colour) = &spec.background {
         notes.push(format!(
-            "images have transparent parts, which become {colour} (data.pixels.background)"
+            "images have transparent parts, which are filled with {colour} (data.pixels.background)"
         ));
     }
     spec

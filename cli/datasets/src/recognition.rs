@@ -262,7 +262,7 @@ fn label_notes(labels: &LabelsSpec) -> Vec<String> {
     let markers = labels.missing_values.as_deref().unwrap_or_default();
     if !markers.is_empty() {
         notes.push(format!(
-            "treated as missing values, not as classes: {} (data.labels.missing_values)",
+            "labels treated as missing values, not as classes: {} (data.labels.missing_values)",
             format_names(markers)
         ));
     }

@@ -30,8 +30,8 @@ pub enum DataError {
     Unlabelled { unlabelled: usize },
     /// Every sample that was tried in a split is broken.
     #[error(
-        "data.on_broken = \"skip\" leaves nothing of the {split} split: {tried} of its {samples} \
-         samples were tried, and all are broken. One is {path:?}: {defect}. Repair the files; \
+        "data.on_broken = \"skip\" would skip the whole {split} split: {tried} of its {samples} \
+         samples were tried, and all are broken. For example, {path:?}: {defect}. Repair the files; \
          `convoy validate` lists them all"
     )]
     AllSkipped {
@@ -55,7 +55,7 @@ pub enum DataError {
     },
     /// A file in `data.folder` is invalid.
     #[error(
-        "{path:?}, of data.folder: {problem}",
+        "{path:?} (in data.folder): {problem}",
         path = redacted_path(.path)
     )]
     FileInFolder {
@@ -65,7 +65,7 @@ pub enum DataError {
     },
     /// `data.folder` does not exist.
     #[error(
-        "data.folder = {path:?}: there is no such folder; it must be the one that {archive} unpacks to, {unpacked}",
+        "data.folder = {path:?}: there is no such folder; set it to the folder {unpacked}, extracted from {archive}",
         path = redacted_path(.path)
     )]
     NoFolder {
@@ -78,7 +78,7 @@ pub enum DataError {
     },
     /// An image file and its label file have different sample counts.
     #[error(
-        "{images_path:?} holds {images} images but {labels_path:?} holds {labels} labels: they do not belong together; \
+        "{images_path:?} holds {images} images but {labels_path:?} holds {labels} labels: the counts must match; \
          check the paths under [data]"
     )]
     CountsDiffer {
@@ -92,7 +92,7 @@ pub enum DataError {
     Images(#[from] ImagesError),
     /// The two splits have images of different shapes.
     #[error(
-        "training images {train_path:?} are {train}, test images {test_path:?} are {test}: one model can't take both; \
+        "training images {train_path:?} are {train}, test images {test_path:?} are {test}: the shapes must match; \
          check the paths under [data]"
     )]
     SplitShapesDiffer {
@@ -102,9 +102,7 @@ pub enum DataError {
         test: ImageShape,
     },
     /// `mean` or `std` does not have one value per channel.
-    #[error(
-        "{key} has {values} values, but the images have {channels} channels: give one value per channel"
-    )]
+    #[error("{key} must have one value per image channel: expected {channels}, got {values}")]
     ChannelsDiffer {
         /// `data.mean` or `data.std`.
         key: &'static str,
@@ -125,8 +123,8 @@ pub enum DataError {
     },
     /// A crop could miss the image altogether.
     #[error(
-        "data.augment.crop_padding = {padding} is not smaller than the sides of the images \
-         ({shape}): a crop could miss the image entirely; lower it"
+        "data.augment.crop_padding = {padding} must be smaller than the height and width of the \
+         images ({shape}), or a crop could miss the image entirely; lower it"
     )]
     CropMissesImage {
         /// Pixels of padding on each side.
@@ -136,17 +134,17 @@ pub enum DataError {
     },
     /// The transform and the dataset have different image shapes.
     #[error(
-        "the transform expects images of {transform}, but the dataset holds images of {dataset}"
+        "image shape mismatch: preprocessing expects {transform}, but the dataset has {dataset}"
     )]
     TransformShapeDiffers {
         transform: ImageShape,
         dataset: ImageShape,
     },
     /// The sample index is out of range.
-    #[error("sample {index} was requested, but there are only {samples}")]
+    #[error("sample index {index} is out of range for a dataset of size {samples}")]
     NoSuchSample { index: usize, samples: usize },
     /// A batch request is out of range.
-    #[error("positions {start}..{end} were requested, but the dataset has only {samples} samples")]
+    #[error("sample positions {start}..{end} are out of range for a dataset of size {samples}")]
     NoSuchPositions {
         /// First position.
         start: u64,
@@ -174,6 +172,6 @@ pub enum DataError {
     #[error("{0}")]
     Interrupted(String),
     /// The pipeline was dropped while the batch was being prepared. Never reaches a caller.
-    #[error("the pipeline was stopped")]
+    #[error("the data loader was stopped")]
     Stopped,
 }

@@ -212,7 +212,7 @@ impl Files {
             return Ok(Some((Arc::clone(existing), name)));
         }
         if self.is_streamed() {
-            let reason = "a tar archive is streamed only as a WebDataset shard; upload its files, or set data.stream = false";
+            let reason = "a tar archive can be streamed only as a WebDataset shard; upload the extracted files, or set data.stream = false";
             return Err(io::Error::other(reason));
         }
         let format = Format::from_path(&path).unwrap_or(Format::Zip);

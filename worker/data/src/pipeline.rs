@@ -318,7 +318,7 @@ impl Queue {
                 None
             }
             Err(panic) => {
-                let operation = "asking for the next request".to_owned();
+                let operation = "scheduling the next batch".to_owned();
                 let error = DataError::Panicked {
                     doing: operation,
                     message: panic_message(&*panic),

@@ -17,7 +17,7 @@ pub enum FileProblem {
     Missing,
     /// The file is missing from the dataset's folder.
     #[error(
-        "the file does not exist; data.folder must be the folder that {archive} unpacks to, {unpacked}"
+        "the file does not exist; data.folder must be the folder {unpacked}, extracted from {archive}"
     )]
     MissingInFolder {
         /// Name of the dataset's archive.
@@ -50,11 +50,11 @@ pub enum FileProblem {
     #[error("cannot decompress: {0}; the file is damaged, download it again")]
     Gzip(#[source] io::Error),
     /// The decompressed file can't be written.
-    #[error("cannot keep the decompressed file: {0}")]
+    #[error("cannot save the decompressed file: {0}")]
     Decompressed(#[source] FileError),
     /// The cached decompressed copy does not match the content of the `.gz`.
     #[error(
-        "it should be the decompressed {gz:?}, but {difference}; delete it so that it is recreated"
+        "it should be a decompressed copy of {gz:?}, but {difference}; delete it so that it is recreated"
     )]
     Stale {
         /// The compressed file.
@@ -63,7 +63,7 @@ pub enum FileProblem {
     },
     /// The file is shorter than an IDX header.
     #[error(
-        "truncated: {actual} bytes are fewer than the {expected} of an IDX header; download it \
+        "truncated: an IDX header needs {expected} bytes, but the file has {actual}; download it \
          again"
     )]
     HeaderTruncated {
@@ -102,14 +102,12 @@ pub enum FileProblem {
         found: u8,
     },
     #[error(
-        "the numbers of its header are in little-endian byte order; IDX has them big-endian: write them with struct.pack(\">I\", ...), \
-         or as \">u4\" of numpy"
+        "its header is little-endian, but IDX requires big-endian: write the header with \
+         struct.pack(\">I\", ...) or the NumPy dtype \">u4\""
     )]
     LittleEndian,
     /// The label file has several values per sample.
-    #[error(
-        "it has {columns} numbers for each sample, but a label is a single number: write the number of each sample's class"
-    )]
+    #[error("it has {columns} numbers for each sample, but a label must be a single class index")]
     LabelColumns { columns: u32 },
     /// The file has four dimensions, but neither the second nor the fourth can be the channel axis.
     #[error(
@@ -131,7 +129,7 @@ pub enum FileProblem {
     NoPixels { height: u32, width: u32 },
     /// The images are implausibly large for this format.
     #[error(
-        "its images are {height} x {width} pixels; sides above {limit} are refused: the header is probably damaged"
+        "its images are {height} x {width} pixels, but the limit is {limit} per side: the header is probably damaged"
     )]
     SideTooLarge {
         height: u32,
@@ -142,7 +140,7 @@ pub enum FileProblem {
     /// The decompressed size exceeds the limit.
     #[error(
         "its header declares {bytes} bytes decompressed; at most {limit} are allowed \
-         {destination}; decompress it yourself and name that file"
+         {destination}; decompress it yourself and use the decompressed file"
     )]
     TooLarge {
         /// Size of the header and samples.
@@ -176,7 +174,7 @@ pub enum FileProblem {
     },
     /// The file ends in the middle of a record.
     #[error(
-        "truncated: {expected} bytes would be {} records of {record_bytes} bytes, but the file \
+        "truncated: expected {expected} bytes ({} records of {record_bytes} bytes), but the file \
          has {actual}; download it again",
         expected / record_bytes
     )]
@@ -189,7 +187,7 @@ pub enum FileProblem {
     },
     /// A label that the format doesn't have.
     #[error(
-        "label {label} of record {record}: {format} has labels 0 to {largest}; the file is damaged or of another format"
+        "label {label} of record {record} is out of range: {format} has labels 0 to {largest}; the file is damaged or of another format"
     )]
     NoSuchLabel {
         /// Index of the first invalid record.
@@ -224,7 +222,7 @@ impl FileProblem {
 
 fn gzip_hint(start: &[u8; 4]) -> &'static str {
     if start.starts_with(&[0x1f, 0x8b]) {
-        "; it is gzip: give it a name that ends in .gz"
+        "; it is gzip-compressed, so add .gz to its name"
     } else {
         ""
     }

@@ -51,7 +51,7 @@ pub(super) fn check(
         return Ok(());
     };
     let reason = format!(
-        "it numbers the classes differently from {other:?}, so labels would be swapped; delete it if it is outdated. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
+        "it numbers the classes differently from {other:?}, so labels would be swapped; delete the outdated file. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
     );
     files.audit.reject_if_new_job(unusable(&file, reason))
 }

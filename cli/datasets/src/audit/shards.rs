@@ -144,7 +144,7 @@ fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
     let info: Value = serde_json::from_str(&text).unwrap_or_default();
     if !info["splits"].is_object() {
         files.audit.warn(format!(
-            "{path:?} is ignored, since it is not JSON with `splits`, so a missing last shard would go unnoticed; correct or delete it"
+            "{path:?} is ignored, since it is not JSON with a `splits` object. Without it, a missing last shard can't be detected; correct or delete the file"
         ));
     }
     let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));

@@ -196,7 +196,7 @@ fn note_unused_labels(table: &TableProfile, is_class: bool, part: &mut DatasetPa
     let other_columns = unused_label_columns(table, &part.labels_spec);
     if !other_columns.is_empty() {
         part.notes.push(format!(
-            "other labels may be in {}; select them with --column",
+            "unused columns that may contain labels: {}; select them with --column",
             format_names(&other_columns)
         ));
     }
@@ -322,7 +322,7 @@ pub(crate) fn embedded_parts(
     // `TaskFit` is ordered best first, so this means that no part is usable.
     if table.types.has_images() && parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
-            "the split {} is skipped, because it has no labels or the same label in every row; if that label is correct, set data.test to this split and remove data.test_share, or pass it to `convoy evaluate --data`",
+            "the split {} is skipped, because it has no labels or the same label in every row. If that label is correct, set data.test to this split and remove data.test_share, or pass the split to `convoy evaluate --data`",
             quote_path(&template.path)
         ));
     }

@@ -73,7 +73,10 @@ fn read_config(survey: &Survey<'_>, path: &Path) -> Option<YoloConfig> {
         .and_then(|config| config.check_spaces().map(|()| config));
     if let Err(error) = &config {
         // A recorded error is not reported if the user's flags choose the labels.
-        survey.notes.borrow_mut().push(format!("not used: {error}"));
+        survey
+            .notes
+            .borrow_mut()
+            .push(format!("a YAML file is not used: {error}"));
     }
     survey.ok_or_record(path, config)
 }

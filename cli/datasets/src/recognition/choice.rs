@@ -114,7 +114,7 @@ pub(super) fn choose(
             unusable.unwrap_or_else(|| not_found_message(survey)),
         )),
         (several, _) => Err(ChoiceError::Fatal(format!(
-            "it can be read in {} ways; choose one with `convoy new`:{}",
+            "the dataset can be read in {} ways; choose one by adding its flags to `convoy new`:{}",
             several.len(),
             interpretations::format_options(survey, several)
         ))),
@@ -145,7 +145,7 @@ fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
         )
     };
     ChoiceError::Fatal(format!(
-        "no labels match both the model and the flags; found: {}",
+        "the dataset has no labels that match both the model and the given flags; found: {}",
         Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
     ))
 }
@@ -184,7 +184,7 @@ fn check_label_files(
         false => "list them in a metadata.csv with the columns file_name and label",
     };
     Err(ChoiceError::Fatal(format!(
-        "{} files such as {} have the same names as the images and may contain their labels; to use these files, {hint}; to use the folders as classes ({}), add --layout class_folders",
+        "{} files such as {} have the same names as the images and may contain their labels. To use these files, {hint}; to use the folders as classes ({}), add --layout class_folders",
         labels.len(),
         quote_path(labels[0]),
         format_names(&Vec::from_iter(folders.train.classes.iter().cloned()))

@@ -62,7 +62,7 @@ pub(super) fn find(
             // Other files with such names are often tables of labels.
             let is_class_list = has_extension(path, &["json"]) && stem(path) != "labels";
             if let Some(error) = list.as_ref().err().filter(|_| is_class_list) {
-                notes.push(format!("not used: {error}"));
+                notes.push(format!("a class list is not used: {error}"));
             }
             let list = list.ok()?;
             let covers_indexes = indexes

@@ -72,5 +72,5 @@ fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
     if result.is_ok() && !has_rows {
         return NO_ROWS;
     }
-    "has no column with their file names"
+    "has no column with the images' file names"
 }

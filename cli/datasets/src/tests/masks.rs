@@ -155,12 +155,12 @@ const ENCODINGS: Encodings = [
     (
         4,
         |shift| levels_mask(ImageFormat::Png, 85, shift),
-        "its values are 0, 85, 170, 255",
+        "mask's values are 0, 85, 170, 255",
     ),
     (
         4,
         |shift| levels_mask(ImageFormat::Jpeg, 85, shift),
-        "does not keep values exactly",
+        "which alters class values",
     ),
     (
         4,

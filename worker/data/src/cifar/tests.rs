@@ -116,8 +116,8 @@ fn missing_folder_error_gives_the_expected_name() {
     };
     assert_eq!(
         open_error(&spec, CLASSES),
-        "data.folder = \"/nowhere\": there is no such folder; it must be the one that cifar-10-binary.tar.gz unpacks to, \
-         cifar-10-batches-bin"
+        "data.folder = \"/nowhere\": there is no such folder; set it to the folder \
+         cifar-10-batches-bin, extracted from cifar-10-binary.tar.gz"
     );
 }
 
@@ -162,8 +162,8 @@ fn missing_file_error_names_the_expected_folder() {
     let file = folder.path().join("data_batch_4.bin");
     std::fs::remove_file(&file).unwrap();
     let expected = format!(
-        "{file:?}, of data.folder: the file does not exist; data.folder must be the folder that cifar-10-binary.tar.gz \
-         unpacks to, cifar-10-batches-bin"
+        "{file:?} (in data.folder): the file does not exist; data.folder must be the folder \
+         cifar-10-batches-bin, extracted from cifar-10-binary.tar.gz"
     );
     assert_eq!(open_error(&spec, CLASSES), expected);
     std::fs::create_dir(&file).unwrap();
@@ -181,14 +181,14 @@ fn truncated_file_is_reported_with_both_lengths() {
         }),
         &[
             "data_batch_5.bin",
-            "6146 bytes would be 2 records of 3073 bytes, but the file has 4073",
+            "6146 bytes (2 records of 3073 bytes), but the file has 4073",
         ],
     );
     assert_contains(
         &error_after("test_batch.bin", |bytes| bytes.push(0)),
         &[
             "test_batch.bin",
-            "21511 bytes would be 7 records of 3073 bytes, but the file has 18439",
+            "21511 bytes (7 records of 3073 bytes), but the file has 18439",
         ],
     );
 }
@@ -219,7 +219,7 @@ fn label_beyond_the_format_is_reported_as_corruption() {
         &error_after("data_batch_3.bin", |bytes| bytes[RECORD_BYTES] = 10),
         &[
             "data_batch_3.bin",
-            "label 10 of record 1: CIFAR-10 has labels 0 to 9; the file is damaged",
+            "label 10 of record 1 is out of range: CIFAR-10 has labels 0 to 9; the file is damaged",
         ],
     );
 }
@@ -233,7 +233,7 @@ fn grey_normalisation_is_rejected() {
     };
     assert_contains(
         &open_error(&spec, CLASSES),
-        &["data.mean has 1 values", "3 channels"],
+        &["data.mean must have one value", "expected 3, got 1"],
     );
 }
 

@@ -116,7 +116,7 @@ impl Archive {
             let is_deflated = method == CompressionMethod::DEFLATE;
             if entry.encrypted() || !(is_deflated || method == CompressionMethod::STORE) {
                 return Err(io::Error::other(format!(
-                    "{name:?} in it is encrypted, or compressed with a method other than Deflate; unzip it, and name the folder"
+                    "its entry {name:?} is encrypted, or compressed with a method other than Deflate; unzip the archive and use the extracted folder"
                 )));
             }
             let archive_entry = ArchiveEntry {
@@ -269,8 +269,8 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
     }
     if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
         return Ok(Some(format!(
-            "{path:?} ends early, after {end} of its {length} bytes: download it again, or unpack \
-             joined archives with `tar --ignore-zeros -xf`"
+            "{path:?} ends early, after {end} of its {length} bytes: download it again, or, if it \
+             is several concatenated archives, unpack it with `tar --ignore-zeros -xf`"
         )));
     }
     Ok(None)
@@ -287,7 +287,7 @@ impl Read for CrcReader {
         let read = self.content.read(buffer)?;
         self.crc.update(&buffer[..read]);
         if read == 0 && !buffer.is_empty() && self.crc.sum() != self.expected {
-            let reason = "its checksum in the archive is wrong; fetch the archive again";
+            let reason = "checksum mismatch in the archive; download the archive again";
             return Err(io::Error::other(reason));
         }
         Ok(read)

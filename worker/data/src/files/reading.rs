@@ -94,7 +94,7 @@ impl Files {
         self.audit.mark_used(path);
         let enclosing = self.enclosing_archive(path);
         if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
-            let reason = "it is inside another archive; unpack that one, and name the folder";
+            let reason = "it is inside another archive; unpack the outer archive and use the extracted folder";
             return Err(io::Error::other(reason));
         }
         if let Some(unpacked) = locked(&self.shared.unpacked).get(path) {

@@ -119,9 +119,9 @@ fn truncated_header_is_reported_with_both_sizes() {
     let cut_to = |length| {
         error_after(|files| change_bytes(&files.train_images, |bytes| bytes.truncate(length)))
     };
-    assert_contains(&cut_to(15), &["truncated: 15 bytes are fewer than the 16"]);
-    assert_contains(&cut_to(3), &["truncated: 3 bytes are fewer than the 16"]);
-    assert_contains(&cut_to(0), &["truncated: 0 bytes are fewer than the 16"]);
+    assert_contains(&cut_to(15), &["needs 16 bytes, but the file has 15;"]);
+    assert_contains(&cut_to(3), &["needs 16 bytes, but the file has 3;"]);
+    assert_contains(&cut_to(0), &["needs 16 bytes, but the file has 0;"]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn wrong_magic_shows_the_bytes_found() {
 #[test]
 fn gzip_under_a_plain_name_is_recognised() {
     let error = error_after(|files| set_bytes(&files.train_images, 0, &[0x1f, 0x8b, 8, 0]));
-    assert_contains(&error, &["it is gzip: give it a name that ends in .gz"]);
+    assert_contains(&error, &["gzip-compressed, so add .gz to its name"]);
 }
 
 #[test]
@@ -336,10 +336,7 @@ fn empty_and_huge_images_are_rejected() {
     let with_height =
         |height: u32| error_after(|files| set_bytes(&files.train_images, 8, &height.to_be_bytes()));
     assert_contains(&with_height(0), &["0 x 8 pixels"]);
-    assert_contains(
-        &with_height(5_000),
-        &["5000 x 8 pixels", "sides above 4096"],
-    );
+    assert_contains(&with_height(5_000), &["5000 x 8 pixels", "4096 per side"]);
     assert_contains(&with_height(u32::MAX), &["4294967295 x 8 pixels"]);
 }
 
@@ -375,7 +372,7 @@ fn normalisation_with_the_wrong_channel_count_is_rejected() {
     spec.std = vec![0.2; 3];
     assert_contains(
         &open_error(&spec, CLASSES),
-        &["data.std has 3 values", "1 channels"],
+        &["data.std must have one value", "expected 1, got 3"],
     );
 }
 

@@ -60,7 +60,12 @@ pub fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
     let pair = |(number, line): &(u64, &str)| {
         let pair = line.split_once([',', ';']);
         let pair = pair.map(|(index, name)| (index.trim().into(), name.trim().to_owned()));
-        let reason = || format!("{} is not an index with a name", quote_truncated(line));
+        let reason = || {
+            format!(
+                "expected a class index and a name, such as \"0,cat\", but got {}",
+                quote_truncated(line)
+            )
+        };
         pair.ok_or_else(|| line_error(path, *number, reason()))
     };
     let pairs = rows.map(pair).collect::<Result<_, _>>()?;
@@ -101,9 +106,9 @@ fn parse_json(text: &str) -> Result<Vec<String>, String> {
     let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if let Value::Object(map) = value {
         let pairs: Option<_> = map.into_iter().map(pair).collect();
-        return names_by_index(
-            pairs.ok_or("it is not a map between indexes and names of classes")?,
-        );
+        return names_by_index(pairs.ok_or(
+            "expected a JSON object that maps class indexes to names, or names to indexes",
+        )?);
     }
     serde_json::from_value(value).map_err(|_| "it is not a list of class names".to_owned())
 }

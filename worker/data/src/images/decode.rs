@@ -108,7 +108,9 @@ pub(super) fn run_decoder<T>(
 ) -> Result<T, String> {
     static HOOK: Once = Once::new();
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(format!("it has more than {MAX_FILE_BYTES} bytes"));
+        return Err(format!(
+            "the file exceeds the limit of {MAX_FILE_BYTES} bytes"
+        ));
     }
     let format = image::guess_format(bytes).map_err(|_| describe_unknown_format(bytes))?;
     if format == ImageFormat::Jpeg && jpeg::lacks_end_marker(bytes) {
@@ -128,7 +130,7 @@ pub(super) fn run_decoder<T>(
     let was_decoding = IS_DECODING.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(|| decode(format)));
     IS_DECODING.set(was_decoding);
-    result.unwrap_or_else(|_| Err("its decoder panicked; the file is damaged".to_owned()))
+    result.unwrap_or_else(|_| Err("the image decoder panicked; the file is damaged".to_owned()))
 }
 
 fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, String> {
@@ -159,7 +161,10 @@ fn decode_upright(bytes: &[u8], format: ImageFormat) -> Result<DynamicImage, Str
 
 fn error_message(error: ImageError) -> String {
     match matches!(error, ImageError::Limits(_)) {
-        true => format!("decoding it takes more than {} bytes", limits::max_bytes()),
+        true => format!(
+            "decoding it needs more than {} bytes of memory",
+            limits::max_bytes()
+        ),
         false => error.to_string(),
     }
 }

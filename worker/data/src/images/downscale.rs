@@ -26,7 +26,10 @@ pub fn downscale(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
 /// Uses 4:2:0 subsampling, as is usual for photographs. Restart markers are omitted: they would let
 /// a crop skip the rows above it, but libjpeg-turbo decodes the remaining rows more slowly.
 fn encode_jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
-    let side = |side: u32| u16::try_from(side).map_err(|_| "it is too long".to_owned());
+    let side = |side: u32| {
+        u16::try_from(side)
+            .map_err(|_| "its width or height exceeds the JPEG limit of 65535 pixels".to_owned())
+    };
     let (width, height) = (side(width)?, side(height)?);
     let mut bytes = Vec::new();
     let mut encoder = Encoder::new(&mut bytes, JPEG_QUALITY);

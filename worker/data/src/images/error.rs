@@ -24,7 +24,7 @@ pub enum ImagesError {
     Io { path: PathBuf, source: io::Error },
     /// The images are not sorted into class folders.
     #[error(
-        "{key} = {path:?}: its images are not in class folders; put those of each class into a folder named after it, or write a metadata.csv with \
+        "{key} = {path:?}: its images are not in class folders; put the images in one folder per class, or write a metadata.csv with \
          the columns file_name and label"
     )]
     NoClasses {
@@ -34,7 +34,7 @@ pub enum ImagesError {
     },
     /// The archive format is not supported.
     #[error(
-        "{key} = {path:?}: unpack this archive and name its folder; only .zip and .tar files are read as they are"
+        "{key} = {path:?}: only .zip and .tar archives can be read directly; unpack this archive and use the extracted folder"
     )]
     Archive {
         /// The spec key that names the path.
@@ -42,7 +42,9 @@ pub enum ImagesError {
         path: PathBuf,
     },
     /// The folder contains splits instead of classes.
-    #[error("{key} = {path:?}: it holds the splits {splits}, not classes; name one of them")]
+    #[error(
+        "{key} = {path:?}: it holds the splits {splits}, not classes; use the path of one split"
+    )]
     Splits {
         /// The spec key that names the path.
         key: &'static str,
@@ -58,7 +60,7 @@ pub enum ImagesError {
         path: PathBuf,
     },
     /// Folders are nested too deeply, probably through a symlink cycle.
-    #[error("{path:?} is more than {levels} folders deep; is there a link to a folder above it?")]
+    #[error("{path:?} is more than {levels} folders deep; check for a symlink loop")]
     TooDeep {
         path: PathBuf,
         /// The depth limit.
@@ -89,7 +91,7 @@ pub enum ImagesError {
     },
     /// An evaluation image has a class that no training image has.
     #[error(
-        "{path:?}: no training image is of the class {class:?}; the classes are {known}",
+        "{path:?}: the class {class:?} does not occur in the training data; the classes are {known}",
         path = redacted_path(.path)
     )]
     UnknownClass {
@@ -125,7 +127,7 @@ pub enum ImagesError {
         reason: String,
     },
     /// A file in a shard pattern does not exist.
-    #[error("there is no {path:?}; correct the pattern")]
+    #[error("the shard {path:?} does not exist; correct the pattern")]
     MissingShard {
         /// The first missing file.
         path: PathBuf,
@@ -154,7 +156,9 @@ pub enum ImagesError {
     #[error(transparent)]
     Input(#[from] InputError),
     /// A download does not fit the input store.
-    #[error("{0}; or set data.stream = true in the spec, which needs only a cache")]
+    #[error(
+        "{0}; or set data.stream = true in the spec to stream the data instead of downloading all of it"
+    )]
     DownloadTooLarge(InputError),
     /// A sample's file is corrupt. `data.on_broken` decides whether to skip it.
     #[error("{path:?} can't be used: {defect}; {}", .defect.hint())]
@@ -210,7 +214,8 @@ impl Defect {
     pub fn hint(&self) -> String {
         match self {
             Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
-                "replace or delete each such file; a job can leave it out with data.on_broken = \"skip\"".to_owned()
+                "replace or delete broken files, or skip them with data.on_broken = \"skip\""
+                    .to_owned()
             }
             Self::UnknownClass { hint, .. } => hint.clone(),
         }

@@ -155,8 +155,9 @@ pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesErr
             }
         }
         if paths.len() > MAX_FILES {
-            let reason =
-                format!("it has more than {MAX_FILES} files; name the folder of the dataset");
+            let reason = format!(
+                "it has more than {MAX_FILES} files; use a folder that contains only the dataset"
+            );
             return Err(super::error::unusable(folder, reason));
         }
     }

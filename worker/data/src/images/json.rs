@@ -70,7 +70,7 @@ impl TryFrom<Value> for Coordinate {
 
     fn try_from(value: Value) -> Result<Self, String> {
         if value.is_null() {
-            return Err("a number is missing (null or NaN)".to_owned());
+            return Err("a coordinate is missing (null or NaN)".to_owned());
         }
         let reason = || {
             let text = value.as_str().map_or(value.to_string(), str::to_owned);

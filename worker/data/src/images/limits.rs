@@ -27,7 +27,7 @@ pub(super) fn check((width, height): (u32, u32), pixel_bytes: u64) -> Result<usi
     let limit = max_bytes() / pixel_bytes.max(3);
     if pixels > limit || width.max(height) > MAX_SIDE_PX {
         return Err(format!(
-            "it has {width}x{height} pixels, and the limit for such an image is {limit} pixels and {MAX_SIDE_PX} a side: scale it down, or cut it into tiles"
+            "it has {width}x{height} pixels, but the limit for its pixel format is {limit} pixels in total and {MAX_SIDE_PX} per side: scale it down, or cut it into tiles"
         ));
     }
     Ok(pixels as usize)

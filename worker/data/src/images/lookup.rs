@@ -196,7 +196,7 @@ impl FileLookup {
 
     pub(crate) fn missing_message(&self, raw_name: &str) -> String {
         format!(
-            "there is no file {} in {:?}; correct its name or the folder of the images (data.train_images), or leave such samples out with `convoy new --skip-broken` or data.labels.skip_missing = true",
+            "there is no file {} in {:?}; correct its name or the image folder (data.train_images), or skip missing images with `convoy new --skip-broken` or data.labels.skip_missing = true",
             quote_truncated(raw_name),
             self.folder
         )
@@ -262,7 +262,7 @@ impl FileLookup {
             [] => Ok(None),
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {
                 if self.has_exact_names && parent(first) != named_folder {
-                    let example = || format!("{} as {first:?}", quote_truncated(raw_name));
+                    let example = || format!("{} at {first:?}", quote_truncated(raw_name));
                     self.files.audit.count(
                         "image",
                         "found in a different folder than specified",
@@ -277,7 +277,7 @@ impl FileLookup {
                 Ok(Some(file.to_path_buf()))
             }
             [first, .., last] => Err(format!(
-                "{} may be {first:?} or {last:?} in {folder:?}; name the folder of the images in data.train_images or data.test_images",
+                "the file name {} is ambiguous: it matches both {first:?} and {last:?} in {folder:?}; set data.train_images or data.test_images to the right folder",
                 quote_truncated(raw_name)
             )),
             [_] => unreachable!("one file lies in one folder"),

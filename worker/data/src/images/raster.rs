@@ -191,7 +191,7 @@ impl Raster {
         let mut bands = Vec::from_iter(spec.bands.iter().map(|band| usize::from(*band)));
         if let Some(band) = bands.iter().find(|band| !(1..=self.bands).contains(*band)) {
             return Err(format!(
-                "data.pixels.bands names band {band}, but the image has {}",
+                "data.pixels.bands includes band {band}, but the image's last band is {}",
                 self.bands
             ));
         }

@@ -233,7 +233,7 @@ fn manifest_names(
     let mut names = Vec::new();
     let column = sheet.find_column(&FILE_COLUMNS).ok_or_else(|| {
         let reason = format!(
-            "there is no column {:?}; the columns are {}; for other columns, name the folder in its bucket, or an archive",
+            "there is no column {:?}; the columns are {}; to use a different column, give the URL of the dataset's folder in a bucket, or of an archive, instead of this file",
             FILE_COLUMNS[0],
             super::error::format_names(&sheet.header)
         );

@@ -160,8 +160,10 @@ impl SampleList {
             return names.clone_into(&mut self.class_names);
         }
         let reason = match names.is_empty() {
-            true => "without a class list, read with the list of the others",
-            false => "with a different class list from earlier ones, matched by name",
+            true => "without a class list (using the list from the other shards)",
+            false => {
+                "with a different class list from earlier shards (classes are matched by name)"
+            }
         };
         self.audit.count("shard", reason, || format!("{path:?}"));
         let mut index_by_name: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();
@@ -209,7 +211,7 @@ impl SampleList {
         if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
             let example = || format!("{image:?}");
             self.audit
-                .count("image", "without a class, left out", example);
+                .count("image", "skipped (no class label)", example);
             return self.audit.mark_used(&self.images.folder().join(image));
         }
         self.images.push(image, 0);

@@ -49,7 +49,7 @@ impl SelectedSplit {
     pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
         let (data, split): (DataSpec, _) = serde_json::from_slice(json)?;
         let DataFiles::Images(spec) = data.files else {
-            return Err(Error::custom("the data is not image files"));
+            return Err(Error::custom("expected data.format = \"images\""));
         };
         let spec = map_paths(spec, |bytes| percent_decode(bytes).collect());
         Ok(Self { spec, split })

@@ -243,7 +243,7 @@ fn check_line_lengths(text: &str) -> Result<(), LineError> {
         Some((number, line)) => Err((
             number,
             format!(
-                "its {} bytes exceed the line limit of {MAX_LINE_BYTES}; write one line per sample",
+                "a line must be at most {MAX_LINE_BYTES} bytes long (got {}); write one line per sample",
                 line.len()
             ),
         )),

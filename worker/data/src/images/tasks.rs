@@ -142,8 +142,8 @@ fn build_splits(
     let require_samples = |split_name, samples: Samples| match samples.len() {
         0 if samples.images.holds_out_archives => {
             let reason = format!(
-                "data.lazy_index holds out whole shards, and these are too few for a {split_name} \
-                 split; give each split shards of its own, or remove that key"
+                "there are too few shards for a {split_name} split, because data.lazy_index holds \
+                 out whole shards; give each split its own shards, or remove data.lazy_index"
             );
             Err(unusable(&spec.train, reason))
         }
@@ -225,7 +225,7 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
         return Ok(());
     }
     let reason = format!(
-        "the model takes {channels} channels, but data.pixels.bands names {bands}: set \
+        "data.pixels.bands must list one band per model input channel (expected {channels}, got {bands}): set \
          data.pixels.bands = {:?}, or {}",
         Vec::from_iter(1..=channels),
         if task.is_built_in {
@@ -318,7 +318,7 @@ fn masks_spec_for_model(
         .collect();
     let reason = || {
         format!(
-            "its classes are not in the order of the model's ({}), so the numbers in the masks \
+            "its class order differs from the model's ({}), so the mask values \
              refer to the wrong classes",
             format_names(&model.classes)
         )

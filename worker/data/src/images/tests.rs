@@ -250,9 +250,7 @@ fn invalid_class_folders_are_rejected_with_a_hint() {
     let spec_at = |name: &str| spec(folder.path().join(name), None);
     let png = encode_image(&solid_image(RED), ImageFormat::Png);
     write(folder.path(), "flat/1.png", &png);
-    assert!(
-        open_error(&spec_at("flat")).contains("a folder named after it, or write a metadata.csv")
-    );
+    assert!(open_error(&spec_at("flat")).contains("one folder per class, or write a metadata.csv"));
     write_two_classes(&folder.path().join("both/train"));
     write_two_classes(&folder.path().join("both/val"));
     let error = open_error(&spec_at("both"));
@@ -269,7 +267,7 @@ fn invalid_class_folders_are_rejected_with_a_hint() {
     write_two_classes(&folder.path().join("other"));
     write(folder.path(), "other/green/1.png", &png);
     let error = open_error(&spec(train.clone(), Some(folder.path().join("other"))));
-    let expected = "no training image is of the class \"green\"; the classes are \"blue\", \"red\"";
+    let expected = "the class \"green\" does not occur in the training data; the classes are \"blue\", \"red\"";
     assert!(error.contains(expected), "{error}");
     let three_classes = spec(folder.path().join("other"), None);
     let error = open(&three_classes, Some(2)).err().unwrap().to_string();

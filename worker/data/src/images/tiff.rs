@@ -107,7 +107,7 @@ fn allocate_raster(directory: &Directory<'_>) -> Result<Raster, String> {
         (3, bits @ (32 | 64)) => Depth::Float(bits),
         (format, bits) => {
             return Err(format!(
-                "its values have {bits} bits in TIFF's sample format {format}; integers of 1 to \
+                "unsupported TIFF pixel type ({bits}-bit, sample format {format}); integers of 1 to \
                  16, 32 or 64 bits and floats of 32 or 64 bits are supported"
             ));
         }

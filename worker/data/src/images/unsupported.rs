@@ -33,7 +33,7 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
     (
         &["tgz", "tar.gz", "tar.xz", "tar.bz2", "7z", "rar"],
         "a compressed archive",
-        "unpack it, into a folder of its own if it holds one class",
+        "unpack it first (if it holds one class, into a folder named after that class)",
     ),
 ];
 

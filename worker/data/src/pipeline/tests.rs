@@ -358,7 +358,7 @@ fn panic_in_the_request_iterator_becomes_an_error() {
     }
     let error = pipeline.next().unwrap().unwrap_err().to_string();
     assert!(
-        error.contains("asking for the next request: no request 3"),
+        error.contains("scheduling the next batch: no request 3"),
         "{error}"
     );
     assert!(pipeline.next().is_none());

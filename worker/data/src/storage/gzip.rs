@@ -93,7 +93,7 @@ fn decompress_to_disk(
                 DecompressError::Write(error) => error,
                 DecompressError::Source(source_problem) => {
                     problem = Some(source_problem);
-                    io::Error::other("see the problem of the source")
+                    io::Error::other("cannot read the .gz file")
                 }
             },
         )

@@ -182,7 +182,7 @@ pub(super) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesEr
         return Ok(());
     }
     let reason = format!(
-        "{} of it would be read at once, and the limit is {}; write it with smaller row groups or files",
+        "streaming it requires reading {} at once, but the limit is {}; rewrite the data with smaller row groups or files",
         size(bytes),
         size(MAX_BLOCK_BYTES)
     );

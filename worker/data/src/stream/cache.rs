@@ -39,7 +39,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 /// Files take whole blocks of the file system.
 const DISK_BLOCK_BYTES: u64 = 4_096;
 
-const CHANGED_OBJECT_HINT: &str = "`convoy resume JOB` needs the old version, which a new upload of the same bytes may not get; `convoy fork JOB` continues from the last checkpoint with the current data";
+const CHANGED_OBJECT_HINT: &str = "To continue from the last checkpoint with the current data, run `convoy fork JOB`. `convoy resume JOB` needs the original version of the object, and uploading the same bytes again may not restore that version";
 
 #[derive(Debug)]
 pub(super) struct Cache {
@@ -190,7 +190,9 @@ impl Cache {
         };
         drop(table);
         let Some(range) = range else {
-            return Reply::Failed("it is not where its index says".to_owned());
+            return Reply::Failed(
+                "the image is not at the position recorded in the shard index".to_owned(),
+            );
         };
         let reply = Content::open(&file, range).and_then(|content| self.check(content, address));
         reply.unwrap_or_else(|source| {
@@ -306,7 +308,7 @@ impl Cache {
             let (needed, capacity, folder) =
                 (size(needed), size(table.capacity), self.folder.path());
             return Err(format!(
-                "it is part of a block of {needed}, and the cache holds {capacity}; raise data.cache_mb, or free space in {folder:?}"
+                "streaming it requires caching a block of {needed}, but the cache holds only {capacity}; raise data.cache_mb, or free space in {folder:?}"
             ));
         }
         let file = loop {

@@ -174,7 +174,7 @@ impl Folder {
         if location.is_file() {
             return Err(unusable(
                 location,
-                "it is a file; name the folder of the shards",
+                "it is a file; pass the folder that contains the shards",
             ));
         }
         let file = |name: PathBuf| {
@@ -238,7 +238,7 @@ impl Folder {
             };
             let Some(info) = Info::parse(&existing) else {
                 warnings.push(format!(
-                    "{name} is {}; move it away, and repeat the command",
+                    "{name} is {}; move or delete it, then run the command again",
                     Info::INVALID
                 ));
                 continue;
@@ -249,12 +249,12 @@ impl Folder {
                 .flat_map(|split| split.filenames.iter().zip(&split.shard_lengths));
             let problem = actual.find_map(|(shard, images)| match recorded.get(shard) {
                 Some(count) if count == images => None,
-                Some(_) => Some(format!("is wrong about the number of images in {shard}")),
+                Some(_) => Some(format!("has the wrong image count for {shard}")),
                 None => Some(format!("does not list {shard}")),
             });
             if let Some(problem) = problem {
                 warnings.push(format!(
-                    "{name} {problem}; delete it, and repeat the command"
+                    "{name} {problem}; delete it, then run the command again"
                 ));
             }
         }

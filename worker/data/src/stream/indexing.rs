@@ -152,10 +152,10 @@ impl Indexer<'_> {
             false => self.listing.remote.stat(&file.name)?,
         };
         let obstacle = match has_extension(Path::new(&file.name), &["zip"]) {
-            true => "a zip archive can't be streamed; upload its files",
+            true => "a zip archive can't be streamed; upload the extracted files",
             false if is_pinned(&file) => return Ok(file),
             false => {
-                "its server gives no size or no version (ETag or Last-Modified), so a change would go unnoticed; use a bucket"
+                "streaming requires the server to report the file's size and version (ETag or Last-Modified), so that changes can be detected; use a bucket"
             }
         };
         Err(unusable(

@@ -156,7 +156,12 @@ impl Objects {
             Encoding::Parquet(format) => format.decode(path, read()?),
             Encoding::RowGroup { images, labels } => {
                 let range = labels.bytes().filter(|range| Some(range.end) <= file.bytes);
-                let range = range.ok_or_else(|| unusable(path, "it has no such row group"))?;
+                let range = range.ok_or_else(|| {
+                    unusable(
+                        path,
+                        "a row group's labels have an invalid byte range; the file may be damaged",
+                    )
+                })?;
                 let label_bytes = remote.read_range(file, range, on_retry)?;
                 labels.decode(path, label_bytes, images.decode(path, read()?)?)
             }

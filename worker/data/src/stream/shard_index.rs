@@ -90,7 +90,7 @@ pub(super) fn check_count(shard: &Path, found: usize, expected: usize) -> Result
         return Ok(());
     }
     let reason = format!(
-        "it has {found} images, and {INFO_FILE} says {expected}; correct or delete that file, and start a new job"
+        "it has {found} images, but {INFO_FILE} says {expected}; correct or delete {INFO_FILE}, and start a new job"
     );
     Err(unusable(shard, reason))
 }

@@ -270,7 +270,7 @@ impl BlockClient {
     pub(crate) fn read(&self, address: Address) -> io::Result<Vec<u8>> {
         let lost = |error| {
             io::Error::other(format!(
-                "the node's cache at {:?} does not answer: {error}",
+                "the node's data cache at {:?} is not responding: {error}",
                 self.socket
             ))
         };

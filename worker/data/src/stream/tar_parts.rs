@@ -62,7 +62,10 @@ impl PartLocations {
         part: TarPart,
     ) -> Result<DecodedBlock, ImagesError> {
         if !part.is_valid() {
-            return Err(unusable(shard.path, "it has no such part"));
+            return Err(unusable(
+                shard.path,
+                "internal error: an invalid part of the shard was requested",
+            ));
         }
         let block = shard.fetch(&self.find(shard, part)?, part);
         // The index may be corrected before the next attempt.
@@ -127,7 +130,7 @@ impl RemoteShard<'_> {
         // Zeros in place of the next image make the part a complete archive.
         bytes.reserve_exact((padded_bytes - part_bytes) as usize);
         bytes.resize(padded_bytes as usize, 0);
-        let mismatch = || self.index_error("does not match it");
+        let mismatch = || self.index_error("does not match the shard");
         let tar = webdataset::index(&Files::default(), Cursor::new(&bytes), self.path);
         let mut tar = tar.map_err(|_| mismatch())?;
         let ends_as_indexed = location.next_image_bytes.is_none()
@@ -183,7 +186,7 @@ impl RemoteShard<'_> {
     fn index_error(&self, problem: &str) -> ImagesError {
         let address = format!("{}/{}", self.remote.address(), self.file.name);
         let reason = format!(
-            "its index file {problem}; write that again with `convoy data index --force {address}`, and resume the job"
+            "its index file {problem}; rebuild the index with `convoy data index --force {address}`, and resume the job"
         );
         unusable(self.path, reason)
     }

@@ -527,7 +527,7 @@ fn wrong_count_of_timm_is_named() {
     node.put_info([150, 149, 150, 150, 150, 150, 150, 150]);
     let error = node.open(100).0.get(150, None).unwrap_err().to_string();
     assert!(
-        error.contains("150 images, and _info.json says 149"),
+        error.contains("150 images, but _info.json says 149"),
         "{error}"
     );
 }

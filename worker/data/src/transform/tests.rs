@@ -254,11 +254,12 @@ fn normalisation_must_fit_the_channels() {
             .to_string()
     };
     assert!(
-        check(&[0.5], &STD).starts_with("data.mean has 1 values, but the images have 3 channels")
+        check(&[0.5], &STD)
+            .starts_with("data.mean must have one value per image channel: expected 3, got 1")
     );
     assert!(
         check(&MEAN, &[0.5; 4])
-            .starts_with("data.std has 4 values, but the images have 3 channels")
+            .starts_with("data.std must have one value per image channel: expected 3, got 4")
     );
     assert!(check(&MEAN, &[1.0, 0.0, 1.0]).starts_with("data.std[1] = 0 can't be used"));
     assert!(check(&[f32::NAN, 0.0, 0.0], &STD).starts_with("data.mean[0] = NaN can't be used"));
@@ -271,9 +272,7 @@ fn crop_that_could_miss_the_image_is_rejected() {
         ..AugmentSpec::default()
     };
     let error = Transform::training(SHAPE, &MEAN, &STD, &augment, 0).unwrap_err();
-    assert!(
-        error
-            .to_string()
-            .contains("crop_padding = 5 is not smaller than the sides of the images (3 x 7 x 5)")
-    );
+    assert!(error.to_string().contains(
+        "crop_padding = 5 must be smaller than the height and width of the images (3 x 7 x 5)"
+    ));
 }

@@ -114,7 +114,7 @@ fn rank(survey: &Survey<'_>, list: &DatasetPart) -> impl Ord + use<> {
 /// The part with only those images of `full_part` that are in `list`.
 fn restrict_to_list(full_part: &DatasetPart, list: &DatasetPart) -> DatasetPart {
     let evidence = format!(
-        "{}, and {} lists a split",
+        "{}, and {} lists the images of the split",
         full_part.evidence,
         quote_path(&list.path)
     );

@@ -25,11 +25,7 @@ fn unused_box_and_class_columns_are_reported() {
     with_dataset(|test_dataset| {
         let row = |example: &Example| json!({"label": example.class() % 2, "kind": test_dataset.expand("{c}", example)});
         test_dataset.write_parquet("train", &json!({}), row);
-        assert_mentions(
-            test_dataset,
-            Target::Class,
-            "other labels may be in \"kind\"",
-        );
+        assert_mentions(test_dataset, Target::Class, "may contain labels: \"kind\"");
     });
 }
 

@@ -134,7 +134,7 @@ fn data_misread_without_a_layout_is_rejected_by_commands_but_not_by_workers() {
             |test_dataset| {
                 test_dataset.write_table("metadata.csv", "file_name,label", "{i}.png,{c},ripe")
             },
-            "line 2: it has 3 cells",
+            "line 2: the row has 3 cells",
             33,
         ),
     ];
@@ -240,7 +240,7 @@ fn missing_image_is_rejected_or_skipped_but_never_taken_from_another_folder() {
         images.labels.skip_missing = true;
         let read = test_dataset.read_spec(images, Target::Class).unwrap();
         assert!(
-            read.notes.contains("1 image named but not found"),
+            read.notes.contains("1 image skipped (file not found)"),
             "{}",
             read.notes
         );
@@ -251,8 +251,8 @@ fn missing_image_is_rejected_or_skipped_but_never_taken_from_another_folder() {
 #[test]
 fn oversized_tables_are_rejected_with_a_short_message() {
     for (text, reason) in [
-        ("a,".repeat(200_000), "columns exceed the limit"),
-        ("a".repeat(17 << 20), "exceed the line limit"),
+        ("a,".repeat(200_000), "a table can have at most"),
+        ("a".repeat(17 << 20), "a line must be at most"),
     ] {
         with_dataset(|test_dataset| {
             test_dataset.write_images("{i}.png");

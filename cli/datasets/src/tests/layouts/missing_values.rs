@@ -62,7 +62,7 @@ fn standard_markers_are_written_into_the_spec_and_their_rows_left_out() {
             let read = dataset.read_root(Target::Class);
             assert_eq!(read.images.labels.missing_values, Some(vec![marker.into()]));
             dataset.assert_only_labelled_are_read(&read);
-            assert_noted(&read, "without a label, left out: line 3, line 6");
+            assert_noted(&read, "skipped (no label): line 3, line 6");
         });
     }
 }
@@ -80,7 +80,7 @@ fn spec_without_the_key_keeps_its_marker_as_a_class_and_gets_a_warning() {
             assert_eq!(read.splits.train.class_names(), ["0", "1", "2", "NA"]);
             assert_noted(
                 &read,
-                r#""NA" is taken as a class, in 2 of 33 samples (line 3, line 6)"#,
+                r#""NA" is treated as a class in 2 of 33 samples (line 3, line 6)"#,
             );
             assert_noted(&read, r#"data.labels.missing_values = ["NA"]"#);
             dataset.assert_only_labelled_are_read(&dataset.read_with_markers(
@@ -121,7 +121,7 @@ fn na_among_other_codes_stays_a_class() {
     dataset.write_table("labels.csv", "file_name,label", "{i}.png,{c}");
     let read = dataset.read_root(Target::Class);
     assert_eq!(dataset.mismatch(&read, Target::Class, false), None);
-    assert_noted(&read, "is taken as a class");
+    assert_noted(&read, "is treated as a class");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn markers_of_objects_and_tags_are_named_and_can_be_left_out() {
             coco["categories"][0]["name"] = "nan".into();
             dataset.write("annotations.json", coco.to_string());
             let read = dataset.read_root(target);
-            assert_noted(&read, r#""nan" is taken as a class"#);
+            assert_noted(&read, r#""nan" is treated as a class"#);
             let cured = dataset.read_with_markers(&read, target, &["nan"]);
             let names = cured.splits.train.class_names();
             assert!(!names.contains(&"nan".to_owned()), "{names:?}");

@@ -201,7 +201,7 @@ fn warning_about_a_marker_has_only_the_lines_of_the_file_that_it_names() {
         });
         let images = ImagesSpec::new(dataset.root.into(), None);
         let notes = dataset.read_spec(images, Target::Class).unwrap().notes;
-        let expected = r#"part-0.parquet": the label "None" is taken as a class, in 2 of 33 samples (line 1, ...)"#;
+        let expected = r#"part-0.parquet": the label "None" is treated as a class in 2 of 33 samples (line 1, ...)"#;
         assert!(notes.contains(expected), "{notes}");
     });
 }

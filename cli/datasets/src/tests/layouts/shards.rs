@@ -165,6 +165,6 @@ fn tar_shards_with_different_class_lists_are_rejected() {
             test_dataset.write("loose/classes.txt", classes);
             test_dataset.write(name, writers::tar(&test_dataset.root.join("loose")));
         }
-        assert!(messages(test_dataset, "a-*.tar", None).contains("with one list of classes"));
+        assert!(messages(test_dataset, "a-*.tar", None).contains("the same class list"));
     });
 }

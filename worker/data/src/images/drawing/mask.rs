@@ -23,7 +23,7 @@ pub fn save_mask(
     convoy_files::replace(path, |writer| {
         if largest > u16::MAX.into() {
             return Err(io::Error::other(format!(
-                "the mask has the number {largest}, but a PNG file can't store values above 65535"
+                "the mask contains the value {largest}, but a PNG file can't store values above 65535"
             )));
         }
         let mut encoder = Encoder::new(writer, width, height);

@@ -88,7 +88,7 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
     {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
         let reason = format!(
-            "its folders {} look like {content}, not like classes; `convoy new` finds the layout, and data.layout = \"class_folders\" takes them as classes",
+            "its folders {} look like {content}, not like classes; run `convoy new` to detect the layout, or set data.layout = \"class_folders\" if they are classes",
             format_names(&names)
         );
         files.audit.reject_if_strict(unusable(&path, reason))?;

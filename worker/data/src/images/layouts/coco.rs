@@ -121,9 +121,8 @@ fn open_json(files: &Files, path: &Path) -> Result<impl BufRead, ImagesError> {
     const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
     let (content, bytes) = files.stream(path).map_err(ImagesError::io(path))?;
     if bytes > MAX_BYTES {
-        let reason = format!(
-            "its {bytes} bytes exceed the limit of {MAX_BYTES} for an annotation file; split it"
-        );
+        let reason =
+            format!("an annotation file must be at most {MAX_BYTES} bytes (got {bytes}); split it");
         return Err(unusable(path, reason));
     }
     let mut reader = BufReader::with_capacity(1 << 16, content);
@@ -193,7 +192,7 @@ fn build_samples<S: SegmentationField>(
     for object in coco.annotations {
         let unknown = |key, id| {
             invalid(format!(
-                "an annotation has the {key} {id}, which the file does not list"
+                "an annotation refers to the {key} {id}, which is not defined in the file"
             ))
         };
         let class = coco

@@ -62,7 +62,7 @@ impl Element {
             .map(|item| item.trim().parse().ok());
         let reason = || {
             format!(
-                "{key} of a {} is {}, not numbers",
+                "the attribute {key} of <{}> must be numeric (got {})",
                 self.name,
                 quote_truncated(self.text(key))
             )
@@ -105,7 +105,7 @@ pub fn for_each_image(
                 match (element.name.as_str(), open_tags.len(), &mut image) {
                     ("track", 2, _) => {
                         return Err(error_here(
-                            "it has tracks of a video; export the task as \"CVAT for images\""
+                            "video tracks are not supported; export the task as \"CVAT for images\""
                                 .to_owned(),
                         ));
                     }
@@ -246,7 +246,7 @@ fn annotation(
                         quote_truncated(image.element.text("name"))
                     )
                 };
-                audit.count("shape", "of an unsupported type, left out", example);
+                audit.count("shape", "skipped (unsupported type)", example);
                 continue;
             }
         };

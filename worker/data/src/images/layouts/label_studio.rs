@@ -74,7 +74,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         let invalid = |reason: String| {
             unusable(
                 request.path,
-                format!("the task of {}: {reason}", quote_truncated(name)),
+                format!("the task for the image {}: {reason}", quote_truncated(name)),
             )
         };
         let Some(completion) = task
@@ -83,15 +83,13 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         else {
             files
                 .audit
-                .count("task", "without an annotation, left out", || {
-                    quote_truncated(name)
-                });
+                .count("task", "skipped (no annotation)", || quote_truncated(name));
             continue;
         };
         if task.completions().count() > 1 {
             files.audit.count(
                 "task",
-                "with several annotations, of which one is used",
+                "with several annotations (only one is used)",
                 || quote_truncated(name),
             );
         }
@@ -154,7 +152,7 @@ pub fn parse_regions(
                 shapes: Vec::from_iter(shapes),
                 is_crowd: false,
             }),
-            None => audit.count("shape", "of an unsupported type, left out", || {
+            None => audit.count("shape", "skipped (unsupported type)", || {
                 quote_truncated(label)
             }),
         }
@@ -178,7 +176,7 @@ fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Objec
         Shape::polygon(
             points
                 .collect::<Option<_>>()
-                .ok_or("a point of a polygon is not a pair of numbers")?,
+                .ok_or("each polygon point must be a pair of numbers")?,
         )?
     } else if let Some(bytes) = value["rle"].as_array() {
         let bytes: Option<Vec<u8>> = bytes

@@ -55,7 +55,7 @@ pub(crate) fn parse(
             let example = || format!("in {:?}", label_interner.file);
             audit.count(
                 "shape",
-                "of an unsupported type (points, lines, bitmaps), left out",
+                "skipped (points, lines and bitmaps are not supported)",
                 example,
             );
             continue;

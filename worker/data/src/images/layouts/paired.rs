@@ -93,9 +93,9 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     let has_images = sets.iter().any(|set| !set.files.is_empty());
     if has_images && let Some((Field { name, .. }, _)) = missing {
         let reason = format!(
-            "the model needs {name:?}, but the data has only images; put one file per image \
-             (a.txt, a.xml or a.png for a.jpg) into a folder of that name beside \"images\", or \
-             name the folder in data.train_labels and data.test_labels"
+            "the model needs {name:?}, but the data has only images. Put one file per image \
+             (a.txt, a.xml or a.png for a.jpg) into a folder named {name:?} beside \"images\", or \
+             set data.train_labels and data.test_labels to the label folders"
         );
         return Err(unusable(request.path, reason));
     }

@@ -72,7 +72,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         Source::Manifest(_) | Source::Shards(_) => Vec::new(),
     };
     let Some(first) = tables.first() else {
-        return Err(unusable(request.path, "it names no Parquet files"));
+        return Err(unusable(
+            request.path,
+            "no Parquet files were found at this path",
+        ));
     };
     let base = common_folder(tables.iter().map(|table| parent(table)));
     // The files of partitions are not numbered as one series.
@@ -115,7 +118,7 @@ fn catch_reader_panic<T>(
 ) -> Result<T, ImagesError> {
     let result = catch_unwind(AssertUnwindSafe(read));
     result.unwrap_or_else(|_| {
-        let reason = "its reader panicked; the file is damaged";
+        let reason = "the Parquet reader panicked; the file is damaged";
         Err(unusable(path, reason))
     })
 }
@@ -155,7 +158,9 @@ fn with_offsets(
             let missing_error = || {
                 unusable(
                     archive,
-                    format!("{name:?} was not unpacked into it: delete it"),
+                    format!(
+                        "the image {name:?} is missing from this cache file; delete the file to rebuild it"
+                    ),
                 )
             };
             let location = locations.get(name).copied().or(streamed);
@@ -165,7 +170,7 @@ fn with_offsets(
     match names.next() {
         Some(name) => Err(unusable(
             name,
-            "other shards embed their images, but this one has only a file name",
+            "other shards embed their images, but this image is given only by its file name; store all images the same way",
         )),
         None => Ok(listing),
     }
@@ -345,7 +350,7 @@ impl Table {
                     self.files.report_progress()?;
                     if row >= self.row_count() {
                         return Err(ParquetError::General(
-                            "it has more images than rows".to_owned(),
+                            "the file is damaged: it has more images than rows".to_owned(),
                         ));
                     }
                     visit(row, image)?;
@@ -366,7 +371,7 @@ fn for_each_value(
 ) -> Result<(), ParquetError> {
     let ColumnReader::ByteArrayColumnReader(mut reader) = reader else {
         return Err(ParquetError::General(
-            "its images are not stored as bytes".to_owned(),
+            "the image column must have a binary type".to_owned(),
         ));
     };
     loop {

@@ -93,7 +93,7 @@ impl SplitRequest<'_> {
         if found.is_none() {
             self.files
                 .audit
-                .count("image", "named but not found, left out", || {
+                .count("image", "skipped (file not found)", || {
                     quote_truncated(name)
                 });
         }
@@ -123,7 +123,7 @@ impl SplitRequest<'_> {
         let sheet = self.open_sheet(self.path)?;
         let column = self.image_column(&sheet)?;
         table::for_each_split_row(self, &sheet, &mut |_, row| {
-            add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)
+            add(&sheet::scalar(&row[&column]).ok_or("the row has no image file name")?)
         })?;
         Ok(paths)
     }
@@ -138,7 +138,7 @@ impl SplitRequest<'_> {
         };
         if let Some(name) = configured.filter(|name| !is_usable(name)) {
             let reason = format!(
-                "data.labels.image_column is {}, and the columns with images are {}; name one of them",
+                "data.labels.image_column = {} is not a column with images; set it to one of {}",
                 quote_truncated(name),
                 format_names(&sheet.types.images)
             );
@@ -163,7 +163,7 @@ impl SplitRequest<'_> {
                 self.path,
                 format!(
                     "the model needs {name:?}, but this layout provides only one class per image; \
-                     `convoy new` finds the layout that has it"
+                     run `convoy new` to detect the right layout"
                 ),
             )),
             None => Ok(()),

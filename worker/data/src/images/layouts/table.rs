@@ -65,7 +65,7 @@ pub(crate) fn read_all(
     if reader.unlabelled_rows > 0 && reader.list.images.is_empty() {
         let (rows, key) = (reader.unlabelled_rows, request.key);
         let reason = format!(
-            "it has no samples, since none of its {rows} rows has a label; name a labelled split in {key}"
+            "it has no samples, since none of its {rows} rows has a label; set {key} to a labelled split"
         );
         return Err(unusable(request.path, reason));
     }
@@ -98,7 +98,7 @@ pub(crate) fn for_each_split_row(
         // Report rows that belong to no split, but only once: while reading the training split.
         let is_in_other = subsets.iter().copied().flatten().any(|other| is_in(other));
         if !is_in_other && labels_spec.train_subset.as_deref() == Some(subset) {
-            let reason = format!("of {:?} in no split, left out", file_name(&sheet.path));
+            let reason = format!("of {:?} skipped (not in any split)", file_name(&sheet.path));
             request.files.audit.count("row", &reason, || {
                 format!("line {line} ({})", quote_truncated(&value))
             });
@@ -190,9 +190,11 @@ impl TableReader<'_> {
                 .as_ref()
                 .is_some_and(|name| parse_number(&row[name]) == Ok(0.0))
             {
-                audit.count("row", "of a class that is absent, left out", || {
-                    format!("line {line}")
-                });
+                audit.count(
+                    "row",
+                    "skipped (class marked as absent from the image)",
+                    || format!("line {line}"),
+                );
                 return Ok(());
             }
             let image = match image_column {
@@ -210,7 +212,7 @@ impl TableReader<'_> {
             let cells = self.parse_cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;
-                let reason = format!("of {:?} without a label, left out", file_name(path));
+                let reason = format!("of {:?} skipped (no label)", file_name(path));
                 audit.count("row", &reason, || format!("line {line}"));
                 audit.mark_used(&self.images.folder.join(image));
             } else {
@@ -229,7 +231,7 @@ impl TableReader<'_> {
             .into_iter()
             .chain(fallback_columns)
             .find_map(|name| scalar(&row[name]));
-        let name = name.ok_or("there is no file name")?;
+        let name = name.ok_or("the row has no image file name")?;
         self.request.find_image(&mut self.images, &name)
     }
 

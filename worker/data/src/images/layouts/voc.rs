@@ -155,7 +155,7 @@ pub(crate) fn check_numeric_names(
         Some((label, file)) => request.files.audit.reject_if_strict(unusable(
             file,
             format!(
-                "the name {} would be taken as an index into the list of classes; set data.layout = \"voc\"",
+                "the class name {} would be misread as a class index; set data.layout = \"voc\"",
                 quote_truncated(label)
             ),
         )),

@@ -50,7 +50,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     request.check_only_classes()?;
     let key = request.key;
     let Source::Shards(archives) = &sources::find(files, key, request.path)? else {
-        return Err(unusable(request.path, "it names no tar archives"));
+        return Err(unusable(
+            request.path,
+            "no tar archives were found at this path",
+        ));
     };
     files.check(Subject::Shards(request.path, archives))?;
     read_shards(request, archives)
@@ -156,8 +159,9 @@ fn push_images(
     {
         let archive = &archives[location.archive as usize];
         let Some(label) = label else {
-            let reason =
-                format!("there is no label for {name:?}: others have a .cls file beside them");
+            let reason = format!(
+                "there is no label for {name:?}; add a .cls file for it, as for the other images"
+            );
             return Err(unusable(archive, reason));
         };
         list.labels.file.clone_from(archive);
@@ -175,7 +179,7 @@ fn check_embedded_class_lists(
 ) -> Result<(), ImagesError> {
     if let [(first, names), (second, other_names), ..] = lists {
         let reason = format!(
-            "its {CLASSES_FILE} has {}, and that in {first:?} {}; write all shards with one list of classes",
+            "its {CLASSES_FILE} lists {}, but the one in {first:?} lists {}; all shards must have the same class list",
             format_names(other_names),
             format_names(names)
         );
@@ -324,7 +328,7 @@ pub fn label_by_folder(
     splits.sort_unstable();
     splits.dedup();
     if splits.len() > 1 && splits.iter().all(|name| is_split(Path::new(name))) {
-        let reason = "it holds several splits: unpack it, and name the folder of one";
+        let reason = "it holds several splits: unpack it and use the folder of one split";
         return Err(unusable(path, reason));
     }
     for (image, mut names) in images.iter_mut().zip(folders) {

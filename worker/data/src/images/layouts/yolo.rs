@@ -77,7 +77,7 @@ pub(crate) fn parse(
             polygon,
         ))
     };
-    let hint = "YOLO's lines have a class, then x and y of the centre, width and height, or the points of a polygon, each from 0 to 1";
+    let hint = "a YOLO label must be `class x_center y_center width height` or `class x1 y1 x2 y2 ...`, with coordinates from 0 to 1";
     let objects = non_empty_lines(text).map(|(number, line)| {
         parse_object(line)
             .ok_or_else(|| format!("line {number} is {}; {hint}", quote_truncated(line)))
@@ -214,7 +214,7 @@ pub fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesErr
     for raw_path in config.values(key) {
         let reason = || {
             format!(
-                "{key} is {}, and there is no such folder or list beside it; correct it",
+                "`{key}` points to {}, but no such folder or image list was found; correct the path",
                 quote_truncated(raw_path)
             )
         };

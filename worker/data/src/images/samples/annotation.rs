@@ -71,7 +71,7 @@ impl Annotation {
                 [label] => Cell::Class(label),
                 [..] => {
                     return Err(format!(
-                        "it has {} classes; for several, use a model with a target of the kind \
+                        "the image has {} classes, but the model expects one; for multi-label data, use a model with a target of the kind \
                          \"classes\"",
                         self.tags.len()
                     ));
@@ -87,7 +87,7 @@ impl Annotation {
                 Cell::Regions(self.regions(audit, image).into())
             }
             FieldKind::Text { .. } | FieldKind::Numbers { .. } | FieldKind::Image => {
-                let reason = "annotation files give classes, boxes and masks; list the samples in a table, with a column for it";
+                let reason = "annotation files provide only classes, boxes and masks; list the samples in a table with a column for this field";
                 return Err(reason.to_owned());
             }
         })
@@ -97,7 +97,7 @@ impl Annotation {
         let bounding_box = |annotated: &AnnotatedObject| {
             let edges = annotated.bounds();
             if edges.is_none() {
-                audit.count("object", "without a box, left out", || example(image));
+                audit.count("object", "skipped (no bounding box)", || example(image));
             }
             Some(BoundingBox {
                 class: annotated.label,
@@ -114,7 +114,8 @@ impl Annotation {
         let region =
             |object: &AnnotatedObject| match object.edges.filter(|_| object.shapes.is_empty()) {
                 Some(edges) => {
-                    let reason = "with a box and no outline, whose pixels are ignored";
+                    let reason =
+                        "with a box but no segmentation (the pixels in the box are ignored)";
                     audit.count("object", reason, || example(image));
                     Region {
                         class: None,

@@ -46,7 +46,7 @@ impl CoordinateUnit {
                 Ok([width / annotated_width, height / annotated_height])
             }
             Self::Pixels([annotated_width, annotated_height]) => Err(format!(
-                "it has {width}x{height} pixels as it is shown, and its boxes are for \
+                "the image is {width}x{height} pixels, but its boxes were annotated at \
                  {annotated_width}x{annotated_height}: it was cropped or rotated, perhaps by its \
                  EXIF tag"
             )),
@@ -122,7 +122,7 @@ pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, St
         if !edges.iter().all(|edge| edge.is_finite()) || edges[2] < edges[0] || edges[3] < edges[1]
         {
             return Err(format!(
-                "box {number} ends before it begins: left, top, right and bottom are {edges:?}"
+                "box {number} has a negative or non-finite size: left, top, right and bottom are {edges:?}"
             ));
         }
     }
@@ -133,7 +133,7 @@ pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, St
     };
     if !objects.is_empty() && objects.iter().all(seems_normalized) {
         return Err(
-            "its boxes lie within the first pixels: give them in pixels, not as fractions \
+            "its box coordinates look normalised (all are below 2): give them in pixels, not as fractions \
              of the image size, or for a table set data.labels.normalized_boxes = true"
                 .to_owned(),
         );

@@ -56,7 +56,7 @@ pub fn assign(
         Err(name) => Err(unusable(
             file,
             format!(
-                "it has the class {}, and the list of classes has {} names ({}), whose indexes count from 0; correct the label, or name another list in data.labels.class_names",
+                "the label {} is not a name or zero-based index in the class list of length {} ({}); correct the label, or set data.labels.class_names to another list",
                 quote_truncated(name),
                 classes.dataset_names.len(),
                 format_names(&classes.dataset_names)
@@ -98,7 +98,7 @@ fn add_missing_background(
     if let Some(first) = names.first().filter(|_| lacks_one) {
         audit.warn(format!(
             "the list of classes has {} names, but the model has {} classes: one name is missing, \
-             and {} is taken for class {}",
+             and {} is assumed to be class {}",
             names.len(),
             task.classes,
             quote_truncated(first),

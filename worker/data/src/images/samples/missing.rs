@@ -67,7 +67,7 @@ pub(crate) fn remove_listed(list: &mut SampleList, spec: &LabelsSpec, task: &Tas
     for (index, cell) in list.cells.iter_mut().enumerate() {
         let image = || list.images.path(index / field_count);
         if remove_labels(cell, &is_removed) {
-            let reason = "with a label of data.labels.missing_values, which is left out";
+            let reason = "with a label that is ignored because it is in data.labels.missing_values";
             list.audit
                 .count("image", reason, || format!("{:?}", image()));
             list.audit.mark_used(&image());
@@ -157,13 +157,13 @@ pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Ta
     let text = |label: &u32| list.labels.entries[*label as usize].0.as_str();
     let cure = how_to_list(spec, samples.keys().map(text));
     let otherwise = match spec.missing_values {
-        None => "; if it is a class, set that key to []",
+        None => "; if it is a real class, set that key to []",
         Some(_) => "",
     };
     for (label, samples) in &samples {
         let (name, file) = &list.labels.entries[*label as usize];
         list.audit.warn(format!(
-            "{file:?}: the label {} is taken as a class, in {} of {} samples ({}); {cure}{otherwise}",
+            "{file:?}: the label {} is treated as a class in {} of {} samples ({}); {cure}{otherwise}",
             quote_truncated(name),
             samples.len(),
             list.images.len(),
@@ -230,7 +230,7 @@ pub(crate) fn warn_about_no_negatives(list: &SampleList) {
     if !names.is_empty() {
         list.audit.warn(format!(
             "no training sample has a 0 for {}, and empty cells count as unknown, so the model \
-             will predict that for every image; if an empty cell means absent, set \
+             will predict each of these classes for every image; if an empty cell means absent, set \
              data.labels.blank_is_absent = true",
             format_names(&names)
         ));

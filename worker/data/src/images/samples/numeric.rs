@@ -34,7 +34,7 @@ pub fn find_float<'a>(mut labels: impl Iterator<Item = &'a str> + Clone) -> Opti
 pub(crate) fn warn_about_floats(list: &SampleList) {
     if let Some(label) = find_float(list.labels.texts()) {
         list.audit.warn(format!(
-            "labels such as {} are taken as names; if they are class numbers, set data.labels.numeric_labels = true",
+            "labels such as {} are read as class names; if they are class numbers, set data.labels.numeric_labels = true",
             quote_truncated(label)
         ));
     }

@@ -55,13 +55,15 @@ impl Runs {
         let (pixels, mut start) = (u64::from(width) * u64::from(height), 0_u64);
         if width.max(height) > MAX_SIDE_PX {
             return Err(format!(
-                "it is for {width}x{height} pixels, and a side has at most {MAX_SIDE_PX}"
+                "an RLE mask must be at most {MAX_SIDE_PX} pixels per side (got {width}x{height})"
             ));
         }
         let mut runs = Vec::new();
         for (length, is_inside) in lengths.into_iter().zip([false, true].into_iter().cycle()) {
             if start + u64::from(length) > pixels {
-                return Err(format!("its run lengths go beyond {width}x{height} pixels"));
+                return Err(format!(
+                    "the run lengths exceed the mask size of {width}x{height} pixels"
+                ));
             }
             runs.extend((is_inside && length > 0).then_some([start as u32, length]));
             start += u64::from(length);
@@ -103,7 +105,7 @@ impl Shape {
         }
         match points.as_flattened().iter().all(|value| value.is_finite()) {
             true => Ok(Self::Polygon(points.into())),
-            false => Err("a point of a polygon is not finite".to_owned()),
+            false => Err("a polygon has a NaN or infinite coordinate".to_owned()),
         }
     }
 
@@ -217,7 +219,7 @@ impl Canvas {
         };
         if runs.window.is_none() && runs.runs.iter().any(is_out_of_bounds) {
             return Err(format!(
-                "its run lengths go beyond its {width}x{height} pixels"
+                "the mask's run lengths exceed the image size of {width}x{height} pixels"
             ));
         }
         let window = runs.window.unwrap_or([0, 0, width, height]);

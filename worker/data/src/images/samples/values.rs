@@ -94,7 +94,7 @@ impl ValueReader<'_> {
                 label_studio::parse_regions(&self.files.audit, regions, self.labels)?
             }
             Value::Array(objects) => self.parse_create_ml(objects)?,
-            Value::Object(_) => return Err(format!("it has no list `bbox`; {OBJECTS_HINT}")),
+            Value::Object(_) => return Err(format!("the cell has no `bbox` list; {OBJECTS_HINT}")),
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
                 let name = self.lookup.find(&cell_text(name)?)?;
                 let path = self.lookup.folder.join(&name);
@@ -140,7 +140,8 @@ impl ValueReader<'_> {
             Value::from(DEFAULT_CLASS),
         );
         let classes = object_list.list(&CLASS_KEYS).unwrap_or_else(|| {
-            let reason = "with boxes and no list `category` or `label`, so with one class";
+            let reason =
+                "with boxes but no `category` or `label` list (all boxes get the same class)";
             self.files.audit.count("row", reason, || {
                 quote_truncated(&object_list.0.to_string())
             });
@@ -148,7 +149,7 @@ impl ValueReader<'_> {
         });
         if boxes.len() != classes.len() {
             return Err(format!(
-                "it has {} boxes and {} categories",
+                "the number of boxes ({}) does not match the number of categories ({})",
                 boxes.len(),
                 classes.len()
             ));
@@ -208,7 +209,7 @@ impl ValueReader<'_> {
         // A list such as `0,1,0` is probably a flag per class, not the classes 0 and 1.
         if items.len() > 2 && items.iter().all(is_binary_flag) {
             self.files.audit.reject_if_strict(format!(
-                "{} is read as the classes 0 and 1; if it has a mark for each class, set data.labels.multi_hot = true",
+                "{} is read as the classes 0 and 1; if it is a multi-hot vector, set data.labels.multi_hot = true",
                 quote_truncated(&value.to_string())
             ))?;
         }
@@ -231,7 +232,7 @@ impl ValueReader<'_> {
             flag if flag.is_nan() || flag < 0.0 => Ok((label, MISSING)),
             flag if flag <= 1.0 => Ok((label, flag)),
             flag => Err(format!(
-                "the class {} has {flag}; write 1, 0, or nothing where it is not known",
+                "the value for the class {} must be from 0 to 1, or empty if unknown (got {flag})",
                 quote_truncated(name)
             )),
         }
@@ -256,7 +257,7 @@ impl ValueReader<'_> {
 pub(crate) fn check_length(actual: usize, length: usize, unit: &str) -> Result<(), String> {
     match actual > length {
         true => Err(format!(
-            "it has {actual} {unit}, but the model takes {length}; raise its \"length\", and \
+            "it has {actual} {unit}, but the model takes at most {length}; raise the field's \"length\", and \
              export the model again"
         )),
         false => Ok(()),
@@ -268,7 +269,7 @@ pub fn cell_text(value: &Value) -> Result<String, String> {
         Value::String(text) => Ok(text.clone()),
         Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => Err(format!(
-            "{} is not a single value",
+            "expected a single string or number, but got {}",
             quote_truncated(&value.to_string())
         )),
     }

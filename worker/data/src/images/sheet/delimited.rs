@@ -75,7 +75,7 @@ impl Delimited {
         let line = self.skipped_lines + 1;
         let columns = count_byte(self.first_line(), self.separator) + 1;
         if columns > MAX_COLUMNS {
-            let reason = format!("its {columns} columns exceed the limit of {MAX_COLUMNS}");
+            let reason = format!("a table can have at most {MAX_COLUMNS} columns (got {columns})");
             return Err((line, reason));
         }
         let record = records(&self.text, self.separator).next().transpose();
@@ -183,7 +183,7 @@ impl DelimitedReader<'_> {
             });
         } else if has_extra_cells {
             self.audit.reject_if_strict(format!(
-                "it has {} cells, but the table has {columns} columns; put double quotes around a cell that contains {separator:?}",
+                "the row has {} cells, but the table has {columns} columns; put double quotes around a cell that contains {separator:?}",
                 record.len()
             ))?;
         }

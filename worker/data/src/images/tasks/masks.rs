@@ -52,7 +52,7 @@ pub(super) fn decode_values(
     };
     if file.size != image_size {
         return Err(Defect::Size(format!(
-            "it has {}x{} pixels, but its image has {}x{}",
+            "the mask has {}x{} pixels, but its image has {}x{}",
             file.size.0, file.size.1, image_size.0, image_size.1
         )));
     }
@@ -69,7 +69,8 @@ pub(super) fn decode_values(
     if file.is_lossy && spec.levels.is_empty() && !spec.alpha {
         return Err(unknown_class(
             0,
-            "its format, JPEG or lossy WebP, does not keep values exactly".to_owned(),
+            "the mask is in a lossy format (JPEG or lossy WebP), which alters class values"
+                .to_owned(),
             "save masks as PNG, or set data.masks.threshold, data.masks.levels or data.masks.palette",
         ));
     }
@@ -96,7 +97,7 @@ fn pixel_numbers(file: &MaskFile, use_alpha: bool) -> Result<Vec<u16>, Defect> {
         unknown_class(
             0,
             format!(
-                "its pixels are colours: {}",
+                "the mask contains colours instead of class indexes: {}",
                 format_list(colours.into_iter().map(Colour::from))
             ),
             "list the colour of each class in data.masks.palette, as `convoy new` does",
@@ -130,7 +131,7 @@ fn map_indexes(
         false => "if each class has a grey value of its own, list them in data.masks.levels",
     };
     let reason = format!(
-        "it has pixels of {value}, but the model has the classes 0 to {}; its values are {}",
+        "the mask contains the value {value}, but the model has the classes 0 to {}; the mask's values are {}",
         classes - 1,
         format_list(distinct.iter())
     );
@@ -282,7 +283,7 @@ pub(super) fn check(
                 false => "declare \"ignore\": None and export the model with --classes 2",
             };
             let reason = format!(
-                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks set data.masks.levels = [0, 255], or {two_classes}"
+                "the masks of {name:?} hold only 0 and 255, but 255 is the ignore index, so only one class is left; for black and white masks set data.masks.levels = [0, 255], or {two_classes}"
             );
             return Err(unusable(&samples.folder, reason));
         }

@@ -71,7 +71,7 @@ impl Samples {
                     let image = list.images.path(index / field_count);
                     let reason = match task.is_built_in {
                         true => format!(
-                            "it has {} boxes, and model.max_boxes is {length}; raise that key",
+                            "it has {} boxes, but model.max_boxes is {length}; raise that limit",
                             boxes.len()
                         ),
                         false => format!("{}: {reason}", field.name),
@@ -217,7 +217,7 @@ impl Samples {
         let loss = if task.is_built_in {
             "so does the loss"
         } else {
-            "loss() has to"
+            "your loss() must ignore them too"
         };
         for (field, Field { name, .. }) in task
             .fields()
@@ -226,7 +226,7 @@ impl Samples {
         {
             notes.push((
                 count(field, Cell::has_missing_values),
-                format!("lack {name:?} or a part of it: metrics leave that out, and {loss}"),
+                format!("have missing values in {name:?}: metrics ignore these values, and {loss}"),
             ));
             notes.push((
                 count(
@@ -241,7 +241,8 @@ impl Samples {
                 (0..total).map(|index| self.images.path(index)).collect();
             notes.push((
                 total - files.len(),
-                "repeat the image of another: all labels of an image belong in one row".to_owned(),
+                "use the same image as another sample; put all labels of an image in one row"
+                    .to_owned(),
             ));
         }
         notes

@@ -49,14 +49,14 @@ impl TaskDataset {
             .checked_sub(1)
             .map_or(0, |last| blocks.samples(last).end as usize);
         if located < self.len() {
-            let reason = "only files with the extension of an image are streamed; rename it, or set data.stream = false";
+            let reason = "only files with an image extension can be streamed; rename the file, or set data.stream = false";
             return Err(unusable(&self.file(located), reason));
         }
         let limit = spec.cache_bytes().min(MAX_BLOCK_BYTES);
         if let Some((bytes, sample)) = blocks.largest().filter(|(bytes, _)| *bytes > limit) {
             let [bytes, limit, max] = [bytes, limit, MAX_BLOCK_BYTES].map(size);
             let reason = format!(
-                "it is in a block of {bytes}, and the limit is {limit}; raise data.cache_mb (a block may have {max}), or write smaller row groups or shards"
+                "streaming it requires reading a block of {bytes}, but the limit is {limit}; raise data.cache_mb (blocks can never exceed {max}), or write smaller row groups or shards"
             );
             return Err(unusable(&self.file(sample as usize), reason));
         }
@@ -122,8 +122,8 @@ impl TaskDataset {
         if !takes_shards || self.can_hold_out_shards(spec)? {
             return Ok(());
         }
-        let reason = "data.lazy_index holds out whole shards, and these seem to be sorted by \
-             class; give the test and validation splits shards of their own, or remove that key";
+        let reason = "data.lazy_index holds out whole shards, but the shards seem to be sorted by \
+             class; give the test and validation splits their own shards, or remove that key";
         Err(unusable(&spec.train, reason))
     }
 
@@ -225,10 +225,10 @@ impl TaskDataset {
                 let cure = if self.is_in_tar_shards() {
                     format!("correct classes.txt or model.classes, or delete {INFO_FILE}")
                 } else {
-                    "leave out data.lazy_index".to_owned()
+                    "remove data.lazy_index".to_owned()
                 };
                 unusable(&path, format!(
-                    "its label {label} is not a number below {count}; {cure} so that all labels are read first"
+                    "its label {label} is not a class index below {count}; {cure} so that all labels are read first"
                 ))
             })
         };

@@ -286,13 +286,13 @@ fn invalid_targets_are_rejected_with_location_and_hint() {
             "labels/a.txt",
             "0 20 10 30 16",
             boxes_target(),
-            "a.txt\" can't be used: line 1 is \"0 20 10 30 16\"; YOLO's lines",
+            "a.txt\" can't be used: line 1 is \"0 20 10 30 16\"; a YOLO label",
         ),
         (
             "labels/a.txt",
             &YOLO.repeat(2),
             boxes_target(),
-            "2 boxes, but the model takes 1",
+            "2 boxes, but the model takes at most 1",
         ),
         (
             "labels/a.xml",
@@ -344,11 +344,7 @@ fn boxes_are_scaled_for_resized_images_and_rejected_for_rotated_ones() {
             .target_values("a.json", boxes_target())
     };
     assert_eq!(read(160, 80).unwrap(), [[10.0, 5.0, 25.0, 13.0, 0.0, 0.0]]);
-    assert!(
-        read(40, 80)
-            .unwrap_err()
-            .contains("its boxes are for 40x80")
-    );
+    assert!(read(40, 80).unwrap_err().contains("annotated at 40x80"));
 }
 
 #[test]
@@ -391,8 +387,8 @@ fn missing_numbers_are_nan_in_targets_and_rejected_in_inputs() {
         .unwrap()
         .notes();
     assert!(
-        notes[0].starts_with("1 of 2 samples lack \"size\"")
-            && notes[1].contains("repeat the image"),
+        notes[0].starts_with("1 of 2 samples have missing values in \"size\"")
+            && notes[1].contains("use the same image"),
         "{notes:?}"
     );
     assert!(

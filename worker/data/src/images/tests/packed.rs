@@ -96,7 +96,7 @@ fn unusable_archives_are_rejected_with_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     write_shards(folder.path());
-    assert_rejected(path("train-{0000..0002}.tar"), "there is no");
+    assert_rejected(path("train-{0000..0002}.tar"), "does not exist");
     assert_rejected(path("valid-*.tar"), "there is no such file or folder");
     fs::write(path("packed.tar"), [0x1f, 0x8b, 8, 0]).unwrap();
     assert_rejected(path("packed.tar"), "gunzip it first");

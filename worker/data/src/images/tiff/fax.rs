@@ -78,7 +78,7 @@ impl<'b> FaxDecoder<'b> {
         let mut row_writer =
             RowWriter(target[..rows as usize * row_bytes].chunks_exact_mut(row_bytes));
         hayro_ccitt::decode(&encoded, &mut row_writer, &settings)
-            .map_err(|error| format!("its fax code can't be decoded ({error})"))?;
+            .map_err(|error| format!("its CCITT fax data can't be decoded ({error})"))?;
         match row_writer.0.next() {
             Some(_unwritten_row) => Err(TRUNCATED.to_owned()),
             None => Ok(()),

@@ -122,7 +122,7 @@ impl Table {
         match &self.store_error {
             Some(error) => format!("{address} can't be read: {error}"),
             None if self.entries[block].was_displaced => format!(
-                "a cache of {} is too small for the shuffle windows, so {address} is downloaded again; raise data.cache_mb",
+                "a cache of {} is too small for the data being shuffled, so {address} is downloaded again; raise data.cache_mb",
                 size(self.capacity)
             ),
             None => format!("downloading {address}"),

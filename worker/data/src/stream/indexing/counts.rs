@@ -60,7 +60,7 @@ struct SplitInfo {
 impl Info {
     /// Describes a file that [`Self::parse`] rejects.
     pub(in crate::stream) const INVALID: &str =
-        "not JSON with `filenames` and `shard_lengths` for each of `splits`";
+        "not JSON with `filenames` and `shard_lengths` in each entry of `splits`";
 
     pub(in crate::stream) fn parse(bytes: &[u8]) -> Option<Self> {
         serde_json::from_str(&decode_text(bytes, INFO_FILE).ok()?).ok()
@@ -197,7 +197,7 @@ impl Counter<'_> {
             return Ok(allowed);
         };
         if tar.images.len() != first.counted.images {
-            let reason = "wrong about the number of images in a split's first shard";
+            let reason = "wrong image count for a split's first shard";
             self.indexer.disk.ignore_index(info_name, reason);
             return Ok(allowed);
         }

@@ -143,7 +143,7 @@ fn indexing_warns_of_empty_and_compressed_shards_and_of_stale_counts() {
     let starts = [
         "train-9.tar.gz is compressed",
         "train-1.tar: ",
-        "_info.json is wrong",
+        "_info.json has the wrong image count",
     ];
     assert_eq!(warnings.len(), starts.len(), "{warnings:?}");
     for (warning, start) in warnings.iter().zip(starts) {

@@ -204,7 +204,7 @@ fn share_is_refused_for_sorted_shards_and_for_too_few() {
     node.data_keys = json!({"lazy_index": true, "test": null, "test_share": 0.3});
     assert!(node.pinning_error().contains("sorted by class"));
     node.data_keys["train"] = "s3://data/test-0.tar".into();
-    assert!(node.pinning_error().contains("too few for a"));
+    assert!(node.pinning_error().contains("too few shards for a"));
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn empty_tables_are_called_empty() {
         (
             "other images",
             Class,
-            Rejected("has no column with their file names"),
+            Rejected("has no column with the images' file names"),
             |dataset| {
                 dataset.write_images("{i}.png");
                 dataset.write("labels.csv", "file_name,label\nx.png,cat\n");
@@ -109,7 +109,7 @@ fn split_column_that_marks_only_test_rows_is_used_or_named() {
         (
             "unusual name",
             Class,
-            NoSplits(r#""usage" may name splits"#),
+            NoSplits(r#""usage" looks like a split column"#),
             |dataset| {
                 write_split_column(dataset, "usage", ["", "test"]);
             },
@@ -117,7 +117,7 @@ fn split_column_that_marks_only_test_rows_is_used_or_named() {
         (
             "cross",
             Class,
-            NoSplits(r#""holdout" may name splits"#),
+            NoSplits(r#""holdout" looks like a split column"#),
             |dataset| {
                 write_split_column(dataset, "holdout", ["", "x"]);
             },
@@ -266,7 +266,7 @@ fn coco_may_have_nan_bare_polygons_and_numbers_in_quotes() {
         (
             "NaN in a box",
             Boxes,
-            Rejected("annotations[0].bbox[2]: a number is missing"),
+            Rejected("annotations[0].bbox[2]: a coordinate is missing"),
             |dataset| {
                 write_coco(dataset, POLYGON, |object| object["bbox"][2] = "nan".into());
             },

@@ -79,7 +79,7 @@ const TABLES: &[Case] = &[
     (
         "empty label beside a category",
         Class,
-        NoSplits("1 row of \"metadata.csv\" without a label, left out: line 35"),
+        NoSplits("1 row of \"metadata.csv\" skipped (no label): line 35"),
         |test_dataset| {
             test_dataset.write_images("{i}.png");
             write_extra_images(test_dataset, ".");
@@ -223,7 +223,7 @@ const TABLES: &[Case] = &[
     (
         "rows of absent classes",
         Tags,
-        NoSplits("33 rows of a class that is absent"),
+        NoSplits("33 rows skipped (class marked as absent"),
         |test_dataset| {
             test_dataset.write_images("{i}.png");
             test_dataset.write_table_with(

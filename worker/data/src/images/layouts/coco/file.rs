@@ -93,7 +93,7 @@ impl TryFrom<Value> for CategoryName {
     type Error = &'static str;
 
     fn try_from(value: Value) -> Result<Self, Self::Error> {
-        let reason = "a category needs a text or a number as its name";
+        let reason = "a category name must be a string or a number";
         scalar(&value).map(Self).ok_or(reason)
     }
 }
@@ -185,7 +185,7 @@ impl TryFrom<Option<Vec<Coordinate>>> for Bbox {
             [] => Ok(Self(None)),
             [x, y, a, b] => Ok(Self(Some([x.0, y.0, a.0, b.0]))),
             [_, _, _, _, _] => Err("a bbox has 5 numbers, not 4 (if the fifth is an angle about the centre, move it to the annotation's attributes.rotation, in degrees)".to_owned()),
-            other => Err(format!("a bbox has {} numbers, not 4", other.len())),
+            other => Err(format!("a bbox must have 4 numbers (got {})", other.len())),
         }
     }
 }
@@ -214,7 +214,7 @@ impl<'de> Visitor<'de> for Presence {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("polygons or run lengths")
+        f.write_str("polygons or an RLE mask")
     }
 
     fn visit_unit<E>(self) -> Result<Self, E> {
@@ -259,7 +259,7 @@ impl<'de> Visitor<'de> for Segmentation {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of polygons, or run lengths")
+        f.write_str("a list of polygons, or an RLE mask")
     }
 
     fn visit_unit<E>(self) -> Result<Self, E> {
@@ -291,7 +291,7 @@ impl<'de> Visitor<'de> for Segmentation {
             Some(text) => decode_rle_string(text),
             None => serde_json::from_value(counts).ok(),
         };
-        let lengths = lengths.ok_or_else(|| A::Error::custom("counts are not run lengths"))?;
+        let lengths = lengths.ok_or_else(|| A::Error::custom("`counts` is not valid RLE"))?;
         let runs = Runs::from_alternating(lengths, [0, 0, width, height], false);
         Ok(Self(vec![runs.map_err(A::Error::custom)?]))
     }
@@ -337,7 +337,9 @@ impl TryFrom<Value> for LooseSegmentation {
 
 /// The interleaved x and y coordinates of a list of numbers or points.
 fn polygon_numbers(polygon: &Value) -> Result<Vec<f64>, String> {
-    let items = polygon.as_array().ok_or("a polygon is not a list")?;
+    let items = polygon
+        .as_array()
+        .ok_or("a polygon must be a list of coordinates")?;
     let numbers = items.iter().flat_map(|item| {
         item.as_array()
             .map_or(std::slice::from_ref(item), Vec::as_slice)

@@ -207,7 +207,7 @@ impl ChunkFormat {
                 decoded.push(image.unwrap_or_default());
                 if decoded.items.len() > self.rows || decoded.bytes.len() as u64 > MAX_BLOCK_BYTES {
                     return Err(ParquetError::General(format!(
-                        "a row group has more images than rows, or over {MAX_BLOCK_BYTES} bytes; write it again with smaller row groups"
+                        "a row group has more images than rows, or exceeds {MAX_BLOCK_BYTES} bytes; rewrite the file with smaller row groups"
                     )));
                 }
                 Ok(())
@@ -233,7 +233,7 @@ impl ChunkReader for RangeReader {
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes, ParquetError> {
         if length as u64 > self.length().min(MAX_BLOCK_BYTES) {
             return Err(ParquetError::EOF(format!(
-                "it declares a part of {length} bytes"
+                "its metadata declares a section of {length} bytes, which is too large; the file may be damaged"
             )));
         }
         let mut bytes = vec![0; length];

@@ -24,18 +24,18 @@ pub(super) fn read(
     if let Some(field) = request.task.fields().find(is_lacking) {
         let reason = format!(
             "the model needs {:?}, but data.lazy_index reads only the images and the classes in \
-             the column {:?}; remove that key",
+             the column {:?}; remove data.lazy_index",
             field.name, columns.label
         );
         return Err(unusable(request.path, reason));
     }
     if request.task.without_image {
-        let reason = "the network takes no images, so leave out data.lazy_index";
+        let reason = "data.lazy_index requires a model that takes images; remove that key";
         return Err(unusable(request.path, reason));
     }
     if let Some(name) = columns.names.iter().find(|name| has_split_name(name)) {
         request.files.audit.warn(format!(
-            "the column {name:?} may name splits and is not used; data.labels.split_column selects rows by it"
+            "the column {name:?} looks like a split column but is not used; to split the rows by it, set data.labels.split_column"
         ));
     }
     let mut list = webdataset::read_shards(request, tables)?;
@@ -44,8 +44,8 @@ pub(super) fn read(
 }
 
 pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
-    let reason = "data.lazy_index needs the layout \"parquet\", and splits with files of their \
-         own, the same columns and class numbers from 0; remove that key";
+    let reason = "data.lazy_index needs the layout \"parquet\", separate files for each split, \
+         the same columns in all files, and labels that are class indexes from 0; remove data.lazy_index";
     unusable(table, reason)
 }
 

@@ -141,7 +141,7 @@ impl LabelChunk {
         let rows = self.format.rows;
         if images.items.len() != rows || labels.len() != rows {
             let reason = format!(
-                "a row group of {rows} rows has {} images and {} labels; write the file again",
+                "a row group must have one image and one label per row (rows: {rows}, images: {}, labels: {}); write the file again",
                 images.items.len(),
                 labels.len()
             );

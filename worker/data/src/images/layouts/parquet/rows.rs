@@ -34,7 +34,7 @@ impl Table {
         let mut add = |raw_name: String, cells: Vec<Value>| {
             if cells.len() != count {
                 return Err(self.error(format!(
-                    "it has {count} rows, and {} in {raw_name:?}: download it again",
+                    "row count mismatch in the column {raw_name:?}: expected {count}, got {}; download the file again",
                     cells.len()
                 )));
             }
@@ -104,7 +104,7 @@ impl Table {
         {
             true => Ok(()),
             false => Err(self.error(format!(
-                "it has {rows} rows, and not as many images: download it again"
+                "its row count ({rows}) does not match its number of images; download it again"
             ))),
         }
     }

@@ -77,7 +77,7 @@ impl FieldColumns {
             let reason = || {
                 let (count, name) = (spec_names.len(), &field.name);
                 format!(
-                    "data.labels.columns names {count} columns for {name:?}, which can't be read from that many"
+                    "data.labels.columns lists the wrong number of columns for {name:?} (got {count})"
                 )
             };
             return column.ok_or_else(|| line_error(&sheet.path, sheet.header_line(), reason()));
@@ -259,10 +259,13 @@ fn column_aliases(field: &Field, task: &Task, sheet: &Sheet) -> Vec<String> {
 pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
     let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {
-        return Err("it is missing, and inputs and images are needed for every sample".to_owned());
+        return Err(
+            "the value is missing; every sample must have all model inputs and target images"
+                .to_owned(),
+        );
     }
     match is_needed && cell.has_missing_values() {
-        true => Err("a part of it is missing, but inputs must be complete".to_owned()),
+        true => Err("some values are missing, but model inputs must be complete".to_owned()),
         false => Ok(()),
     }
 }
@@ -273,7 +276,7 @@ fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, St
         return Ok(label);
     }
     let fallback = LABEL_COLUMNS.iter().find_map(|name| scalar(&row[*name]));
-    let reason = "there is no label; with data.layout = \"table\", such rows are left out";
+    let reason = "there is no label; set data.layout = \"table\" to skip unlabelled rows";
     audit.reject_if_strict(reason)?;
     Ok(fallback.ok_or(reason)?)
 }
@@ -301,7 +304,7 @@ fn parse_one_hot(
             mark if mark == 0.0 || mark.is_nan() => {}
             mark => {
                 return Err(format!(
-                    "the class {} has {mark}; write 1 or 0",
+                    "the one-hot column {} must be 0 or 1 (got {mark})",
                     quote_truncated(name)
                 ));
             }
@@ -311,7 +314,7 @@ fn parse_one_hot(
         [] => Ok(Cell::Missing),
         [name] => Ok(Cell::Class(reader.labels.add(name))),
         [first, second, ..] => Err(format!(
-            "it marks both {} and {}; for several classes per image, use a model with a target of \
+            "the one-hot columns {} and {} are both 1; for several classes per image, use a model with a target of \
              the kind \"classes\"",
             quote_truncated(first),
             quote_truncated(second)
@@ -330,7 +333,9 @@ fn object_cell(
     let mut objects = Vec::new();
     if let Some(object) = object {
         objects.push(object(match class {
-            Some(class) if row[class].is_null() => return Err("there is no class".to_owned()),
+            Some(class) if row[class].is_null() => {
+                return Err("the object has no class label".to_owned());
+            }
             Some(class) => reader.intern_label(&row[class])?,
             None => reader.labels.add(DEFAULT_CLASS),
         }));

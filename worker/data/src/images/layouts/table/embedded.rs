@@ -29,7 +29,7 @@ pub(super) fn prepare_shard(
             .filter(|name| is_class && images.contains(name))
         {
             let reason = format!(
-                "the column {} holds images, not classes; set model.task = \"segmentation\", or name another in data.labels.columns",
+                "the column {} holds images, not classes; set model.task = \"segmentation\", or choose another column in data.labels.columns",
                 quote_truncated(name)
             );
             return Err(unusable(&sheet.path, reason));
@@ -61,6 +61,6 @@ pub(super) fn prepare_shard(
 }
 
 pub(super) fn image_path(cell: &Value) -> Result<PathBuf, &'static str> {
-    let reason = "the row has no bytes of an image; remove it, or write the file again with the images embedded";
+    let reason = "the row has no image bytes; remove the row, or write the file again with the images embedded";
     cell.as_str().map(PathBuf::from).ok_or(reason)
 }

@@ -57,7 +57,8 @@ pub fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>
         _ => None,
     });
     let reason = || {
-        let hint = "run lengths are pairs of a first pixel, counted from 1, and a length";
+        let hint =
+            "expected run-length encoding: pairs of a start pixel (counted from 1) and a length";
         format!("{} is not a valid mask; {hint}", quote_truncated(text))
     };
     Ok(Some(Shape::Runs(Box::new(Runs {

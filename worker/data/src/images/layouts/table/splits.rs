@@ -76,7 +76,7 @@ impl UnusedColumns {
                     format_names(&Vec::from_iter(values)),
                 );
                 request.files.audit.warn(format!(
-                    "the column {column} may name splits ({values}) and is not used; to keep them, set data.labels.split_column = {column}, select values with data.labels.train_subset and test_subset (several as \"0|1\"), and replace data.test_share by data.test and test_images with the values of data.train and train_images"
+                    "the column {column} looks like a split column ({values}) but is not used. To use these splits, set data.labels.split_column = {column} and select values with data.labels.train_subset and test_subset (several as \"0|1\"). Then remove data.test_share, and set data.test and test_images to the same paths as data.train and train_images"
                 ));
             }
         }

@@ -121,7 +121,8 @@ fn checked_length(mut file: impl Read + Seek, path: &Path) -> Result<u64, Images
     let mut magic = [0; GZIP_MAGIC.len()];
     let read = file.read(&mut magic).map_err(ImagesError::io(path))?;
     if magic[..read] == GZIP_MAGIC {
-        let reason = "it is compressed, but images are read in place: gunzip it first";
+        let reason =
+            "it is compressed, but shards must be uncompressed for random access: gunzip it first";
         return Err(unusable(path, reason));
     }
     file.seek(SeekFrom::End(0)).map_err(ImagesError::io(path))

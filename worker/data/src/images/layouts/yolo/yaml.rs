@@ -111,7 +111,7 @@ pub fn parse_document(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, 
     }
     // The parser panics on some malformed tags, and needs a line break at the end.
     let parsed = catch_unwind(|| parse(&format!("{text}\n"), last_key));
-    parsed.map_err(|_| "its parser failed; remove the tags that begin with !")?
+    parsed.map_err(|_| "the YAML parser failed; remove the tags that begin with !")?
 }
 
 fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String> {
@@ -152,8 +152,9 @@ fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String
             }
             EventData::Alias { anchor } => {
                 let resolved = stack.last_mut().zip(anchors.get(&anchor));
-                let ((_, parent), index) = resolved
-                    .ok_or_else(|| format!("the alias *{anchor:.80} has no anchor before it"))?;
+                let ((_, parent), index) = resolved.ok_or_else(|| {
+                    format!("the alias *{anchor:.80} refers to an undefined anchor")
+                })?;
                 parent.children.push(*index);
                 continue;
             }

@@ -45,7 +45,7 @@ impl MaskFile {
             .read_info()
             .map_err(decode_error)?;
         let pixels = limits::check(reader.info().size(), PIXEL_BYTES)?;
-        let mut rows = vec![0; reader.output_buffer_size().ok_or("it is too large")?];
+        let mut rows = vec![0; reader.output_buffer_size().ok_or("the mask is too large")?];
         let frame = reader.next_frame(&mut rows).map_err(decode_error)?;
         let (bits, channels) = (frame.bit_depth as usize, frame.color_type.samples());
         let mut values = Vec::with_capacity(pixels * channels);
@@ -85,14 +85,14 @@ impl MaskFile {
     fn from_raster(raster: &Raster, is_lossy: bool) -> Result<Self, String> {
         if ![1, 3].contains(&raster.colour_bands()) {
             return Err(format!(
-                "it has {} bands; a mask is grey or RGB",
+                "a mask must be greyscale or RGB, but this one has {} bands",
                 raster.bands
             ));
         }
         let number = |value: &f32| match f32::from(*value as u16) == *value {
             true => Ok(*value as u16),
             false => Err(format!(
-                "it has pixels of {value}; a mask holds integers from 0 to 65535"
+                "mask values must be integers from 0 to 65535 (got {value})"
             )),
         };
         let opaque = |&[red, green, blue]: &[u8; 3]| [red, green, blue, 255];
