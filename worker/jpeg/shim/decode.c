@@ -63,7 +63,7 @@ static void open_image(struct decoder* decoder, const uint8_t* bytes, size_t len
   info->progress = &decoder->progress;
   jpeg_mem_src(info, bytes, length);
   jpeg_read_header(info, TRUE);
-  if (info->out_color_space == JCS_UNKNOWN) refuse(decoder, "it has %d channels", info->num_components);
+  if (info->out_color_space == JCS_UNKNOWN) refuse(decoder, "unsupported number of channels (%d)", info->num_components);
 }
 
 static void read_region(struct decoder* decoder, uint32_t reduction, struct region region, uint8_t* out, size_t capacity) {
@@ -72,7 +72,7 @@ static void read_region(struct decoder* decoder, uint32_t reduction, struct regi
   info->scale_denom = reduction;
   // The only transform whose pixels are the same with every instruction set.
   info->dct_method = JDCT_ISLOW;
-  // It guesses what an incomplete progressive file lacks, and differently in a crop.
+  // Disabled: smoothing estimates missing progressive data, with different results in a crop.
   info->do_block_smoothing = FALSE;
   jpeg_start_decompress(info);
   const size_t channels = info->output_components, row_bytes = region.width * channels;
@@ -82,9 +82,10 @@ static void read_region(struct decoder* decoder, uint32_t reduction, struct regi
   }
   JDIMENSION left = region.left > MARGIN_PX ? region.left - MARGIN_PX : 0;
   JDIMENSION width = (right + MARGIN_PX < info->output_width ? right + MARGIN_PX : info->output_width) - left;
-  // It moves the left edge to the start of a block.
+  // This call moves the left edge to the start of a block.
   jpeg_crop_scanline(info, &left, &width);
-  // Not aligned: libjpeg-turbo writes aligned rows past the caches, and the copy would wait for memory.
+  // Misalign the row on purpose: libjpeg-turbo bypasses the CPU caches when it writes aligned rows,
+  // which would slow down the copy below.
   JSAMPROW row = info->mem->alloc_sarray((j_common_ptr)info, JPOOL_IMAGE, (width + 1) * channels, 1)[0] + channels;
   if (region.top > 0) jpeg_skip_scanlines(info, region.top);
   for (size_t y = 0; y < region.height; ++y) {

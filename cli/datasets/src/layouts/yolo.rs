@@ -72,7 +72,8 @@ fn read_config(survey: &Survey<'_>, path: &Path) -> Option<YoloConfig> {
     let config = YoloConfig::read(survey.files, &survey.root.join(path))
         .and_then(|config| config.check_spaces().map(|()| config));
     if let Err(error) = &config {
-        // A recorded error is not reported if the user's flags choose the labels.
+        // Add a note too, since the recorded error is dropped if the user's flags choose the
+        // labels.
         survey
             .notes
             .borrow_mut()

@@ -13,7 +13,7 @@ use super::error::quote_truncated;
 const NON_FINITE_WORDS: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
 /// No valid word is longer, so a longer one need not be kept in memory.
 const MAX_WORD_BYTES: usize = 1 << 10;
-/// More than any error that quotes only ordinary keys and values.
+/// Limits the length of an error. Errors that quote ordinary keys and values are shorter.
 const MAX_ERROR_BYTES: usize = 300;
 
 /// Parses `text`, with null for the numbers that are not finite.

@@ -43,7 +43,7 @@ pub struct SampleList {
     pub(crate) labels_are_names: bool,
     /// The labels `0`, `1` and so on, if some samples get theirs only when they are read.
     pub(crate) deferred_labels: Vec<u32>,
-    /// If set, it has the samples, and `images` only an example of each label.
+    /// If set, holds all samples, and `images` holds only one example per label.
     pub(crate) by_shard: Option<ShardSamples>,
 }
 

@@ -33,7 +33,7 @@ use crate::images::ImagesError;
 /// With blocks of 4 MB, enough for a link of 10 Gbit/s to a bucket.
 const FETCH_THREADS: usize = 48;
 
-/// How long a reader waits before it is sent the reason.
+/// How long a reader waits before the cache sends it the reason for the delay.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Files take whole blocks of the file system.
@@ -46,7 +46,7 @@ pub(super) struct Cache {
     pub(super) objects: Objects,
     capacity_bytes: u64,
     folder: TempDir,
-    /// Tells other processes that the folder is in use.
+    /// Signals to other processes that the folder is in use.
     _lock: File,
     table: Mutex<Table>,
     has_work: Condvar,

@@ -45,7 +45,7 @@ pub struct IndexReport {
     pub images: u64,
     /// Files with the name of an index and other content. They were left alone.
     pub foreign: Vec<String>,
-    /// About shards that are cut off or compressed, and counts that are out of date.
+    /// Warnings about truncated or compressed shards, and outdated counts.
     pub warnings: Vec<String>,
 }
 
@@ -158,7 +158,7 @@ fn split_name(file_name: &str) -> &str {
 }
 
 impl Folder {
-    /// Also returns its files, and whether `location` names all of them.
+    /// Returns the folder, its files, and whether `location` refers to the whole folder.
     fn list(
         location: &Path,
         environment: &Environment,
@@ -210,7 +210,7 @@ impl Folder {
         Ok(Outcome::Written(contents))
     }
 
-    /// An existing file may be of another program, so it only gets a warning if it disagrees.
+    /// An existing file may belong to another program, so keep it and warn if its counts differ.
     fn write_counts(&self, counts: &[(&Path, Contents)]) -> Result<Vec<String>, ImagesError> {
         #[derive(Default, serde::Serialize)]
         struct Split {

@@ -126,7 +126,7 @@ impl Indexer<'_> {
         let indexes = self.index_all(&shards, &writer);
         let table_name = objects::table_name(&root);
         let table = store(&writer, &objects::encode_table(&files));
-        // Also after an error, so that the next attempt has the scans that were completed.
+        // Finish even after an error, so that the next attempt can reuse the completed scans.
         writer.finish()?;
         let images = images
             .into_iter()
@@ -206,7 +206,7 @@ impl Indexer<'_> {
         Ok(indexes.contents.into_iter().flatten().collect())
     }
 
-    /// A check keeps one in so many shards, if they have this many `samples` in all.
+    /// Returns N such that a data check reads every Nth shard, given the total number of `samples`.
     fn stride_for(&self, samples: u64) -> u64 {
         let is_check = self.options.max_scanned_bytes.is_some();
         if is_check {
@@ -363,7 +363,7 @@ impl<'a> Indexes<'a> {
     }
 }
 
-/// Goes by their folders and names.
+/// Whether two shards belong to the same split, judging by their folders and names.
 fn are_in_same_split((_, first): &NumberedShard<'_>, (_, second): &NumberedShard<'_>) -> bool {
     let first = Path::new(&first.name);
     let second = Path::new(&second.name);

@@ -15,7 +15,7 @@ use crate::images::error::unusable;
 use crate::images::layouts::parquet::{FooterIndex, ParquetIndex};
 use crate::images::layouts::webdataset::{self, TarIndex};
 
-/// Has the number of samples in each tar shard of its folder, as timm reads it.
+/// The file that lists the sample count of each tar shard in its folder, in timm's format.
 pub const INFO_FILE: &str = "_info.json";
 
 /// Is added to a shard's name.

@@ -38,7 +38,7 @@ const MAX_REQUEST_BYTES: u64 = 256 << 20;
 const MAX_CONNECTIONS: usize = 8192;
 /// The memory of the reservations of all connections.
 const MAX_RESERVATION_BYTES: usize = 2 << 30;
-/// A longer request is read only while no other long one is.
+/// Requests longer than this are read one at a time.
 const SHORT_REQUEST_BYTES: u64 = 64 << 10;
 
 /// A client that reads nothing of a reply for this long is disconnected, which frees its block.
@@ -47,7 +47,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A longer wait is a stall even if no request has failed: the store may be silent or slow.
 const MAX_NORMAL_WAIT: Duration = Duration::from_secs(5);
 
-/// A reader that waits gets the reason several times within this.
+/// How long a wait reason stays valid. A waiting reader gets several updates in this time.
 const REASON_LIFETIME: Duration = Duration::from_secs(2);
 
 const REQUEST: u8 = 0;
@@ -92,7 +92,7 @@ impl BlockServer {
         capacity_bytes: u64,
     ) -> Result<Self, ImagesError> {
         let objects = Objects::open(addresses, environment, pinned)?;
-        // Not in the store or in TMPDIR if they are deep: a socket's path has at most 107 bytes.
+        // A socket's path is limited to 107 bytes, so avoid the store, and TMPDIR if it is long.
         let parent = Some(std::env::temp_dir()).filter(|folder| folder.as_os_str().len() < 80);
         let parent = parent.unwrap_or_else(|| "/tmp".into());
         let error = |source| FileError::new("create a socket in", &parent, source);

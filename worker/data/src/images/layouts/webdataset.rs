@@ -126,7 +126,7 @@ fn read_by_shard(
     };
     let image = |example: Example| ArchivedImage {
         name: example.name,
-        // The samples have their own locations.
+        // A placeholder: the real locations are stored with the samples.
         location: ArchiveLocation {
             archive: example.archive,
             offset: 0,

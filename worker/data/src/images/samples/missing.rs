@@ -14,7 +14,8 @@ use super::cells::Cell;
 use super::numeric::as_integer;
 use crate::images::error::{format_names, quote_truncated};
 
-/// What R, pandas, NumPy, SQL databases and spreadsheets write. They hardly ever name a class.
+/// The missing-value markers of R, pandas, NumPy, SQL databases and spreadsheets. They are hardly
+/// ever class names.
 const STANDARD_MARKERS: [&str; 18] = [
     "NA", "N/A", "n/a", "#N/A", "#NA", "#NV", "<NA>", "NaN", "nan", "NAN", "-nan", "NULL", "null",
     "\\N", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!",

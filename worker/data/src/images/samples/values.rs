@@ -31,7 +31,7 @@ pub(crate) struct ValueReader<'a> {
 
 impl ValueReader<'_> {
     pub(crate) fn parse_cell(&mut self, value: &Value, kind: &FieldKind) -> Result<Cell, String> {
-        // Any text may be meant literally.
+        // Missing-value markers don't apply to text fields, where "NA" may be meant literally.
         let is_text = matches!(kind, FieldKind::Text { .. });
         if value.is_null() || (!is_text && self.is_missing(value)) {
             return Ok(Cell::Missing);

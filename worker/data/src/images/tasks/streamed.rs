@@ -18,7 +18,7 @@ use crate::stream::blocks::{ClassOrder, SampleRun};
 use crate::stream::indexing::FooterOptions;
 use crate::stream::{Blocks, INFO_FILE, Stream};
 
-/// With fewer, a share of whole shards can be far from the requested size.
+/// With fewer shards, a held-out split of whole shards can be far from the requested size.
 const MIN_SHARDS_FOR_SHARES: usize = 100;
 
 impl TaskDataset {
@@ -27,7 +27,7 @@ impl TaskDataset {
         let Some(spec) = spec.filter(|_| !self.task.without_image) else {
             return Ok(self);
         };
-        // A sample gets the windows of the whole split.
+        // If only some shards were sampled, size the shuffle window for the whole split.
         let default_mb = self
             .sampled_bytes()
             .filter(|_| self.is_in_tar_shards())

@@ -12,8 +12,8 @@ use crate::stream::block::{Block, Encoding, length};
 /// Bounds the memory of downloads. One block may exceed it.
 const MAX_BYTES_IN_FLIGHT: u64 = 512_000_000;
 
-/// The same for small counted shards and their parts, which need about twice their size while they
-/// are fetched and parsed.
+/// Like `MAX_BYTES_IN_FLIGHT`, for small counted shards and their parts, which need about twice
+/// their size while they are fetched and parsed.
 const MAX_SMALL_SHARD_BYTES_IN_FLIGHT: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Table {
     counter: u64,
     pub(super) disk_bytes: u64,
     fetching_bytes: u64,
-    /// Of the reserved blocks that are cached.
+    /// The total size of the reserved blocks that are cached.
     reserved_bytes: u64,
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Status {
     Fetching,
     Cached {
         file: u64,
-        /// Two for each sample of a tar shard, so they are kept small.
+        /// A tar shard has two items per sample, so the offsets are `u32` to save memory.
         items: Box<[Range<u32>]>,
     },
     Failed(String),
@@ -92,7 +92,7 @@ impl Entry {
     }
 }
 
-/// `block` waits while so many bytes are being fetched.
+/// The number of bytes in flight at which the fetch of `block` has to wait.
 fn max_bytes_in_flight(block: &Block) -> u64 {
     match block.encoding {
         // One shard arrives while another is decoded.
@@ -113,7 +113,7 @@ impl Table {
         }
     }
 
-    /// Only between [`Self::start_read`] and [`Self::end_read`].
+    /// Call this only between [`Self::start_read`] and [`Self::end_read`].
     pub(super) fn status(&self, block: &Block) -> &Status {
         &self.entries[block].status
     }

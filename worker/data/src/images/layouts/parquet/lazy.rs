@@ -58,7 +58,7 @@ fn common_columns(
         return Ok(None);
     };
     let mut common = None;
-    // A check may have left out the files that show it.
+    // If only some files were sampled, assume class indexes: the evidence may be in the others.
     let mut has_class_indexes = request.files.is_sampled();
     for table in tables {
         request.files.progress().advance(0)?;
@@ -70,7 +70,7 @@ fn common_columns(
                     return Err(mixed_files_error(table));
                 }
             }
-            // A check has left this file out.
+            // This file is not among those that the data check sampled.
             ShardIndex::Tar(tar) if tar.images.is_empty() => {}
             ShardIndex::Parquet(_)
             | ShardIndex::Tar(_)

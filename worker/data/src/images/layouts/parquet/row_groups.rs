@@ -14,7 +14,7 @@ use crate::stream::blocks::SampleRun;
 
 /// The default limit of Arrow's writers. The cache does not count labels among its bytes in flight.
 const MAX_GROUP_ROWS: usize = 1 << 20;
-/// Twice what their labels take without compression.
+/// Twice the uncompressed size of the labels in the largest allowed row group.
 const MAX_LABEL_BYTES: u64 = 16 * MAX_GROUP_ROWS as u64;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -115,7 +115,8 @@ impl RowGroup {
 }
 
 impl LabelChunk {
-    /// `None` if there are too many. The cache gets them from workers, which may run a user's code.
+    /// The labels' byte range, or `None` if it exceeds the limits. The cache must check it because
+    /// it comes from a worker, which may run a user's code.
     pub(crate) fn bytes(self) -> Option<Range<u64>> {
         let length = self.end.checked_sub(self.start)?;
         let is_within_limits = length <= MAX_LABEL_BYTES && self.format.rows <= MAX_GROUP_ROWS;

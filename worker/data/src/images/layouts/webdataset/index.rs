@@ -38,7 +38,7 @@ pub(crate) struct TarImage {
     pub(crate) label: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_extra_dots: bool,
-    /// Of the bytes from `offset` to the next image.
+    /// The checksum of the bytes from `offset` to the next image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) crc: Option<u32>,
 }
