@@ -87,7 +87,7 @@ const ANNOTATIONS: &[Case] = &[
     (
         "YOLO from 1",
         Boxes,
-        Rejected("im005.txt\" can't be used: it has the class \"3\""),
+        Rejected("im005.txt\" can't be used: the label \"3\" is not a name"),
         |test_dataset| {
             write_yolo(test_dataset, "images", "labels");
             test_dataset.write("labels/im005.txt", "3 0.5 0.5 0.1 0.1");
