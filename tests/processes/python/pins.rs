@@ -183,7 +183,7 @@ def after_step(model, progress):
     job.write("brake", "");
     let command = job
         .bench
-        .command("run train.toml --workers 2 --verbose --set training.epochs=200");
+        .command("run train.toml --workers 2 --set training.epochs=200");
     let mut run = harness::Run::start(command, job.bench.folder.path());
     run.wait_for_line_with("can't join the others: late.py");
     fs::remove_file(job.path("brake")).unwrap();

@@ -21,6 +21,8 @@ pub(crate) struct EventLines {
     /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
     pub(crate) is_verbose: bool,
+    /// The user has stopped the run, so its workers are expected to leave.
+    pub(crate) is_stopping: bool,
     has_seen_view: bool,
     /// The first view of a run that was killed may still say that it trains.
     pub(crate) is_resumed: bool,
@@ -149,8 +151,7 @@ impl EventLines {
             .filter(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Training));
         let members = members.count() as u64;
         if members == 0 {
-            let follows_loss = !self.ended.is_empty();
-            return (self.is_verbose || follows_loss).then(|| one_line(&view.reason));
+            return self.shows_planned_changes().then(|| one_line(&view.reason));
         }
         let workers = count(members, "worker");
         let line = if self.is_verbose {
@@ -184,8 +185,8 @@ impl EventLines {
 
     fn exits(&mut self, view: &v1::JobView) -> Vec<String> {
         // Exits at the end of a job are expected, and not reported. Other planned exits are
-        // reported only in the verbose output of a small job.
-        let shows_planned = self.is_verbose && !is_large(view);
+        // reported only for a small job.
+        let shows_planned = self.shows_planned_changes() && !is_large(view);
         let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
             || (view.state() == v1::JobState::Waiting && view.generation > 0);
         let mut new = Vec::from_iter(view.workers.iter().filter(|worker| {
@@ -196,9 +197,14 @@ impl EventLines {
         }));
         new.retain(|worker| self.ended.insert((worker.worker_id, worker.incarnation)));
         worker_lines(view, &new, "ended", |worker| match &worker.gone {
+            Some(reason) if !worker.is_lost && !self.is_verbose => one_line(reason),
             Some(reason) => format!("{}, {}", one_line(reason), self.location(worker)),
             None => self.location(worker),
         })
+    }
+
+    fn shows_planned_changes(&self) -> bool {
+        self.is_verbose || !self.is_stopping
     }
 
     fn location(&self, worker: &v1::WorkerView) -> String {

@@ -37,7 +37,6 @@ pub struct Screen {
     printer: LinePrinter,
     /// When the current wait for workers began, as the time since `started`.
     startup_began: Option<Duration>,
-    is_stopping: bool,
 }
 
 enum ProgressView {
@@ -90,7 +89,6 @@ impl Screen {
             events: EventLines::new(folder),
             progress,
             startup_began: None,
-            is_stopping: false,
             printer: LinePrinter {
                 bar,
                 is_silent: Arc::default(),
@@ -111,7 +109,7 @@ impl Screen {
     /// Call when the user stops the job. From then on only verbose output shows the status, which
     /// would say that the job waits for the workers that are being stopped.
     pub fn set_stopping(&mut self) {
-        self.is_stopping = true;
+        self.events.is_stopping = true;
     }
 
     /// Call before the first view, if the job's results so far are from an earlier run.
@@ -160,7 +158,7 @@ impl Screen {
         if self.events.is_verbose {
             return progress::status(view);
         }
-        if self.is_stopping {
+        if self.events.is_stopping {
             return None;
         }
         let Some(brief) = progress::startup_status(view) else {

@@ -43,11 +43,13 @@ fn default_output_has_a_pid_and_a_log_only_for_a_lost_worker() {
 
     job.generation = 2;
     job.workers[1] = worker(1, "exited");
+    job.workers[1].gone = Some("its code differs".to_owned());
     job.workers[2] = worker(2, "exited");
     job.workers[2].is_lost = true;
     assert_eq!(
         events.update(&job),
         [
+            "worker 1 ended: its code differs",
             "worker 2 ended: pid 42, log logs/worker-2.log",
             "training with 1 worker"
         ]
@@ -218,4 +220,18 @@ fn job_that_continues_from_a_bucket_reports_no_exit_before_its_first_worker() {
         ..worker(0, "exited")
     }];
     assert_eq!(events.update(&forming), [""; 0]);
+}
+
+#[test]
+fn default_output_explains_a_rollback_but_not_the_end_of_a_stopped_run() {
+    let mut events = EventLines::default();
+    let mut job = view(v1::JobState::Forming);
+    job.generation = 2;
+    job.reason = "the newest checkpoint is damaged".to_owned();
+    assert_eq!(events.update(&job), [job.reason.clone()]);
+
+    events.is_stopping = true;
+    job.generation = 3;
+    job.workers = vec![worker(0, "exited")];
+    assert!(events.update(&job).is_empty());
 }
