@@ -178,7 +178,10 @@ fn doctor_accepts_an_allocation_without_gpus_on_a_node_that_has_some() {
     };
     let folder = tempfile::tempdir().unwrap();
     let tasks = slurm_tasks(&gpus, [""; 2], |_| "doctor".to_owned());
-    assert_each_appears_once(&run_tasks(tasks, folder.path(), 0), &["Slurm granted none"]);
+    assert_each_appears_once(
+        &run_tasks(tasks, folder.path(), 0),
+        &["none allocated by Slurm"],
+    );
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn doctor_without_a_usable_gpu_reports_the_reason() {
         let Some(gpus) = Gpus::stand_in(stand_in) else {
             return;
         };
-        Doctor::start(&gpus).expect(1, &[reason, "PROBLEM training  not tried"]);
+        Doctor::start(&gpus).expect(1, &[reason, "PROBLEM training  skipped"]);
     }
 }
 

@@ -155,7 +155,8 @@ fn fatal_xid_costs_a_gpu_but_no_bit_and_a_harmless_one_nothing() {
     let weights = cluster.weights(&job);
     eventually("the events", || {
         let events = cluster.run("events");
-        events.contains("killed it for a fault of GPU 0") && events.contains("node a has a fault")
+        events.contains("because of a hardware fault on GPU 0")
+            && events.contains("node a has a fault")
     });
     let withheld = r#"convoy_node_slots_withheld{node="a",reason="GPU 0: Xid 48"#;
     assert!(cluster.metrics().contains(withheld));

@@ -179,7 +179,7 @@ class Kubernetes(unittest.TestCase):
         self.assertEqual(client.shown(f"describe {job}")["checkpoints"][-1]["weights_sha256"], sandbox.reference_weights(CHART_EPOCHS))
 
         self.replace_volumes(*(f"convoy-coordinator-{index}" for index in range(3)))
-        eventually("it waits for the cluster", lambda: "creates no other" in log_of("convoy-coordinator-0"))
+        eventually("it waits for the cluster", lambda: "instead of creating a new one" in log_of("convoy-coordinator-0"))
         self.assertNotIn("created the cluster", log_of("convoy-coordinator-0"))
 
     def test_cluster_recovers_from_a_backup_and_its_job_ends_with_the_same_weights(self):

@@ -163,7 +163,7 @@ class Slurm(unittest.TestCase):
             wait_for(log, "epoch 2/")
         # The last task has the id of the array.
         run(f"scancel --signal=TERM {job}_1")
-        wait_for(logs[1], "resumed from")
+        wait_for(logs[1], "resuming from")
         self.assertIn("Restarts=0", run(f"scontrol show job {job}_0"))
 
     def on_terminal(self, line, typed=""):

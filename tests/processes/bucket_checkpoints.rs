@@ -160,7 +160,7 @@ fn old_disk_that_returns_notices_the_run_that_came_further() {
     let mut command = bench.command(&endless);
     command.envs(bucket.variables());
     let mut run = Run::start(command, bench.folder.path());
-    run.wait_for_line_with("another run continues the same training, in s3://b/runs/tiny-7.");
+    run.wait_for_line_with("another run is continuing the same training in s3://b/runs/tiny-7.");
 }
 
 #[test]
@@ -233,7 +233,11 @@ fn long_run_whose_model_was_not_stored_fails_and_keeps_the_earlier_checkpoint() 
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
     let reason = "but the bucket has no such object";
     assert!(outcome.text.contains(reason), "{}", outcome.text);
-    assert!(!outcome.text.contains("can read step"), "{}", outcome.text);
+    assert!(
+        !outcome.text.contains("can read the checkpoint of step"),
+        "{}",
+        outcome.text
+    );
 
     bucket.set_write_fault("", None);
     expect_exit(&bucket, &machine(), &run, 0, "continuing job tiny-1");

@@ -30,7 +30,7 @@ struct Corruption {
 }
 
 const REPLACE_HINT: &str =
-    "or replace this replica by a new one (its data folder emptied, under a new id)";
+    "or replace this replica with a new one that has a new id and an empty data folder";
 
 const CORRUPTIONS: &[Corruption] = &[
     Corruption {
@@ -38,7 +38,7 @@ const CORRUPTIONS: &[Corruption] = &[
         apply: |folder| hide(folder, SEGMENT),
         undo: |folder| unhide(folder, SEGMENT),
         expected: (
-            "the log (log-*.wal) is missing; put it back, ",
+            "the log (log-*.wal) is missing; restore the file, ",
             REPLACE_HINT,
         ),
     },
@@ -47,8 +47,8 @@ const CORRUPTIONS: &[Corruption] = &[
         apply: |folder| flip_bit(folder, 160),
         undo: |folder| flip_bit(folder, 160),
         expected: (
-            "log-00000000000000000001.wal is damaged at byte 128: the checksum of a record's payload is wrong, and what comes \
-             after it shows that it was durable, entries 1 to ",
+            "log-00000000000000000001.wal is damaged at byte 128: checksum mismatch in a record's payload, in data that \
+             had already been synced to disk (entries 1 to ",
             REPLACE_HINT,
         ),
     },
@@ -57,7 +57,7 @@ const CORRUPTIONS: &[Corruption] = &[
         apply: |folder| set_len(folder, SEGMENT_BYTES - 1),
         undo: |folder| set_len(folder, SEGMENT_BYTES),
         expected: (
-            "log-00000000000000000001.wal is 67108863 bytes long and should be 67108864: it was cut or extended from outside; ",
+            "log-00000000000000000001.wal was truncated or extended: it is 67108863 bytes long and should be 67108864; ",
             REPLACE_HINT,
         ),
     },
@@ -67,14 +67,17 @@ const CORRUPTIONS: &[Corruption] = &[
         undo: |folder| unhide(folder, "births.bin"),
         expected: (
             "this folder holds a log up to entry ",
-            ", but births.bin is missing: put it back, or replace this replica by a new one",
+            ", but births.bin is missing: restore the file, or replace this replica with a new one",
         ),
     },
     Corruption {
         name: "a segment is none of ours",
         apply: |folder| flip_bit(folder, 0),
         undo: |folder| flip_bit(folder, 0),
-        expected: ("log-00000000000000000001.wal begins with [", REPLACE_HINT),
+        expected: (
+            "log-00000000000000000001.wal is damaged or is not a Convoy log segment: it begins with [",
+            REPLACE_HINT,
+        ),
     },
     Corruption {
         name: "everything is gone",
@@ -188,8 +191,8 @@ fn coordinator_that_lost_its_folder_is_rejected_and_rejoins_under_a_new_id() {
     assert!(last_line.starts_with("error: replica "), "{output}");
     // The error depends on what a peer notices first: the missing entries or the new storage id.
     let reasons = [
-        "the disk lost synced writes; it must come back empty, under a new id",
-        "a replica whose disk was lost must come back under a new id, added as a learner",
+        "the disk lost synced writes. Empty the data folder and rejoin under a new id",
+        "A replica whose disk was lost must rejoin under a new id",
     ];
     assert!(
         reasons.iter().any(|reason| last_line.ends_with(reason)),
@@ -288,7 +291,7 @@ fn coordinator_on_a_full_disk_rejects_writes_and_serves_reads() {
     });
     let prefix = "changes can't be committed right now: ";
     let suffix =
-        " bytes are free on the disk of the data folder, writes are refused below 268435456";
+        " bytes are free on the disk of the data folder; writes are refused below 268435456 bytes";
     assert!(
         message.starts_with(prefix) && message.ends_with(suffix),
         "{message}"

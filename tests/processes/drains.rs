@@ -77,7 +77,7 @@ fn ended_job_keeps_its_uploads_losses_and_outputs_through_two_drains() {
     delete_disk(&mut site, "b");
 
     let error = site.convoy("forget a b c").unwrap_err();
-    assert_contains_all(&error, &["node c", "not forgotten: c\n"]);
+    assert_contains_all(&error, &["node c", "these nodes were not removed: c\n"]);
     assert_eq!(site.json("nodes")["nodes"].as_array().unwrap().len(), 1);
     let outputs = output_folder(&site, "photos-1");
     assert!(outputs.starts_with(site.node("c")));

@@ -115,7 +115,7 @@ fn run_that_was_interrupted_is_resumed_without_a_lost_step() {
         "{summary:#}"
     );
     let mut rerun = bench.run(&spec, 2, &["--resume"]);
-    rerun.wait_for_line("resumed");
+    rerun.wait_for_line("resuming from");
     signal(rerun.pid(), "INT");
     assert_eq!(rerun.wait().code, Some(130));
     assert_eq!(bench.summary()["outcome"], "interrupted", "nothing is lost");
@@ -152,7 +152,7 @@ fn run_resumes_after_its_project_folder_is_moved() {
     };
     let resumed = resume();
     assert_eq!(resumed.code, Some(0), "{}", resumed.text);
-    assert!(resumed.text.contains("resumed"), "{}", resumed.text);
+    assert!(resumed.text.contains("resuming from"), "{}", resumed.text);
     let checkpoint = bench.summary()["checkpoint"].as_str().unwrap().to_owned();
     assert!(Path::new(&checkpoint).starts_with(&new), "{checkpoint}");
     assert!(!old.exists(), "nothing is written to the old place");

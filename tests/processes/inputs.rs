@@ -229,7 +229,7 @@ fn node_files_are_used_and_differing_node_receives_the_pinned_ones() {
     write_image(&site.laptop().join("photos/1/1.png"), 99);
     write_spec(&site, ENDLESS_EPOCHS, "name = \"small_cnn\"");
     let output = site.convoy("submit photos.toml --workers 1").unwrap();
-    let warning = "warning: the data files on this machine differ from those on node a: ";
+    let warning = "warning: the local files for the data differ from those on node a: ";
     assert_contains_all(
         &output,
         &[

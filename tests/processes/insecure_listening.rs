@@ -13,10 +13,10 @@ use super::{assert_run_failed, unchanged};
 const ADDRESS: &str = "192.0.2.1";
 
 /// The expected error when the address comes from a command-line flag.
-const FLAG_ERROR: &str = "192.0.2.1 can be reached from other machines, and whoever reaches it could run jobs here: set the \
-                    cluster up with `convoy cluster init`, or give every \
-                    process of it the same --cluster-key FILE, or pass --insecure to allow access without authentication, or listen on \
-                    127.0.0.1 or [::1]";
+const FLAG_ERROR: &str = "192.0.2.1 can be reached from other machines, so anyone on the network could run jobs here. Set up \
+                    authentication with `convoy cluster init`, give every \
+                    process the same --cluster-key FILE, or listen on \
+                    127.0.0.1 or [::1]. To allow access without authentication, pass --insecure";
 
 const SPEC: &str = r#"{
   "name": "tiny", "model": {"name": "small_cnn", "classes": 4},
@@ -51,8 +51,8 @@ fn config_error(program: &str, value: &str) -> String {
     format!(
         "{program}: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without authentication\n\
          2 | listen = \"{value}\"\n\x20 |          {underlined}\n\x20 = set the host up with `convoy cluster init` or \
-         `convoy join`, or set cluster_key = \"FILE\", the same file on every \
-         node, or insecure = true to allow access without a key\n"
+         `convoy join`, or set cluster_key = \"FILE\" (the same file on every \
+         node). To allow access without a key, set insecure = true\n"
     )
 }
 

@@ -131,7 +131,7 @@ fn jobs_over_their_memory_and_their_processes_fail_beside_one_that_finishes() {
     assert_fails_with(
         &node,
         &processes,
-        &format!("the {PROCESSES} processes and threads"),
+        &format!("{PROCESSES} processes and threads"),
     );
     assert_eq!(node.weights(&neighbour), weights);
     eventually("only the agent to have a cgroup", || {

@@ -147,7 +147,7 @@ fn worker_check_exits_if_its_parent_is_gone() {
     let stderr = String::from_utf8_lossy(&check.stderr).into_owned();
     assert_eq!(check.status.code(), Some(1), "{stderr}");
     assert!(
-        stderr.starts_with("error: the process that started this one (pid 4294967295) is gone"),
+        stderr.starts_with("error: the parent process (pid 4294967295) has exited"),
         "{stderr}"
     );
 }

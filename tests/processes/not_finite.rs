@@ -51,22 +51,22 @@ fn script_names_the_sample_the_operation_and_the_line_of_each_cause() {
     let expected = [
         (
             "batch['image'] contains NaN",
-            "output that is not finite is that of convolution in stem.0",
+            "non-finite output comes from convolution in stem.0",
             "self.stem(images)",
         ),
         (
             "epsilon to the divisor",
-            "output that is not finite is that of div in loss",
+            "non-finite output comes from div in loss",
             "aspect =",
         ),
         (
             "logarithm",
-            "output that is not finite is that of log in loss",
+            "non-finite output comes from log in loss",
             "seen =",
         ),
         (
-            "under the root",
-            "gradient that is not finite is that of sqrt in loss",
+            "input of the root",
+            "non-finite gradient comes from sqrt in loss",
             "distance =",
         ),
     ];
@@ -116,7 +116,7 @@ fn long_script_tells_bad_data_from_failing_code_and_from_divergence() {
         "bad_sample",
         &[
             PLANTED_SAMPLE,
-            "batch['image'] contains a value of size 3.4e38",
+            "batch['image'] contains a value of magnitude 3.4e38",
             "stem.",
         ],
     );
@@ -138,7 +138,7 @@ fn long_script_tells_bad_data_from_failing_code_and_from_divergence() {
         &found[2],
         "bad_sample",
         &[
-            "it fails on pictures/29.png",
+            "the model fails on pictures/29.png",
             "softmax after head",
             "unmasked",
         ],
@@ -278,7 +278,7 @@ def model():
     job.train(THREE_WORKERS);
     let phrases = [
         "pictures/1/7.png",
-        "gradient that is not finite is that of sqrt after features",
+        "non-finite gradient comes from sqrt after features",
         "train.py:13, `length =",
     ];
     assert_explains(

@@ -200,7 +200,7 @@ fn node_with_corrupt_data_is_caught_by_recomputation_and_does_not_affect_the_wei
     nodes.add("n3", &[], corrupt_training_images);
     let checks = "[checks]\ndigest_every_steps = 5\nrecompute_every_steps = 5";
     let job = nodes.submit(3, EPOCHS, checks);
-    nodes.wait_for_exclusion(&job, "n3", "their results for data shard");
+    nodes.wait_for_exclusion(&job, "n3", "the result for data shard");
     let actual = weights(&nodes.wait_for_end(&job));
     let expected = weights(&nodes.wait_for_end(&nodes.submit(1, EPOCHS, checks)));
     assert_eq!(actual, expected);
@@ -226,7 +226,7 @@ fn node_with_corrupt_memory_is_caught_by_digests_and_does_not_affect_the_weights
         Some((folder, worker.pid))
     });
     flip_bit_in_memory(pid, &find_weight_pattern(Path::new(&folder)));
-    nodes.wait_for_exclusion(&job, "n3", "the digest of their state after step");
+    nodes.wait_for_exclusion(&job, "n3", "the checksum of the training state after step");
     let actual = weights(&nodes.wait_for_end(&job));
     let expected =
         weights(&nodes.wait_for_end(&nodes.submit_with(1, MANY_EPOCHS, with_tiny_updates)));

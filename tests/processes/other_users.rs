@@ -183,7 +183,7 @@ fn unlisted_operator_of_another_user_runs_only_with_trust() {
         let arguments = format!("{arguments} --work-dir work");
         expect_exit(&bucket, &bench, &arguments, code, phrase);
     };
-    let refusal = "operator aten::as_strided would take effect with your rights: add --trust";
+    let refusal = "operator aten::as_strided would be used with your permissions: add --trust";
     let fork = "--set training.epochs=2 --set name=fork";
     expect("run tiny.toml --workers 1", 0, "finished");
     expect("export tiny-1 --out own.safetensors", 0, "own.safetensors");
@@ -240,7 +240,7 @@ fn ordinary_network_of_another_user_needs_no_trust_but_its_env_does() {
         "accuracy",
     );
     let fork = "fork tiny-1 --set training.epochs=2 --work-dir work";
-    bench.expect(fork, 1, "its [env] would take effect");
+    bench.expect(fork, 1, "its [env] would be used");
 }
 
 /// A `convoy` command whose output goes through a terminal.

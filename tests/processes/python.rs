@@ -270,7 +270,7 @@ fn long_doctor_trains_a_script_beside_ddp_after_a_kill_and_in_a_sandbox() {
     let Some(job) = ScriptJob::new("") else {
         return;
     };
-    let phrases = ["ms with DDP", "although a worker was killed", " sandbox "];
+    let phrases = ["ms with DDP", "after a worker was killed", " sandbox "];
     println!("{}", job.expect("doctor --train", 0, &phrases));
 }
 

@@ -238,7 +238,7 @@ fn old_coordinators_are_fenced_from_the_recovered_cluster_and_its_nodes() {
         logs.concat().matches(phrase).count()
     };
     cluster.eventually("the old leader to be refused", || {
-        (count_in_old_logs(&cluster, "the name of the cluster differs") > 0).then_some(())
+        (count_in_old_logs(&cluster, "cluster name mismatch") > 0).then_some(())
     });
     cluster.block_on(old_client.describe(&job)).unwrap();
     assert_eq!(cluster.status(1).unwrap().term, term);
@@ -256,10 +256,10 @@ fn old_coordinators_are_fenced_from_the_recovered_cluster_and_its_nodes() {
     cluster.coordinators.kill(&[1]);
     signal(agent.pid(), "KILL");
     agent.wait();
-    let rejections = count_in_old_logs(&cluster, "recovered to replace this one");
+    let rejections = count_in_old_logs(&cluster, "its recovered replacement");
     let _agent = start_agent(&cluster, &bench, 1);
     cluster.eventually("the restarted agent to meet the old leader", || {
-        (count_in_old_logs(&cluster, "recovered to replace this one") > rejections).then_some(())
+        (count_in_old_logs(&cluster, "its recovered replacement") > rejections).then_some(())
     });
     assert_eq!(cluster.block_on(old_client.list_nodes()).unwrap(), []);
     cluster.coordinators.restart(1);
@@ -335,8 +335,8 @@ fn recovery_with_an_invalid_source_or_target_fails_and_writes_nothing() {
     changed[bytes.len() / 2] ^= 1;
     let damaged = file.with_extension("damaged");
     for (content, phrase) in [
-        (&changed[..], "does not match its checksum"),
-        (&bytes[..bytes.len() - 1], "and its header says"),
+        (&changed[..], "checksum mismatch"),
+        (&bytes[..bytes.len() - 1], "is damaged: expected"),
         (&[], "truncated"),
         (b"id = 1", "not a backup"),
     ] {

@@ -169,7 +169,7 @@ fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
     // The rendezvous host (1) now has the most outdated Raft log.
     let line = format!("{RUN} --nnodes 2 --resume");
     let [first, mut second] = [1, 2].map(|number| hosts.start(number, 1, &line));
-    second.wait_for_line("resumed from");
+    second.wait_for_line("resuming from");
     second.wait_for_line_with("with 2 workers");
     second.wait_for_line("evaluation after step");
     signal(second.pid(), "TERM");

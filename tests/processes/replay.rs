@@ -59,7 +59,7 @@ fn job_that_lost_a_worker_and_changed_its_size_is_verified_until_its_files_chang
     let mut files = files_below(&folder).into_iter();
     let slice = files.find(|file| file.extension().is_some_and(|end| end == "safetensors"));
     damage(&folder.join(slice.unwrap()));
-    let changed = "the checkpoint after step 300 is changed";
+    let changed = "the checkpoint after step 300 is modified";
     bench.expect("verify tiny-1", 1, changed);
     damage(&bench.folder.path().join("data/train-images-idx3-ubyte"));
     bench.expect("verify tiny-1", 1, "train-images-idx3-ubyte\" has changed");
@@ -131,11 +131,11 @@ fn long_forks_and_fine_tuned_jobs_are_verified_and_fast_ones_are_only_close() {
     let outcome = bench.start("verify tiny-4").wait();
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
     assert!(
-        outcome.text.contains("approximate match"),
+        outcome.text.contains("exact match is not expected"),
         "{}",
         outcome.text
     );
-    assert!(!outcome.text.contains("miscalculated"), "{}", outcome.text);
+    assert!(!outcome.text.contains("hardware fault"), "{}", outcome.text);
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn long_member_verifies_with_local_files_and_another_user_must_trust_the_job() {
     let elsewhere = "convoy verify tiny-1 --spec-folder elsewhere";
     assert_refused(User::Member, elsewhere, "--spec-folder");
     damage(&node.path(labels));
-    assert_refused(User::Member, verify, "not the data of job tiny-1");
+    assert_refused(User::Member, verify, "the one that job tiny-1 trained on");
     damage(&node.path(labels));
     assert!(node.run(User::Member, verify).contains("is verified"));
 

@@ -61,7 +61,7 @@ fn evaluation_warns_of_training_images_and_reused_head_matches_classes_by_name()
     bench.expect(
         &format!("{RUN} {fine_tune_flags}"),
         0,
-        "starts anew for zebra",
+        "is newly initialised for zebra",
     );
     let prediction = bench.json("predict fruit-2 photos/lime/0.png");
     assert_eq!(prediction["predictions"][0]["classes"][0]["name"], "lime");

@@ -68,7 +68,7 @@ fn job_that_would_skip_a_whole_split_fails_and_names_a_file() {
     let spec = spec(&bench, [("train", 48, 7), ("test", 12, 1)]);
     let result = bench.run(&spec, 1, &[]).wait();
     let fragments = [
-        "nothing of the test split",
+        "skip the whole test split",
         "test/broken.png",
         "the file is empty",
     ];

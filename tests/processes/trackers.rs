@@ -332,7 +332,7 @@ fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
         command("submit tiny.toml --workers 2 --track TRACKER"),
         folder,
     );
-    submit.wait_for_line_with("if it stops, `convoy track tiny-1 --to");
+    submit.wait_for_line_with("resume it with `convoy track tiny-1 --to");
     let reached = kill_after(&cluster, 150);
     stdout(command("pause tiny-1"));
     wait_for(&cluster, |view| view.state() == v1::JobState::Paused);

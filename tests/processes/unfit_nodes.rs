@@ -80,7 +80,7 @@ fn duplicate_agent_is_rejected_but_a_restarted_agent_is_accepted() {
     wait_for_slots(1);
     let result = start_node("n1", &cluster, &second_folder, 2).wait();
     assert_eq!(result.code, Some(1), "{}", result.text);
-    let expected = "node n1 has an agent already, which answers at 127.0.0.1:";
+    let expected = "node n1 already has an agent at 127.0.0.1:";
     assert!(result.text.contains(expected), "{}", result.text);
     wait_for_slots(1);
     signal(first.pid(), "KILL");

@@ -192,7 +192,7 @@ fn receiver_that_fails_at_first_gets_every_event_although_coordinators_are_kille
 
     let test = run(&coordinators, "cluster test-webhooks");
     let results = "healthy: delivered\nfailing: delivered\n\
-                   moved: failed: the response is HTTP status 307\nlate: delivered\n";
+                   moved: failed: the server returned HTTP status 307\nlate: delivered\n";
     assert_eq!(String::from_utf8_lossy(&test.stdout), results, "{test:?}");
     assert_eq!(test.status.code(), Some(1));
     assert_eq!(kinds(&late.bodies(200)), ["test"], "no history is replayed");

@@ -37,7 +37,7 @@ fn configured_default_cluster_is_used_unless_another_is_named() {
     let has_leader = |arguments: &[&str]| {
         let output = dir.convoy(&[&["cluster", "status"], arguments].concat());
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
-        output.stdout.starts_with("coordinator 1 leads")
+        output.stdout.starts_with("coordinator 1 is the leader")
     };
     assert!(has_leader(&[]));
     assert!(has_leader(&["--cluster", "here"]));

@@ -15,7 +15,7 @@ fn invalid_scenario_reports_every_error_with_its_location() {
     for part in [
         "chaos.toml:4:10: fault[0].action: unknown name \"kil\"; did you mean \"kill\"?",
         "chaos.toml:5:1: random.mean_between_s: this key is missing",
-        "chaos.toml:7:10: random.faults: must have 1 to 64 values, has 0",
+        "chaos.toml:7:10: random.faults: must have 1 to 64 values (got 0)",
     ] {
         assert!(output.stderr.contains(part), "{part}:\n{}", output.stderr);
     }

@@ -151,7 +151,7 @@ fn corrupt_slice_fails_export_and_show() {
     assert!(
         output
             .stderr
-            .contains("it was changed or its disk is failing"),
+            .contains("The file was modified, or the disk is failing"),
         "{}",
         output.stderr
     );
@@ -176,7 +176,7 @@ fn checkpoint_is_shown_with_its_slices() {
     for part in [
         "shapes-1",
         "10 steps, 2 epochs",
-        "the job's last",
+        "final checkpoint",
         "slice-g000001-a1.1-r0000-of-0001.safetensors",
     ] {
         assert!(output.stdout.contains(part), "{part} in {}", output.stdout);
@@ -193,6 +193,6 @@ fn folder_without_a_checkpoint_is_rejected() {
     TestDir::new().assert_fails(
         &["checkpoint", "show", "data"],
         1,
-        "error: data is neither a manifest nor a folder of a checkpoint (with manifest.json) or of a job (with step-... folders)",
+        "error: no checkpoint found at data: expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with step-... folders)",
     );
 }

@@ -234,7 +234,7 @@ fn leader_is_found_among_several_coordinator_addresses() {
         assert!(
             dir.convoy(&status)
                 .stdout
-                .starts_with("coordinator 1 leads")
+                .starts_with("coordinator 1 is the leader")
         );
     }
 }

@@ -84,7 +84,10 @@ fn unwritable_summary_is_reported_before_training() {
     let output = dir.convoy(&["run", "job.toml", "--workers", "2", "--summary", "data"]);
     assert_eq!(
         (output.code, output.stderr.as_str()),
-        (Some(1), "error: --summary data is a folder: name a file\n")
+        (
+            Some(1),
+            "error: --summary data is a folder: specify a file\n"
+        )
     );
 }
 

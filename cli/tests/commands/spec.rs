@@ -246,7 +246,7 @@ fn truncated_cifar_file_is_named_with_both_lengths() {
         &["validate", "specs/job.toml"],
         1,
         &format!(
-            "error: {file:?}, of data.folder: truncated: 196672 bytes would be 64 records of 3073 bytes, but the \
+            "error: {file:?} (in data.folder): truncated: expected 196672 bytes (64 records of 3073 bytes), but the \
              file has 196572; download it again"
         ),
     );
@@ -302,7 +302,7 @@ fn crop_padding_as_large_as_the_image_is_rejected() {
         .assert_fails(
             &["validate", "job.toml"],
             1,
-            "error: data.augment.crop_padding = 12 is not smaller than the sides of the images (1 x 12 x 12): a crop could miss \
+            "error: data.augment.crop_padding = 12 must be smaller than the height and width of the images (1 x 12 x 12), or a crop could miss \
              the image entirely; lower it",
         );
 }
@@ -370,7 +370,7 @@ fn starting_weights_of_another_network_are_rejected() {
     assert_eq!(output.code, Some(1));
     for part in [
         "w.safetensors does not fit model.name resnet18 with 10 classes: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
-        "; it fits model.name = \"small_cnn\" without model.stem",
+        "; the weights match model.name = \"small_cnn\" without model.stem",
     ] {
         assert!(output.stderr.contains(part), "{}", output.stderr);
     }
@@ -396,8 +396,8 @@ fn unreadable_starting_weights_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: {path} is not readable as safetensors: its header describes {full_length} \
-             bytes and it has {truncated_length} bytes"
+            "error: model.init can't be used\n  because: {path} is not readable as safetensors: file size mismatch: its header describes {full_length} \
+             bytes, but the file has {truncated_length} bytes"
         ),
     );
     let output = dir.convoy(&["validate", "job.toml", "--no-data"]);

@@ -51,7 +51,7 @@ async fn fault_with_zero_or_excessive_duration_is_rejected() {
         let error = chaos
             .inject_coordinator_fault(&group.endpoint(1), pause)
             .await;
-        let expected = format!("a fault lasts for 1 to {LONG_MS} ms, not {for_ms}");
+        let expected = format!("a fault must last 1 to {LONG_MS} ms (got {for_ms})");
         let error = error.unwrap_err().to_string();
         assert!(error.contains(&expected), "{error}");
     }

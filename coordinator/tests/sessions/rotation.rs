@@ -64,11 +64,11 @@ async fn rotation_continues_after_a_restart_in_each_step_and_ends_all_but_logins
     .unwrap();
     let admin = cluster.user("ann", "admin").await;
     let ended = [
-        (cluster.coordinator_credentials(), "rotated since"),
-        (cluster.node("n1"), "rotated since"),
+        (cluster.coordinator_credentials(), "since been rotated"),
+        (cluster.node("n1"), "since been rotated"),
         (
             cluster.worker("talk-1", "n1"),
-            "If its authority was rotated",
+            "If the certificate authority was rotated",
         ),
         (
             cluster.join_token(HostRole::Node, HOUR_S).await,
@@ -172,7 +172,10 @@ async fn connections_are_closed_at_the_end_and_a_starting_job_carries_on() {
     };
     rotate(&cluster, &admin, renew).await;
 
-    assert_contains(old_connection.users().await.unwrap_err(), "rotated since");
+    assert_contains(
+        old_connection.users().await.unwrap_err(),
+        "since been rotated",
+    );
     assert_eq!(token.fingerprint(), Some(identity.fingerprint()));
     while !matches!(
         timeout(TIMEOUT, worker.next()).await.unwrap(),

@@ -208,7 +208,7 @@ mod tests {
         let LibtorchPlan::Fetch(reason) = plan(&workspace, None).unwrap() else {
             panic!("nothing is there")
         };
-        assert_eq!(reason, "not there yet");
+        assert_eq!(reason, "not installed yet");
     }
 
     #[test]

@@ -167,7 +167,7 @@ fn long_build_is_sandboxed_shows_its_wait_and_failure_and_leaves_nothing() {
     lab.run(User::Admin, &format!("exec --workers 4 {rest}"));
     let error = lab.convoy(User::Member, &format!("exec {rest}")).stderr;
     assert!(
-        error.contains("cannot install its packages") && error.contains("FileNotFoundError"),
+        error.contains("cannot install the job's packages") && error.contains("FileNotFoundError"),
         "{error}"
     );
     assert!(!has_unfinished_build(&lab));

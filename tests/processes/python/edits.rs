@@ -103,7 +103,7 @@ Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
     let Some(job) = ScriptJob::tiny(code) else {
         return;
     };
-    let phrases = ["While it read training sample 17."];
+    let phrases = ["While reading training sample 17."];
     job.expect("run train.toml --workers 1", 1, &phrases);
     let text = debug(&job, "", "p ('index', index)\nq\n");
     assert!(text.contains("('index', 17)"), "{text}");

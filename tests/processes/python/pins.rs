@@ -204,8 +204,8 @@ def after_step(model, progress):
         return;
     };
     let phrases = [
-        "computed.py is not pinned, and is imported too late",
-        "late.py is not pinned, and has changed",
+        "computed.py is outside the job's code snapshot and is imported too late",
+        "late.py is outside the job's code snapshot and has changed",
     ];
     job.expect(RUN, 1, &phrases);
 }

@@ -117,10 +117,7 @@ fn long_breaches_of_the_contract_are_refused_with_a_cure() {
             "optimizer = lambda model, steps: torch.optim.LBFGS(model.parameters())",
             "needs a closure",
         ),
-        (
-            "factor = lambda *_: torch.ones(2)",
-            "a tensor with one number",
-        ),
+        ("factor = lambda *_: torch.ones(2)", "a scalar tensor"),
         (
             "evaluate = lambda model, batch: {'accuracy': 93}",
             "from 0 to 1",

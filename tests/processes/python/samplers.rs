@@ -182,6 +182,6 @@ def sampler(dataset):
         yield generator.randrange(len(dataset))";
     if let Some(job) = ScriptJob::tiny(code) {
         let validate = format!("validate train.toml {SAMPLER}");
-        job.expect(&validate, 1, &["never reach its later ones"]);
+        job.expect(&validate, 1, &["never reach the remaining samples"]);
     }
 }

@@ -27,7 +27,7 @@ def evaluate(model, batch, progress):
 const EARLY_WARNINGS: [&str; 3] = [
     "warning: all_reduce() in train.py:",
     "warning: get_world_size() in train.py:",
-    "warning: data shards leave different values in the buffer model.memory,",
+    "warning: data shards write different values to the buffer model.memory,",
 ];
 
 #[test]
@@ -46,7 +46,7 @@ fn run_warns_of_collectives_queues_and_the_ranking_and_says_why_it_stopped() {
     ];
     let text = job.expect(command, 0, &[&EARLY_WARNINGS[..], &others].concat());
     assert_eq!(text.matches("all_reduce()").count(), 1, "{text}");
-    assert_eq!(text.matches("in the buffer").count(), 2, "{text}");
+    assert_eq!(text.matches("to the buffer").count(), 2, "{text}");
     job.expect("describe train-1", 0, &[reason]);
 }
 

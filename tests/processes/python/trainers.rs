@@ -175,7 +175,7 @@ if __name__ == '__main__':
     let script = format!("{}\n{main}\n", include_str!("lightning_hooks.py"));
     let job = ScriptJob::new(&script).and_then(|job| job.with_packages(EXAMPLE_PACKAGES));
     if let Some(job) = job {
-        let phrases = ["usage: train.py DATA", "tried with its defaults"];
+        let phrases = ["usage: train.py DATA", "with default arguments"];
         job.expect("new train.py --out new.toml", 0, &phrases);
     }
 }

@@ -182,7 +182,7 @@ fn long_rotation_waits_for_absent_hosts_survives_restarts_and_sends_no_key_in_pl
 
     let refused = team.try_run(5, &line(5)).unwrap_err();
     assert!(
-        refused.contains("its authority was rotated since"),
+        refused.contains("authority has since been rotated"),
         "{refused}"
     );
     let join = format!("{} --name gpu-5", team.run(1, "convoy cluster token node"));

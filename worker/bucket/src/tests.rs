@@ -259,7 +259,7 @@ fn probe_names_a_refused_write_and_warns_of_versioning() {
     assert!(bucket.probe().unwrap().unwrap().contains("still stored"));
     for (fault, expected) in [
         (WriteFault::FailsPrecondition, "412"),
-        (WriteFault::DropsLastByte, "instead of"),
+        (WriteFault::DropsLastByte, "wrong size"),
     ] {
         mock.set_write_fault("", Some(fault));
         let error = bucket.probe().unwrap_err().to_string();

@@ -307,7 +307,7 @@ class MixedLoss(Plain):
 
 
 class NamedDevice(Plain):
-    """Refused: the network names a GPU"""
+    """Refused: the model hard-codes a GPU"""
 
     def change(self, x: Tensor) -> Tensor:
         return x + torch.ones(6, device="cuda")  # here
@@ -321,7 +321,7 @@ class BranchForMany(Plain):
 
 
 class BranchForOne(Plain):
-    """Refused: for one sample"""
+    """Refused: at batch size 1:"""
 
     def change(self, x: Tensor) -> Tensor:
         return -x if x.shape[0] == 1 else x

@@ -87,7 +87,7 @@ impl World {
                 Resize::Readmit { .. } => self.spares.replacements = 0,
                 Resize::Shrink { reason, .. } => {
                     self.spares.owners.clear();
-                    if reason.contains("found no slot") {
+                    if reason.contains("no slot became free") {
                         self.cover("lost workers given up");
                     }
                 }

@@ -276,7 +276,7 @@ impl World {
             return self.check_timeout(node_number(node), reason);
         }
         if let Command::FailJob { reason, .. } = command {
-            let is_named = |node: &u64| reason.contains(&format!("node n{node} did not attach"));
+            let is_named = |node: &u64| reason.contains(&format!("node n{node} did not connect"));
             if let Some(node) = (0..self.plan.nodes).find(is_named) {
                 return self.check_timeout(node, reason);
             }

@@ -115,11 +115,11 @@ fn other_file_formats_are_identified_in_the_error() {
     );
     assert_rejected(
         b"<html><title>Login</title></html>",
-        "this is an HTML page, \"Login\", not the file itself: fetch it again, with a login if it needs one",
+        "this is an HTML page, \"Login\", not the file itself: download the file again, logging in first if required",
     );
     assert_rejected(
         b"version https://git-lfs.github.com/spec/v1\noid sha256:aa\nsize 9\n",
-        "this is a Git LFS pointer to the actual file, which has 9 bytes: fetch that with `git lfs pull`",
+        "this is a Git LFS pointer to the actual file, which has 9 bytes: fetch it with `git lfs pull`",
     );
 }
 

@@ -216,7 +216,7 @@ fn errors_name_the_address_without_its_query() {
             "web:shards/train-{0..9}.tar?secret",
             "train-2.tar: there is no such file",
         ),
-        ("web:folders/?secret", "does not list its files"),
+        ("web:folders/?secret", "web server can't be listed"),
         (
             "web:listed/wrong.csv?secret",
             "listed/wrong.csv\", line 1: there is no column",

@@ -75,7 +75,7 @@ fn python_module_is_exported_and_errors_name_the_line() {
         (
             "x.size(0), 8, -1",
             "4, 8, -1",
-            "take the batch from images.shape[0]",
+            "take the batch size from images.shape[0]",
         ),
         (
             "self.head(x.view",
@@ -199,7 +199,7 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
         (
             "hits.sum()",
             "hits.sum() * len(targets)",
-            "top2 of metrics() is neither a sum nor a mean over the samples",
+            "the metric top2 is neither a sum nor a mean over the samples",
         ),
         (
             "hits.sum()",
@@ -211,7 +211,11 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
             "(hits.sum(),)",
             "metrics() must return one number for top2",
         ),
-        ("top2", "loss", "returns loss, which every evaluation has"),
+        (
+            "top2",
+            "loss",
+            "returns loss, which is the name of a built-in metric",
+        ),
     ];
     assert_rejected(folder.path(), &invalid_edits);
 }
@@ -225,12 +229,12 @@ fn invalid_target_declarations_are_rejected_with_a_hint() {
     let cases = [
         (
             "targets = {'y': 'polygon'}",
-            "the kinds are class, classes, mask",
+            "valid kinds are class, classes, mask",
         ),
         ("targets = {'y': 'text'}", "as its length"),
         (
             "predict = lambda self, scores: {'label': scores.argmax(1)}; inputs = {'x': 'image'}; __call__ = lambda self, given: self.forward(given['x'])",
-            "return [8, 5]",
+            "expected shape [8, 5]",
         ),
     ];
     for (declared, reason) in cases {
