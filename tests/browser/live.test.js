@@ -50,7 +50,7 @@ describe('an open page', { concurrency: 3 }, () => {
     await newest.getByText('so far').waitFor();
     fixture.happens({ job: JOB, generation: 6, kind: 'generation-formed', text: 'generation 6 formed after step 6200: 7 of 8 workers' });
     fixture.happens({ job: JOB, generation: 6, kind: 'generation-started', text: 'generation 6 trains from step 6200' });
-    await newest.getByText('until generation 6 trained').waitFor();
+    await newest.getByText('until generation 6 started training').waitFor();
   });
 
   test('a job that was over moves again once it is resumed, here or elsewhere', async (t) => {

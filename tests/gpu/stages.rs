@@ -125,7 +125,11 @@ fn oversized_network_is_rejected_on_one_gpu_and_trains_exactly_on_two_despite_a_
     ] {
         let outcome = start(&small_gpus, &bench, command).wait();
         assert_output(&outcome, 1, "weights and optimizer state alone take");
-        assert_output(&outcome, 1, "with training.gpus_per_worker = 2 it takes");
+        assert_output(
+            &outcome,
+            1,
+            "with training.gpus_per_worker = 2, a step would take",
+        );
     }
     assert_staged_run_survives(&small_gpus, &bench, "SIGKILL", |run| {
         signal(run.processes("convoy-worker")[0], "KILL");

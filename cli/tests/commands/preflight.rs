@@ -149,7 +149,7 @@ fn spec_that_is_too_long_for_its_workers_starts_nothing() {
         .edit_spec("max_workers = 2", "max_workers = 8")
         .edit_spec("data_shards = 2", "data_shards = 8")
         .edit_spec("[checkpoints]", &format!("[env]\n{variables}[checkpoints]"));
-    let expected = "error: the job spec is too long for 8 workers: it has ";
+    let expected = "error: the job spec is too long for 8 workers (";
     for arguments in [
         ["run", "job.toml", "--workers", "8"],
         ["validate", "job.toml", "--workers", "8"],

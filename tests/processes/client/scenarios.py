@@ -115,7 +115,7 @@ def local():
         endless.cancel()
     # A run is archived when its job ends, so only a follower may see the later exits of its workers.
     assert until(seen, "job-cancelled") == until(list(endless.events()), "job-cancelled")
-    with raises(convoy.ConvoyError, "no run .* is running"):
+    with raises(convoy.ConvoyError, "job .* is not running in"):
         endless.resume()
 
     check_finished(short)
@@ -149,7 +149,7 @@ def stopped():
     with raises(convoy.JobFailed, "killed by signal 9"):
         resumed.wait()
     events.close()
-    with raises(convoy.ConvoyError, "no run .* is running"):
+    with raises(convoy.ConvoyError, "job .* is not running in"):
         resumed.pause()
 
     job, events = start()
