@@ -60,7 +60,8 @@ pub(super) enum ReadTarget {
 }
 
 /// The error with which an older agent, which can only read logs, responds to any other read.
-const OLD_AGENT_ERROR: &str = "malformed message: no worker was specified";
+/// Do not reword: it must match what those releases send.
+const OLD_AGENT_ERROR: &str = "malformed message: no worker";
 
 impl ReadTarget {
     fn not_sent_error(
