@@ -63,7 +63,7 @@ pub(crate) fn capture(mut command: Command, progress: &Progress) -> Result<Strin
             // Ignore errors: uv may have exited already.
             let _ = signal_process(pid, Signal::KILL);
             return Err(format!(
-                "uv timed out after {} s",
+                "uv timed out or was cancelled after {} s",
                 started.elapsed().as_secs()
             ));
         }

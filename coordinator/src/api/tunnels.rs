@@ -74,7 +74,7 @@ impl Tunnels for TunnelService {
         let mut parts = request.into_inner();
         let first = timeout(OPEN_TIMEOUT, parts.message()).await;
         let first =
-            first.map_err(|_| Status::deadline_exceeded("the request must specify a node"))??;
+            first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node id"))??;
         let socket = self.connect(first.unwrap_or_default().node_id).await?;
         let (from_agent, to_agent) = socket.into_split();
         tokio::spawn(forward(parts, to_agent));

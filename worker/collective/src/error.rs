@@ -145,7 +145,7 @@ pub enum Failure {
     #[error("invalid worker group: {reason}")]
     InvalidRing { reason: String },
     /// The queue of operations is full. The collective stays usable.
-    #[error("internal error: too many collective operations are in flight (limit: {limit})")]
+    #[error("too many collective operations are in flight (limit: {limit})")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
     #[error(

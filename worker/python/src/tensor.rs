@@ -30,9 +30,7 @@ impl<'py> FromPyObject<'_, 'py> for TensorMemory {
             .call_method0(intern!(py, "is_contiguous"))?
             .is_truthy()?
         {
-            return Err(PyValueError::new_err(
-                "internal error: the tensor is not contiguous",
-            ));
+            return Err(PyValueError::new_err("the tensor is not contiguous"));
         }
         let memory = Self {
             address: tensor.call_method0(intern!(py, "data_ptr"))?.extract()?,

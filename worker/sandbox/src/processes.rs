@@ -59,7 +59,7 @@ fn launch(parent: u32) -> Result<c_int> {
     close_inherited_files()?;
     // Wait until the parent has put this process into its cgroup.
     let count = rustix::io::read(stdin(), &mut [0])?;
-    ensure!(count == 1, "internal error: no sandbox policy was received");
+    ensure!(count == 1, "no sandbox policy was received");
     // A core dump would be handled outside the sandbox.
     lower_limit(Resource::Core, 0)?;
     let ids = [getuid().as_raw(), getgid().as_raw()];

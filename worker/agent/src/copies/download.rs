@@ -74,7 +74,7 @@ async fn download_from(
         .context("cannot download the manifest")?;
     let json = response.into_inner().message().await?.unwrap_or_default();
     let manifest: Manifest =
-        serde_json::from_slice(&json.bytes).context("cannot download the manifest")?;
+        serde_json::from_slice(&json.bytes).context("cannot parse the manifest")?;
     let is_valid = location.matches(&manifest) && manifest.check().is_ok();
     ensure!(
         is_valid,

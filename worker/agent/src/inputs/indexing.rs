@@ -143,8 +143,7 @@ impl Inputs {
         let address = PathBuf::from(request.address);
         let is_streamed = spec.streaming().is_some() && spec.data_locations().contains(&address);
         let data = self.data_source(&spec).filter(|_| is_streamed);
-        let data = data
-            .context("internal error: the requested URL is not part of the job's streamed data")?;
+        let data = data.context("the requested URL is not part of the job's streamed data")?;
         let shard = RemoteFile {
             name: relative_name(&request.name)?,
             bytes: request.bytes,

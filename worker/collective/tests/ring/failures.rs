@@ -266,7 +266,7 @@ fn full_queue_rejects_an_operation_without_breaking_the_ring() {
         let error = submit(&rings[0], 1, 4_096).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "internal error: too many collective operations are in flight (limit: 4096)"
+            "too many collective operations are in flight (limit: 4096)"
         );
         for step in 0..4_096 {
             reduce(&rings[1], 1, step).unwrap();

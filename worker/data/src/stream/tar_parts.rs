@@ -64,7 +64,7 @@ impl PartLocations {
         if !part.is_valid() {
             return Err(unusable(
                 shard.path,
-                "internal error: an invalid part of the shard was requested",
+                "an invalid part of the shard was requested",
             ));
         }
         let block = shard.fetch(&self.find(shard, part)?, part);
