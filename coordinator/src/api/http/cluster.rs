@@ -42,7 +42,7 @@ pub(super) async fn livez(State(api): State<Api>) -> (StatusCode, String) {
     match timeout(HEALTH_TIMEOUT, api.status(request)).await {
         Ok(Ok(status)) => {
             let id = status.into_inner().id;
-            (StatusCode::OK, format!("coordinator {id} is healthy\n"))
+            (StatusCode::OK, format!("coordinator {id} lives\n"))
         }
         Ok(Err(error)) => (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -72,6 +72,6 @@ pub(super) async fn readyz(State(api): State<Api>) -> (StatusCode, String) {
             let text = format!("this coordinator is {lag} entries behind the committed log\n");
             (StatusCode::SERVICE_UNAVAILABLE, text)
         }
-        Some(leader) => (StatusCode::OK, format!("coordinator {leader} is the leader\n")),
+        Some(leader) => (StatusCode::OK, format!("coordinator {leader} leads\n")),
     }
 }
