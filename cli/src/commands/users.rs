@@ -209,7 +209,7 @@ async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {
-        UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or create such a cluster with `convoy cluster init`".to_owned())
+        UsageError("cannot create a token because you are not logged in: run `convoy login` as an admin. If the cluster uses a shared key or no authentication, it does not support tokens: create a cluster with certificates using `convoy cluster init`".to_owned())
     })?)
 }
 

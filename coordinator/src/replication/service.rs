@@ -210,7 +210,7 @@ impl RaftService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "cluster name mismatch: this coordinator belongs to cluster {own_cluster:016x}, not {peer_cluster:016x}"
+            "cluster name mismatch: two coordinators have different cluster names (name hashes: receiver {own_cluster:016x}, sender {peer_cluster:016x}); set the same `cluster` in both configurations, or correct the addresses in `peers`"
         )))
     }
 

@@ -59,7 +59,7 @@ async fn incompatible_coordinator_is_rejected_with_both_values() {
     assert_eq!(
         rejection_message(&group, |introduction| introduction.cluster = other_cluster).await,
         format!(
-            "cluster name mismatch: this coordinator belongs to cluster {cluster:016x}, not {other_cluster:016x}"
+            "cluster name mismatch: two coordinators have different cluster names (name hashes: receiver {cluster:016x}, sender {other_cluster:016x}); set the same `cluster` in both configurations, or correct the addresses in `peers`"
         )
     );
     let build = env!("CARGO_PKG_VERSION");

@@ -61,7 +61,7 @@ fn long_hidden_state_is_refused_with_its_name() {
 def factor(model, progress):
     model.calls += 1
     return model.calls";
-    assert_refused(counter, &["computed twice", "model.calls"]);
+    assert_refused(counter, &["same micro-batch twice", "model.calls"]);
     let average = "
 updates = 0
 def after_step(model, progress):
@@ -96,7 +96,7 @@ Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
     let entropy = "
 def factor(model, progress):
     return random.Random().random()";
-    assert_refused(entropy, &["computed twice", "Draw random numbers"]);
+    assert_refused(entropy, &["same micro-batch twice", "Draw random numbers"]);
     let in_place = "
 def factor(model, progress):
     model.rare.data *= 0.5

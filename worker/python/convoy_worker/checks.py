@@ -89,7 +89,7 @@ class Checks(ABC):
         # Values such as the latest loss follow from the batch, so they rightly differ between
         # workers.
         self.recorded = set(differences(after_first, after_other)) - set(counters)
-        self.judge("when a data shard is computed twice", [probe, repeated], counters)
+        self.judge("when a determinism check runs the same micro-batch twice", [probe, repeated], counters)
         # In "fast", only the state and the order of the samples must be equal on all workers.
         compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
         self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}

@@ -27,8 +27,8 @@ CACHED_PASSES = 2
 # A seed from the clock may change during one comparison, but hardly during all.
 MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
-    "sampler() draws single indexes, which are split into data shards in order. This may break up structured batches, such as "
-    "P classes by K images. To keep them intact, return BatchSampler(sampler, SIZE, drop_last=True)"
+    "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself. This may separate samples that must share "
+    "a batch, such as several images of each class for a triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
 )
 
 # The keys of one data shard.

@@ -160,9 +160,9 @@ impl Aws {
                 "the credentials of {source} must be valid and allow s3:GetObject and s3:ListBucket; for a public bucket set {SKIP_SIGNATURE}=true"
             ),
             None if self.environment.is_enabled(SKIP_SIGNATURE) => {
-                format!("it is not public: unset {SKIP_SIGNATURE}")
+                format!("the bucket is not public: unset {SKIP_SIGNATURE}")
             }
-            None => "it is not public, and this machine has no credentials: run `aws configure`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
+            None => "the bucket is not public, and this machine has no credentials: run `aws configure`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
         }
     }
 }

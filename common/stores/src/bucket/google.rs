@@ -131,7 +131,9 @@ impl Google {
         if self.environment.get(BILLING_PROJECT).is_none() {
             return hint;
         }
-        format!("{hint}; with {BILLING_PROJECT}, serviceusage.services.use is needed too")
+        format!(
+            "{hint}; because {BILLING_PROJECT} is set, the credentials also need the permission serviceusage.services.use in that project"
+        )
     }
 
     fn permission_hint(&self, is_read: bool) -> String {
@@ -141,9 +143,9 @@ impl Google {
                 "the credentials of {source} must be valid and allow storage.objects.get and storage.objects.list; for a public bucket set {SKIP_SIGNATURE}=true"
             ),
             None if self.environment.is_enabled(SKIP_SIGNATURE) => {
-                format!("it is not public: unset {SKIP_SIGNATURE}")
+                format!("the bucket is not public: unset {SKIP_SIGNATURE}")
             }
-            None => "it is not public, and this machine has no credentials: run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS".to_owned(),
+            None => "the bucket is not public, and this machine has no credentials: run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS".to_owned(),
         }
     }
 }

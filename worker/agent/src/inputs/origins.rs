@@ -216,7 +216,7 @@ impl Inputs {
         // A whole folder may hold credentials, which no other host may have this node read.
         ensure!(
             trust == Trust::Full,
-            "a node does not read code folders for other hosts: upload the code with `convoy submit`"
+            "the job's code was not uploaded, and this node may not read it from its own disk: run `convoy submit --upload` on a machine that has the code"
         );
         Ok([self.context.work_dir.as_path(), self.store().folder()])
     }
