@@ -1,18 +1,20 @@
-//! The options in a script's command line, `python.arguments`, by their names.
+//! Reads and edits the options in a script's command line (`python.arguments`) by name. A *word* is
+//! one element of that list.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// `--set` and comparisons of specs put this before the name of an option.
+/// The prefix that turns an option name into a key for `--set` and for spec comparisons, as in
+/// `python.arguments.lr`.
 pub const KEY_PREFIX: &str = "python.arguments.";
 
 /// One option, such as `--lr 0.1`, `--lr=0.1`, `--amp` or Hydra's `lr=0.1`.
 struct ScriptOption<'a> {
-    /// As it is written, without a value.
+    /// The name as written, including any leading `-` or `+`, such as `--lr`.
     flag: &'a str,
     /// The value after an equals sign.
     joined_value: Option<&'a str>,
-    /// The indexes of its words.
+    /// The positions of the flag and its values in the argument list.
     words: Range<usize>,
 }
 
@@ -26,16 +28,19 @@ fn bare_name(flag: &str) -> &str {
     flag.trim_start_matches(['-', '+'])
 }
 
-/// A negative number is a value.
+/// Whether `word` is a flag. Negative numbers and a lone `-` are values, not flags.
 fn is_flag(word: &str) -> bool {
     word.starts_with('-') && word.len() > 1 && word.parse::<f64>().is_err()
 }
 
-/// Only the script knows how many values an option takes, so it is taken to have all words up to
-/// the next option. Hydra's options follow no flag with a missing value.
+/// Groups the words into options. Only the script knows how many values a flag takes, so all words
+/// up to the next option count as its values. A word such as `lr=0.1` is a value if it directly
+/// follows a flag without `=`, and otherwise a separate option in the syntax of the Hydra
+/// configuration library.
 fn parse(words: &[String]) -> Vec<ScriptOption<'_>> {
     let mut options: Vec<ScriptOption<'_>> = Vec::new();
     for (index, word) in words.iter().enumerate() {
+        // The previous option, if this word is one of its values.
         let open = options
             .last_mut()
             .filter(|last| last.joined_value.is_none() && !is_flag(word))
@@ -83,11 +88,11 @@ pub fn values_by_name(words: &[String]) -> BTreeMap<String, String> {
     values
 }
 
-/// Gives the option `name` this value, or removes it if the value is empty. A `name` with its
-/// dashes, or Hydra's `+`, may also add an option.
+/// Sets the option `name` to `value`, or removes it if `value` is empty. A missing option is added
+/// only if `name` starts with `-` or `+`, which shows the syntax to use.
 ///
 /// # Errors
-/// The reason, with a cure.
+/// If the option is missing and cannot be added, or its current value is ambiguous.
 pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), String> {
     let options = parse(words);
     let same_name = |option: &&ScriptOption<'_>| {

@@ -17,10 +17,11 @@ pub use sockets::owner_in_reply;
 
 const ROOT_UID: u32 = 0;
 
-/// What the kernel reports for users that a user namespace does not map, unless it is configured.
+/// The default of `kernel.overflowuid`: the placeholder uid that the kernel reports for any user
+/// who has no uid in this process's user namespace.
 const DEFAULT_OVERFLOW_UID: u32 = 65_534;
 
-/// Why a connection is not accepted as one of this process's user.
+/// Why a connection was refused: it comes from another user, or its user is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOwner {
     #[error(
@@ -48,8 +49,8 @@ pub async fn check_owner(stream: &TcpStream) -> Result<(), NotOwner> {
     Ok(())
 }
 
-/// Like [`check_owner`], but also admits root, as which the port forwarders of WSL 2 and Kubernetes
-/// run.
+/// Like [`check_owner`], but also admits root, because the port forwarders of WSL 2 and Kubernetes
+/// run as root.
 pub(crate) async fn check_owner_or_root(stream: &TcpStream) -> Result<(), NotOwner> {
     match check_owner(stream).await {
         Err(NotOwner::OtherUser { peer: ROOT_UID, .. }) => Ok(()),
@@ -77,7 +78,8 @@ pub fn probe_owner_lookup() -> io::Result<()> {
 async fn peer_uid(stream: &TcpStream) -> io::Result<u32> {
     let addresses = SocketAddresses::new(stream.peer_addr()?, stream.local_addr()?);
     let uid = tokio::task::spawn_blocking(move || socket_uid(addresses)).await??;
-    // Fails after a reset, when the addresses may already belong to another connection.
+    // Check that the connection was not reset during the lookup. Otherwise another connection could
+    // have reused its addresses, and `uid` could be the owner of that connection.
     stream.peer_addr()?;
     Ok(uid)
 }
@@ -85,6 +87,7 @@ async fn peer_uid(stream: &TcpStream) -> io::Result<u32> {
 fn socket_uid(addresses: SocketAddresses) -> io::Result<u32> {
     let socket = sockets::query_netlink(addresses).or_else(|_| sockets::search_proc(addresses))?;
     let uid = socket.owner()?;
+    // All unmapped users share the overflow uid, so it identifies a user only if none is unmapped.
     if uid == overflow_uid() && !maps_all_users(&fs::read_to_string("/proc/self/uid_map")?) {
         return Err(io::Error::other(format!(
             "in this user namespace, uid {uid} stands for all users outside it"
@@ -98,7 +101,8 @@ fn overflow_uid() -> u32 {
     text.trim().parse().unwrap_or(DEFAULT_OVERFLOW_UID)
 }
 
-/// Each line of a `uid_map` ends with the length of a range (user_namespaces(7)).
+/// Whether a user namespace maps every possible uid. Each line of its `uid_map` ends with the
+/// length of a mapped range (see user_namespaces(7)), so the lengths must add up to `u32::MAX`.
 #[must_use]
 pub fn maps_all_users(uid_map: &str) -> bool {
     let length = |line: &str| line.split_whitespace().last()?.parse::<u32>().ok();

@@ -1,4 +1,6 @@
-//! Reads NCCL's settings and raises the locked-memory limit, both of which child processes inherit.
+//! Reads the settings of NCCL, NVIDIA's library for communication between GPUs, and raises the
+//! locked-memory limit for RDMA (remote direct memory access, as in InfiniBand). Child processes
+//! inherit both the settings and the limit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,8 +11,9 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 /// The setting that selects the network interfaces of NCCL's sockets.
 pub const INTERFACE: &str = "NCCL_SOCKET_IFNAME";
 
-/// The settings for a process that can't open the GPUs of its peers. Besides direct copies, NVLink
-/// multicast and CUDA's shareable host memory import a peer's allocations.
+/// The settings for a process that cannot open the GPUs of other workers. They disable three
+/// features that need access to another worker's memory: peer-to-peer copies, NVLink multicast and
+/// CUDA's shareable host memory.
 pub const WITHOUT_PEER_ACCESS: [(&str, &str); 3] = [
     ("NCCL_P2P_DISABLE", "1"),
     ("NCCL_NVLS_ENABLE", "0"),
@@ -23,15 +26,17 @@ pub const DEFAULT_TOPOLOGY_FILE: &str = "/var/run/nvidia-topologyd/virtualTopolo
 /// The fix for an error of [`raise_locked_memory`].
 pub const LOCKED_MEMORY_HINT: &str = "have an admin set LimitMEMLOCK=infinity for slurmd, the container runtime or the agent's service; until then, NCCL_IB_DISABLE=1 uses TCP";
 
-/// RDMA pins several MiB for each channel and peer. Common default limits are 64 KiB to 64 MiB.
+/// The lowest limit considered safe. RDMA locks several MiB per NCCL channel and peer, so the
+/// common default limits of 64 KiB to 64 MiB may be too low.
 const MIN_LOCKED_BYTES: u64 = 1 << 30;
 
-/// Raises the soft limit, which Slurm copies from the login node, to the hard limit. Returns a
-/// status message, as `Err` if the limit is too low for the RDMA devices that NCCL would use.
+/// Raises the soft locked-memory limit to the hard limit, because Slurm copies a possibly low soft
+/// limit from the login node. Returns a status message, as `Err` if NCCL would use RDMA and the
+/// limit is still too low.
 pub fn raise_locked_memory() -> Result<&'static str, String> {
     let mut limit = getrlimit(Resource::Memlock);
     limit.current = limit.maximum;
-    // A failure shows in the limit that is read back.
+    // Errors can be ignored, because the resulting limit is checked below.
     let _ = setrlimit(Resource::Memlock, limit);
     if !Path::new("/dev/infiniband").exists() || setting("NCCL_IB_DISABLE").as_deref() == Some("1")
     {
@@ -63,7 +68,7 @@ pub fn file_settings() -> BTreeMap<String, String> {
     parse_files(files.filter_map(|file| fs::read_to_string(file).ok()))
 }
 
-/// Lines are `NAME=value`, or begin with `#`. The first value of a name counts.
+/// Parses `NAME=value` lines, skipping `#` comments. If a name repeats, its first value wins.
 fn parse_files(texts: impl Iterator<Item = String>) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     for text in texts {

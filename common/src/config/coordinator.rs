@@ -13,11 +13,12 @@ use crate::document::{self, Document, Finding, file_path};
 use crate::limits::{MAX_COORDINATORS, MAX_LIFETIME_S};
 use crate::listen::ListenPolicy;
 
-/// The default lifetime, as in Docker Swarm. A node that is offline for a fifth of it may have to
-/// rejoin.
+/// The default certificate lifetime: 90 days, as in Docker Swarm. A node that is offline for a
+/// fifth of the lifetime may miss its certificate renewal and have to rejoin.
 pub const CERTIFICATE_LIFETIME_S: u64 = 90 * 86_400;
 
-/// Each webhook has a task on the leader, and a thread while it sends.
+/// Webhooks are limited because each needs an async task on the leader, plus a thread while
+/// sending.
 const MAX_WEBHOOKS: usize = 32;
 
 /// Configuration of one coordinator.
@@ -87,7 +88,7 @@ pub struct CoordinatorConfig {
     #[serde(default)]
     #[garde(skip)]
     pub allow_chaos: bool,
-    /// Receivers of messages about jobs and nodes. The leader's list applies.
+    /// Webhooks to notify of job and node events. Only the list of the current leader is used.
     #[serde(default)]
     #[garde(length(max = MAX_WEBHOOKS), dive)]
     pub webhooks: Vec<WebhookConfig>,
@@ -122,15 +123,16 @@ pub struct TimingsConfig {
     /// every 500 ms.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub silence_ms: u64,
-    /// Timeout for the first message of a session.
+    /// How long a newly connected agent or worker has to send its first message.
     #[garde(range(min = 100, max = 60_000))]
     pub hello_ms: u64,
-    /// How long a new worker may make no progress while its inputs are staged and it starts and
-    /// loads the job. Default: a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
+    /// How long a new worker may go without progress during startup (fetching inputs, launching and
+    /// loading the job). Default: a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub attach_ms: Option<u64>,
-    /// Timeout for an attempt to form a generation, from its first directive until all members are
-    /// ready. Default: a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
+    /// Timeout for connecting a job's workers into a training group (a generation), from the
+    /// coordinator's first command until all are ready. Default: a minute more than
+    /// `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub forming_ms: Option<u64>,
     /// How long workers have to exit after their job ends, before the agent terminates them.

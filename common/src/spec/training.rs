@@ -13,7 +13,7 @@ const DEFAULT_GCE_Q: f64 = 0.7;
 
 pub(super) const MAX_EPOCHS: u32 = 1_000_000;
 const MAX_STEPS: u32 = 1_000_000_000;
-/// A job that trains by steps is evaluated this often, unless its spec says otherwise.
+/// The default number of evaluations in a job that sets `steps`.
 const DEFAULT_EVALUATIONS: u32 = 10;
 
 /// Epochs, batch size and other training settings.
@@ -22,7 +22,7 @@ const DEFAULT_EVALUATIONS: u32 = 10;
 #[schemars(extend("if" = {"required": ["steps"]}, "else" = {"required": ["epochs"]}))]
 pub struct TrainingSpec {
     /// Passes over the training split. `steps` overrides this.
-    // `derive_defaults` computes it from `steps`.
+    // May be omitted if `steps` is set: `derive_epochs` then computes the number of epochs.
     #[serde(default)]
     #[schemars(!default)]
     #[garde(range(min = 1, max = MAX_EPOCHS))]
@@ -55,8 +55,8 @@ pub struct TrainingSpec {
     #[garde(skip)]
     pub best_is: BestIs,
     /// Samples per optimizer update, over all workers. An epoch is split into equal steps of at
-    /// most this size, or into one step fewer if a data shard would otherwise get fewer than two
-    /// samples.
+    /// most this size. If that would leave a micro-batch with fewer than two samples, the epoch has
+    /// one step fewer, and its batches are larger.
     #[garde(range(min = 1, max = 1_048_576))]
     pub global_batch: u32,
     /// Give all data shards exactly the same size, and leave out the samples at the end of an epoch
@@ -156,18 +156,20 @@ pub(super) fn one() -> u32 {
     1
 }
 
-/// Holds a few thousand images, and lets eight workers fit on a small node.
+/// This default is enough for a few thousand images, yet eight workers still fit on a small node.
 const DEFAULT_IMAGE_CACHE_MB: u32 = 1_000;
 
 impl TrainingSpec {
-    /// For a job that trains by steps, sets the length and the number of its epochs.
+    /// If `steps` is set, fills in `evaluate_every_steps` and computes `epochs`. An epoch is then
+    /// the interval between two evaluations.
     pub(super) fn derive_epochs(&mut self) {
         let Some(steps) = self.steps else {
             return;
         };
         let default = steps.div_ceil(DEFAULT_EVALUATIONS).max(1);
         let interval = *self.evaluate_every_steps.get_or_insert(default);
-        // Values out of range are reported for the keys that the user wrote.
+        // Clamp the result, so that validation never reports an error for `epochs`, which the user
+        // did not write.
         self.epochs = steps.div_ceil(interval.max(1)).clamp(1, MAX_EPOCHS);
     }
 
@@ -188,14 +190,15 @@ impl TrainingSpec {
         }
     }
 
-    /// The steps of the whole job, given those of an epoch.
+    /// The number of steps in the job: `steps` if set, or else `epochs * steps_per_epoch`.
     #[must_use]
     pub fn total_steps(&self, steps_per_epoch: u64) -> u64 {
         let whole_epochs = steps_per_epoch.saturating_mul(self.epochs.into());
         self.steps.map_or(whole_epochs, u64::from)
     }
 
-    /// The steps of an epoch, given those of the whole job.
+    /// The number of steps per epoch: `evaluate_every_steps` if set, or else `total_steps /
+    /// epochs`.
     #[must_use]
     pub fn steps_per_epoch(&self, total_steps: u64) -> u64 {
         let of_whole_epochs = total_steps / u64::from(self.epochs.max(1));
@@ -211,7 +214,7 @@ impl TrainingSpec {
             .map_or(bytes(DEFAULT_IMAGE_CACHE_MB).min(tenth), bytes)
     }
 
-    /// Also the number of slots that a worker takes.
+    /// The number of GPUs per worker, which is also the number of slots that a worker takes.
     #[must_use]
     pub fn gpus_per_worker(&self) -> u32 {
         self.gpus_per_worker.unwrap_or(1)

@@ -1,4 +1,5 @@
-//! Uploads and downloads the slices of a checkpoint, which share the connections to the bucket.
+//! Uploads and downloads checkpoints. A checkpoint consists of data files (*slices*) and a manifest
+//! that lists them. Slices are transferred in parallel and share the connections to the bucket.
 
 use std::io;
 use std::path::Path;
@@ -43,6 +44,7 @@ impl CheckpointBucket {
         let mut missing = Vec::new();
         for slice in &manifest.slices {
             let name = format!("{folder}/{checkpoint}/{}", slice.file);
+            // Keep a slice from an earlier attempt if its size is right; otherwise replace it.
             match files.into_iter().flatten().find(|file| file.name == name) {
                 Some(file) if file.bytes == Some(slice.bytes) => continue,
                 Some(_) => _ = self.writer.delete(&name)?,
@@ -57,11 +59,13 @@ impl CheckpointBucket {
             };
             self.upload_slice(name, local, slice, &options)
         })?;
-        // Without a record, a checkpoint can't be continued.
+        // Resuming needs the job's record as well as a checkpoint. If the bucket has no regular
+        // record yet, store `record` as a provisional one.
         if listed.newest_record().is_none() {
             self.delete(listed.provisional_record.as_slice())?;
             self.put(&format!("{folder}/{PROVISIONAL_RECORD}"), record)?;
         }
+        // Write the manifest last, so that its presence means that the checkpoint is complete.
         let json = serde_json::to_vec_pretty(manifest)?;
         self.put(&format!("{folder}/{checkpoint}/{MANIFEST_FILE}"), &json)
     }
@@ -75,6 +79,7 @@ impl CheckpointBucket {
     ) -> anyhow::Result<()> {
         let mut reader = SliceReader::open(local, slice)?;
         match self.writer.create(name, &mut reader, slice.bytes, options) {
+            // Reading the local slice failed: return the underlying `CheckpointError`.
             Err(StoreError::Sink { source, .. }) => {
                 Err(source.downcast::<CheckpointError>()?.into())
             }
@@ -112,7 +117,8 @@ impl CheckpointBucket {
         })
     }
 
-    /// Keeps the store's errors apart from those of the disk.
+    /// Downloads `file` to `path`. The callback of `replace` can only return an I/O error, so a
+    /// bucket error is saved separately to avoid reporting it as a disk failure.
     fn download_file(
         &self,
         file: &RemoteFile,

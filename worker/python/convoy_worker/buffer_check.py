@@ -1,5 +1,7 @@
-"""Warns of buffers that data shards fill differently, such as a queue. A step keeps their mean,
-which is right only for a running average.
+"""Warns if data shards (the micro-batches of a step) write different values to a model buffer.
+
+After each step, buffers are averaged over the shards. That is correct for a running average, but
+corrupts a buffer such as a queue of embeddings.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,9 +15,11 @@ from .errors import list_names
 from .tensors import digest
 
 STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
-# A prime, so that checks eventually coincide with buffer updates of any common period.
+# A model may update a buffer only every N steps. With a prime interval, a check eventually falls on
+# such a step for any common N.
 CHECK_EVERY_STEPS = 17
-# Far more than the rounding of the mean in fixed point.
+# The mean is computed in fixed point. This is far above its rounding error, so rounding alone
+# causes no warning.
 TOLERANCE = 1e-5
 
 
@@ -31,7 +35,7 @@ class BufferCheck:
         return {name: digest([module._buffers[key]]) for name, (module, key) in self.watched.items() if module._buffers.get(key) is not None}
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
-        """After a step, compares what this worker's last shard left with the mean of all shards."""
+        """Warns of buffers whose value after this worker's last shard differs from the mean."""
         if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
             return
         are_close = {
@@ -40,7 +44,7 @@ class BufferCheck:
             for name, own, mean in zip(group.slots, group.latest_views, group.start_views, strict=True)
             if name in self.watched
         }
-        # Waits for a GPU only once.
+        # Read all results together, so that the CPU synchronizes with the GPU only once.
         results = torch.stack(list(are_close.values())).tolist()
         self.report(name for name, is_close in zip(are_close, results, strict=True) if not is_close)
 
@@ -54,4 +58,5 @@ class BufferCheck:
 
 
 def is_statistic(module: nn.Module, key: str) -> bool:
+    """Whether the buffer holds normalization statistics, which are safe to average."""
     return key in STATISTICS or any(kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d")) for kind in type(module).__mro__)

@@ -1,5 +1,5 @@
-"""Measures the script's metrics for each data shard, and merges them in the order of the shards,
-whichever workers computed them.
+"""Measures the script's metrics for each data shard, and merges the results in shard order, so
+that the final metrics do not depend on which worker evaluated which shard.
 """
 
 import sys
@@ -16,7 +16,7 @@ from .tensors import digest, pack, unpack
 
 
 class BatchOutputs(dict[str, Any]):
-    """The means of a batch, and outputs from which the script computes metrics of all batches."""
+    """A batch's mean metrics by name, plus raw `outputs` for the script's `summarize_outputs`."""
 
     def __init__(self, means: Mapping[str, Any], outputs: Any) -> None:
         super().__init__(means)
@@ -39,13 +39,15 @@ class Evaluation:
         self.begin()
 
     def begin(self) -> None:
+        """Starts a new evaluation, discarding the results of all shards."""
         self.shards: dict[int, Any] = {}
         self.shard: int | None = None
         self.reset()
 
     def reset(self) -> None:
+        """Clears the results of the current shard."""
         self.sums: list[tuple[str, Any, Any]] = []
-        # Each batch's first sample, and its `BatchOutputs.outputs`.
+        # For each batch, the index of its first sample (for sorting) and `BatchOutputs.outputs`.
         self.outputs: list[tuple[int, Any]] = []
         for metric in self.named.values():
             metric.reset()
@@ -54,12 +56,12 @@ class Evaluation:
         return self.script.summarize_outputs is not None
 
     def all_metrics(self) -> list[Any]:
-        """Including those inside collections and wrappers."""
+        """Returns all torchmetrics metrics, including those inside collections and wrappers."""
         modules = [module for metric in self.named.values() for module in metric.modules()]
         for module in modules:
             if isinstance(module, sys.modules["torchmetrics"].MetricCollection):
-                # A collection updates one metric of each compute group; this gives the others their
-                # state.
+                # Of metrics that share state (a "compute group"), a collection updates only one.
+                # Calling values() copies the state to the others.
                 module.values()
         return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
 
@@ -78,7 +80,8 @@ class Evaluation:
         """Sets aside the results of the current shard if the next batch belongs to another."""
         if self.shard is not None and self.shard != shard:
             states = [copy_states(metric) for metric in self.all_metrics()]
-            # Workers of older releases, which have no outputs, expect two parts.
+            # Outputs are appended one by one, so that without any this is still the (sums, states)
+            # pair that workers of older releases expect.
             self.shards[self.shard] = (add_up(self.sums), states, *self.outputs)
             self.reset()
         self.shard = shard
@@ -91,6 +94,7 @@ class Evaluation:
         return digests
 
     def export(self) -> Tensor:
+        """Serializes the results of this worker's shards for `merge`."""
         self.enter_shard(None)
         return pack(Encoder(self.shards).tensors)
 
@@ -110,12 +114,14 @@ class Evaluation:
         return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}
 
     def scalars(self) -> dict[str, Any]:
+        """Computes the metrics and returns those that are a single number."""
         results = {}
         for name, metric in self.named.items():
             value = metric.compute()
             prefix = f"{name}." if len(self.named) > 1 else ""
             results.update({prefix + key: item for key, item in value.items()} if isinstance(value, Mapping) else {name or type(metric).__name__: value})
-        # Mean average precision has lists by class, which look like scalars if there is one class.
+        # Exclude the per-class results of mean average precision by name, because they look like
+        # scalars if there is only one class.
         return {name: value for name, value in results.items() if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))}
 
 
@@ -148,4 +154,6 @@ def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
         else:
             stacked = torch.stack(values)
             setattr(metric, name, reduction(stacked) if reduction else stacked)
+    # Mark the metric as updated, drop its cached result, and stop compute() from synchronizing
+    # state that is already merged.
     metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = len(states), None, False, False

@@ -17,10 +17,13 @@ use crate::display::TransferBar;
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Submission<'_> {
-    /// Pins the Hub commit. The weights are uploaded only if the nodes cannot reach the Hub.
+    /// Resolves `address` to a fixed Hub commit where possible ("pins" it), so that the weights
+    /// cannot change during the job. Normally a node downloads them. With `--upload`, or if the
+    /// nodes cannot reach the Hub, this machine downloads and uploads them.
     pub(super) async fn prepare_hub_weights(&mut self, address: HubAddress) -> anyhow::Result<()> {
         let (kind, hub) = (InputKind::Weights, convoy_hub::for_job(self.spec));
         if !self.uploader.always_uploads {
+            // Ask the nodes first: a node that can reach the Hub replies with the pinned address.
             let replies = self
                 .nodes
                 .find(&self.spec.to_json()?, kind, 2, HUB_TIMEOUT)
@@ -34,6 +37,8 @@ impl Submission<'_> {
                 self.spec.model.init = Some(pinned);
                 return Ok(());
             }
+            // No node resolved the address. If uploading is impossible too, try to pin the address
+            // here, and leave the download to a node anyway.
             if !self.nodes.all_accept_uploads() {
                 let pinned = run_on_thread(move || hub.pin(&address).unwrap_or(address)).await;
                 self.print_line(&format!("weights: a node will download {pinned}"));
@@ -41,6 +46,7 @@ impl Submission<'_> {
                 return Ok(());
             }
         }
+        // Download the weights to this machine, then upload them to the cluster.
         let bar = TransferBar::start(self.uploader.plain);
         let progress = Arc::clone(bar.progress());
         let found =

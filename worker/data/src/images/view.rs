@@ -4,8 +4,10 @@
 //! Crops and their distributions follow torchvision. The results are bit-identical on every
 //! machine.
 //!
-//! A [`View`] holds the settings. It takes a *crop* of the source image, and scales it into a
-//! *window* of the input; the pair is a *tile*. A mosaic has four tiles, and any other sample one.
+//! A [`View`] holds the settings. It takes a rectangle of the source image (the *crop*) and scales
+//! it into a rectangle of the model input (the *window*). A crop and its window form a *tile*.
+//! Mosaic augmentation combines four tiles; other samples have one. Results are *planar*: they
+//! store one whole channel (a *plane*) after another.
 
 mod crop;
 mod decoded;
@@ -51,8 +53,8 @@ pub(super) struct View {
 
 /// One or more image crops, scaled to the input size.
 struct RenderedTiles {
-    /// If `floats` is set, the canvas is blank and only records the geometric transforms to apply
-    /// to them.
+    /// The 8-bit pixels. For a floating-point image, the pixels are in `floats` instead, and the
+    /// canvas only records the geometric transforms that `View::finish` applies to `floats`.
     canvas: Canvas,
     floats: Option<Vec<f32>>,
 }
@@ -92,7 +94,7 @@ impl View {
     ) -> Self {
         Self {
             channels,
-            // Both are at most a few thousand.
+            // The casts cannot truncate: width and height are at most a few thousand.
             size: (width as u32, height as u32),
             resize: None,
             letterbox: false,
@@ -167,6 +169,7 @@ impl View {
         let (width, height) = self.size;
         let augmented = |planes: &[u8]| {
             let plane = planes.len() / self.channels;
+            // The offsets of the red, green and blue planes. A grey image uses one plane for all.
             let starts = [0, 1, 2].map(|colour| colour % self.channels * plane);
             let pixel = |x: u32, y: u32| {
                 starts
@@ -334,7 +337,8 @@ fn crop_and_resize(
     Ok(pixels)
 }
 
-/// Without `bands`, images are grey if `mean` or `std` has a single value (`stats_len` is 1).
+/// The number of input channels: one per entry of `bands`, if set. Otherwise 1 (grey) if
+/// `stats_len`, the length of the normalization `mean` or `std`, is 1, and else 3 (RGB).
 fn channel_count(pixels: &PixelsSpec, stats_len: usize) -> usize {
     match (pixels.bands.len(), stats_len) {
         (0, 1) => 1,

@@ -1,5 +1,5 @@
-//! Selects the key that protects the next all-reduce ring: the job's own key, or the cluster key
-//! as long as some member has only that.
+//! Selects the key that protects the connections between a job's workers (the all-reduce ring). The
+//! job's own key is used if the coordinator sends one, and otherwise the shared cluster key.
 
 use std::net::{IpAddr, UdpSocket};
 
@@ -12,7 +12,8 @@ pub(super) struct RingKeys {
     listener_key: RingKey,
     /// The fallback for a ring without a job key.
     cluster_key: Option<ClusterKey>,
-    /// False behind NAT, where traffic between the workers of this node passes a router.
+    /// Whether the advertised IP address belongs to this host, tested by binding to it. Behind NAT
+    /// it does not, so even traffic between workers of this node passes through a router.
     has_local_address: bool,
 }
 
@@ -25,8 +26,8 @@ impl RingKeys {
         }
     }
 
-    /// Installs the key of a directive that starts a ring, and extends its encryption to the
-    /// workers of this node if their traffic leaves the host. Ignores other directives.
+    /// If `directive`, a command from the coordinator, prepares a new ring, gives the listener the
+    /// key for that ring. Ignores other directives.
     pub(super) fn apply(&self, directive: &mut Directive) {
         let (Directive::Prepare(v1::Prepare {
             ring_key,
@@ -41,6 +42,8 @@ impl RingKeys {
         else {
             return;
         };
+        // Connections to `local_workers` are not encrypted. Behind NAT their traffic leaves the
+        // host, so empty the list to encrypt them too.
         if let Some(encryption) = encryption.as_mut().filter(|_| !self.has_local_address) {
             encryption.local_workers.clear();
         }

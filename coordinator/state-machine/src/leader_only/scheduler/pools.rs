@@ -2,7 +2,11 @@
 //! of its nodes or none. Slots are allocated per pool, so planning for a thousand nodes costs
 //! little more than for one.
 //!
-//! A multi-slot worker needs its slots on one node, so each node that it may use is its own pool.
+//! A worker that takes several slots needs them all on one node. A total over several nodes cannot
+//! show whether it fits, so each node that it may use forms a separate pool.
+//!
+//! A *constraint* is a job's requirements for nodes, such as labels and hardware kind. Pools and
+//! constraints are both identified by index.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -23,9 +27,10 @@ pub(super) type PoolCounts = BTreeMap<usize, u32>;
 pub(super) struct Pools<'a> {
     /// Slots of each pool, free or not.
     pub(super) slots: Vec<u32>,
-    /// The nodes that some job may use last.
+    /// The nodes on which some job has run slowly. Placement may give them the lowest priority.
     pub(super) with_slow_jobs: Vec<&'a NodeId>,
-    /// For each job, the pools whose free nodes were all slow for it.
+    /// The (job, pool) pairs where the job recently ran slowly on all of the pool's nodes that have
+    /// free slots.
     slow: BTreeSet<(&'a JobId, usize)>,
     /// Sorted by node id.
     nodes: Vec<PoolNode<'a>>,
@@ -39,12 +44,13 @@ pub(super) struct Pools<'a> {
 struct PoolNode<'a> {
     id: &'a NodeId,
     pool: usize,
-    /// In descending order. Excludes slots reserved for lost workers.
+    /// The free slots, in descending order. Excludes slots reserved for replacing lost workers.
     free: Vec<SlotIndex>,
 }
 
 impl PoolNode<'_> {
-    /// Returns the slot that names the worker. Its other slots only reduce the count.
+    /// Takes the slots for one worker and returns the lowest, which identifies the worker. Only the
+    /// number of its other slots matters, so the highest free slots are removed for them.
     fn take_worker_slots(&mut self, slots_per_worker: u32) -> Option<(NodeId, SlotIndex)> {
         if self.free.len() < slots_per_worker as usize {
             return None;
@@ -147,7 +153,7 @@ impl<'a> Pools<'a> {
             .unwrap_or(0)
     }
 
-    /// None for a node that takes no workers.
+    /// The index of the node's pool, or `None` if the node accepts no workers.
     pub(super) fn pool(&self, node: &NodeId) -> Option<usize> {
         let index = self.nodes.binary_search_by(|entry| entry.id.cmp(node));
         Some(self.nodes[index.ok()?].pool)
@@ -218,7 +224,8 @@ impl<'a> Pools<'a> {
             let Some((count, rank)) = offer(node, &limits, missing) else {
                 continue;
             };
-            // Ranks only fall, so a node whose rank is unchanged is still the best.
+            // A node's score (`rank`) can only fall as workers are placed. If it has fallen since
+            // the node was queued, queue the node again; otherwise the node is still the best.
             if rank < old_rank {
                 candidates.push((rank, Reverse(index)));
                 continue;
@@ -233,6 +240,7 @@ impl<'a> Pools<'a> {
     }
 }
 
+/// Computes `Pools::slow`: for each pool, intersects the slow jobs of its nodes with free slots.
 fn slow_pools<'a>(cluster: &'a Cluster, nodes: &[PoolNode<'a>]) -> BTreeSet<(&'a JobId, usize)> {
     let mut common: BTreeMap<usize, Vec<&JobId>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| !node.free.is_empty()) {
@@ -271,6 +279,7 @@ struct ConstraintKey<'a> {
 }
 
 impl<'a> Constraints<'a> {
+    /// Returns the index of the job's constraint, adding the constraint if it is new.
     pub(super) fn intern(&mut self, cluster: &'a Cluster, job: &'a Job) -> usize {
         let filter = NodeFilter::new(cluster, job);
         let excluded = Vec::from_iter(job.excluded_nodes.iter().map(|excluded| &excluded.node));

@@ -1,17 +1,18 @@
-//! A training job's spares, and what lost workers cost it in speed.
+//! Reports a training job's spares (standby workers without data shards), and estimates how much
+//! losing workers slows the job.
 
 use crate::job::{Job, PhaseName};
 use crate::text::saturating_u32;
 
-/// Speeds are fractions of the speed with all requested workers. They follow from the counts of
-/// data shards, so a slow worker does not change them.
+/// Spare counts and estimated speeds. A speed of 1 is the speed with all requested workers.
+/// Estimates use only the number of data shards per worker, not measured step times.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Capacity {
     pub spares_wanted: u32,
-    /// Without those that are about to take over from a lost worker.
+    /// The number of available spares, excluding those about to replace a lost worker.
     pub spares_ready: u32,
     pub speed: f64,
-    /// The speed after one more worker is lost; 0 if the job would wait.
+    /// The speed if one more worker were lost; 0 if too few would remain to train.
     pub speed_after_loss: f64,
 }
 
@@ -22,13 +23,15 @@ impl Capacity {
         if members == 0 || job.state() != PhaseName::Training {
             return None;
         }
-        // Spares fill up the active size. A job that shrinks still has more workers than that.
+        // Count the workers that train or are about to: spares are promoted until `active_size`
+        // workers train. While a job shrinks, more than `active_size` may still be training.
         let workers = members.min(job.active_size()).max(training_workers(job));
         let spares_ready = members - workers;
         let bounds = job.spec.bounds();
         let speed = |workers| bounds.relative_speed(workers, job.max_workers).min(1.0);
         Some(Self {
-            // A job that fell to a smaller size keeps a spare, even if its spec has none.
+            // A job that has shrunk may have more spares than its spec asks for. Count them as
+            // wanted, so that `spares_ready` never exceeds `spares_wanted`.
             spares_wanted: job.spec.spares().max(spares_ready),
             spares_ready,
             speed: speed(workers),
