@@ -1,6 +1,5 @@
 //! Compares the GPU calls of one training step with PyTorch's, as counted by the stand-in (fake
-//! GPUs). With `--nocapture` the tests print the rows of the table in
-//! `docs/reference/benchmarks.md`.
+//! GPUs). With `--nocapture` the tests print the counts.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
