@@ -50,7 +50,11 @@ impl ListedJob {
             .trim_end_matches('/')
             .rsplit_once('/')
             .unwrap_or_default();
-        let hint = || format!("{address} is not a job's folder, such as s3://BUCKET/FOLDER/JOB");
+        let hint = || {
+            format!(
+                "{address} is not a job's folder, such as s3://BUCKET/FOLDER/JOB: append the job's id, which is NAME-1 for a spec's first job"
+            )
+        };
         let (name, _) = last
             .rsplit_once('-')
             .filter(|_| root.contains("://"))

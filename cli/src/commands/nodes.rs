@@ -7,7 +7,7 @@ use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, node_state, or_dash, summarise};
 use convoy_cli::formatting::{grouped, last_seen, memory, one_line, percent_roughly, size};
 use convoy_client::JobsClient;
-use convoy_output::print_line;
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{Device, Node, NodePage};
 
 use super::block_on;
@@ -57,6 +57,11 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let nodes = block_on(async { Ok(jobs.list_nodes().await?) })?;
     let mut nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
+    if nodes.is_empty() && stdout().is_terminal() {
+        eprint_line(
+            "no nodes yet: `convoy cluster token node` prints the command to run on each host that trains",
+        );
+    }
     // Scripts read a row for each node.
     if !arguments.all && arguments.output != ListFormat::Json && stdout().is_terminal() {
         let summary = summarise(&mut nodes, "node", "alive", Node::category);

@@ -8,7 +8,7 @@ pub(super) fn adapt(job: &mut Job, address: &str) {
     job.unsaved = None;
     if job.state == JobState::Paused {
         job.reason = format!(
-            "unfinished at its last upload; if it is no longer running, resume with `convoy run {address} --resume --workers N`"
+            "unfinished at its last upload; if it is no longer running, resume with `convoy run {address} --resume --workers N`, adding --trust for a script"
         );
         // The last report may be of another step than the checkpoint.
         if let Some(progress) = &mut job.progress {
