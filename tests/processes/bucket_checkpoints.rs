@@ -40,7 +40,7 @@ fn expect_queued_continuation_to_block_removal(bucket: &MockBucket, bench: &Test
     let (folder, _) = record.unwrap();
     bucket.put(&format!("{folder}/continued-17"), Vec::new());
     let remove = "rm s3://b/runs/tiny-1 --unfinished";
-    expect_exit(bucket, bench, remove, 1, "tiny-1 after step 17");
+    expect_exit(bucket, bench, remove, 1, "tiny-1 at step 17");
     expect_exit(bucket, bench, &format!("{remove} --force --dry-run"), 0, "");
 }
 

@@ -299,7 +299,7 @@ fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_o
     assert!(usage_error.contains("cannot be used with"), "{usage_error}");
 
     let revoked = team.run(1, "convoy user revoke ada");
-    let jobs = "  tiny-1 (training)\n  tiny-2 (waiting)\n  tiny-3 (waiting)\n`";
+    let jobs = "  tiny-1 (training)\n  tiny-2 (waiting)\n  tiny-3 (waiting)\ncancel them with `";
     assert!(revoked.contains(jobs), "{revoked}");
     let command = revoked.split('`').nth(1).unwrap();
     let cancelled = team.run(1, command);

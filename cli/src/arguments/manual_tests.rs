@@ -159,7 +159,7 @@ fn lacks_workers(line: &str, words: &[String]) -> bool {
     let runs_spec =
         matches!(words, [_, command, spec, ..] if command == "run" && !spec.starts_with('-'));
     runs_spec
-        && !["--workers", "--rendezvous", "srun"]
+        && !["--workers", "--nnodes", "srun"]
             .iter()
             .any(|word| line.contains(word))
 }

@@ -142,9 +142,9 @@ fn corrupt_slice_fails_export_and_show() {
     ]);
     assert_eq!(output.code, Some(1));
     assert!(
-        output
-            .stderr
-            .starts_with("error: slice checkpoints/shapes-1/step-00000010/slice-"),
+        output.stderr.starts_with(
+            "error: checksum mismatch: slice checkpoints/shapes-1/step-00000010/slice-"
+        ),
         "{}",
         output.stderr
     );

@@ -123,12 +123,16 @@ fn render(page: &HelpPage, shared: &[String]) -> String {
             own_entries.push(entry.as_str());
         }
     }
-    let mut help = own_entries.join("\n") + "\n\n";
-    help = help.replace("\nOptions:\n\n", "\n");
+    let help = own_entries.join("\n");
+    let is_bare_heading = |section: &str| section.ends_with(':') && !section.contains('\n');
+    let sections = Vec::from_iter(
+        help.split("\n\n")
+            .filter(|section| !is_bare_heading(section)),
+    );
     let mut text = format!(
         "\n## `{}`\n\n```text\n{}\n```\n",
         page.title,
-        help.trim_end()
+        sections.join("\n\n")
     );
     if !shared_names.is_empty() {
         text += &format!(

@@ -35,7 +35,8 @@ fn start_top(cluster: &TestCluster) -> (Child, String) {
     let mut output = String::new();
     let mut bytes = [0; 1];
     let out = script.stdout.as_mut().unwrap();
-    while !output.contains("coordinator 1 leads") {
+    // Only changed cells are redrawn, so a longer text may arrive in pieces.
+    while !output.contains("leads") {
         assert_eq!(out.read(&mut bytes).unwrap(), 1, "{output}");
         output.push(char::from(bytes[0]));
     }

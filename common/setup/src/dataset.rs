@@ -276,7 +276,7 @@ mod tests {
             fetch_from_any(&destination, &[("here", &corrupt), ("there", &broken)]).unwrap_err();
         let text = error.to_string();
         assert!(
-            text.contains("from here: train-images") && text.contains("SHA-256"),
+            text.contains("from here: checksum mismatch: train-images") && text.contains("SHA-256"),
             "{text}"
         );
         assert!(text.contains("from there: no route to host"), "{text}");

@@ -332,7 +332,7 @@ def crash_of_a_loader_names_its_samples_and_line():
     try:
         load(None, crash)
     except NodeError as error:
-        assert "signal 11 at training samples 296, 297, 298, 299" in str(error) and " in crash" in str(error), error
+        assert "signal 11 while loading training samples 296, 297, 298, 299" in str(error) and " in crash" in str(error), error
     else:
         raise AssertionError("the crash was not noticed")
 

@@ -165,7 +165,7 @@ const ENCODINGS: Encodings = [
     (
         4,
         |shift| colour_mask(ImageFormat::Png, shift),
-        "colours: \"#000000\", \"#3315ff\"",
+        "class indexes: \"#000000\", \"#3315ff\"",
     ),
     (
         4,

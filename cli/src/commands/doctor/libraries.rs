@@ -193,7 +193,10 @@ mod tests {
         assert!(query_driver(&mut report, hang, Duration::from_millis(1)).is_none());
         assert_eq!(report.problems, 1);
         let lines = report.transcript.borrow();
-        assert!(lines.starts_with("PROBLEM driver    no answer"), "{lines}");
+        assert!(
+            lines.starts_with("PROBLEM driver    no response"),
+            "{lines}"
+        );
         assert!(lines.contains("reset the GPUs"), "{lines}");
     }
 }

@@ -123,7 +123,7 @@ fn keys_of_a_fault_must_fit_its_action_and_target() {
     check(
         "delay_ms = 50\n",
         "",
-        &["15:1 fault[1]: slow needs a delay or a bandwidth limit"],
+        &["15:1 fault[1]: action = \"slow\" needs a delay or a bandwidth limit"],
     );
     check(
         "rank = 1\n",

@@ -94,7 +94,7 @@ fn ca_bundle_of_the_profile_is_trusted() {
     let (server, pem) = serve(IsCa::ExplicitNoCa);
     assert_eq!(read_with_profile(&server, &pem).unwrap(), CONTENT);
     let error = read_with_profile(&server, "").unwrap_err();
-    assert_contains(&error, "ca_bundle of the AWS profile names");
+    assert_contains(&error, "ca_bundle of the AWS profile points to");
 }
 
 #[test]

@@ -225,7 +225,10 @@ fn shortage_suggests_settings_that_fit() {
     assert!(shortage(1_000_000_000, 8).is_none());
     let batch = shortage(1_000_000_000, 2_000).unwrap();
     assert!(
-        !batch.is_certain && batch.message.contains("with training.recompute = true it"),
+        !batch.is_certain
+            && batch
+                .message
+                .contains("with training.recompute = true, a step"),
         "{batch:?}"
     );
     let weights = shortage(130_000_000, 8).unwrap();

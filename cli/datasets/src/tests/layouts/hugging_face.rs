@@ -141,7 +141,10 @@ fn unlabelled_test_split_is_replaced_by_the_validation_split() {
         test_dataset.write_parquet_splits(&features, label_row);
         test_dataset.write_parquet("test", &features, |_| json!({"label": -1}));
         let notes = test_dataset.assert_read(Target::Class, &LayoutChoices::default());
-        assert!(notes.contains("test.parquet\" has no labels"), "{notes}");
+        assert!(
+            notes.contains("test.parquet\" is skipped, because it has no labels"),
+            "{notes}"
+        );
         let error = test_dataset
             .read_without_layout("test", Target::Class)
             .err()

@@ -65,7 +65,8 @@ fn marker_that_is_a_class_of_the_model_is_kept() {
 
     let mut partly_kept = recognised.clone();
     partly_kept.keep_classes(&dataset.class_names[..3]);
-    let note = r#"treated as missing values, not as classes: "nan" (data.labels.missing_values)"#;
+    let note =
+        r#"labels treated as missing values, not as classes: "nan" (data.labels.missing_values)"#;
     assert_eq!(partly_kept.notes, [note]);
 
     recognised.keep_classes(&dataset.class_names);

@@ -167,7 +167,7 @@ fn members_that_all_wait_for_each_other_are_deadlocked() {
     let Some(Stall::Deadlock { reason }) = stall else {
         panic!("{stall:?}")
     };
-    let prefix = "all workers waited for each other after step 9 for 2.";
+    let prefix = "deadlock: all workers waited for each other after step 9 for 2.";
     assert!(reason.starts_with(prefix), "{reason}");
 }
 

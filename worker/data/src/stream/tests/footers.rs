@@ -138,7 +138,7 @@ fn network_that_takes_another_column_is_refused() {
     assert_eq!(label, Some(mixed(999) as u32));
     task.targets[0].name = "shelf".to_owned();
     let error = files.open(&data, None, Some(&task)).err().unwrap();
-    assert!(error.to_string().contains("takes \"shelf\""), "{error}");
+    assert!(error.to_string().contains("needs \"shelf\""), "{error}");
 }
 
 #[test]

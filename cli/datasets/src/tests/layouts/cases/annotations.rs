@@ -18,7 +18,7 @@ const ANNOTATIONS: &[Case] = &[
     (
         "YOLO beside runs",
         Boxes,
-        WithSplits("of \"runs\""),
+        WithSplits("in \"runs\""),
         |test_dataset| {
             write_yolo(test_dataset, "{s}/images", "{s}/labels");
             write_extra_images(test_dataset, "runs/detect/train");

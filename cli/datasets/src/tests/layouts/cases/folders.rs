@@ -31,7 +31,7 @@ const FOLDERS: &[Case] = &[
     (
         "dataset beside documentation",
         Class,
-        WithSplits("of \"docs\""),
+        WithSplits("in \"docs\""),
         |test_dataset| {
             test_dataset.write_images("data/{s}/{c}/{i}.png");
             write_extra_images(test_dataset, "docs");
@@ -94,7 +94,7 @@ const FOLDERS: &[Case] = &[
     (
         "Tiny ImageNet",
         Class,
-        WithSplits("of \"test\""),
+        WithSplits("in \"test\""),
         |test_dataset| {
             test_dataset
                 .train()

@@ -18,7 +18,7 @@ const TABLES: &[Case] = &[
     (
         "ids without an extension",
         Class,
-        NoSplits("of \"test\""),
+        NoSplits("in \"test\""),
         |test_dataset| {
             test_dataset.write_images("train/{i}.png");
             write_extra_images(test_dataset, "test");
