@@ -163,7 +163,9 @@ fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
     signal(third.pid(), "TERM");
     expect_exit(third, 143);
     expect_exit(first, 1);
-    let text = expect_exit(second, 1);
+    expect_exit(second, 1);
+    // The printed table wraps this line.
+    let text = hosts.json(2, "summary.json")["reason"].to_string();
     assert!(text.contains("--resume to continue after step"), "{text}");
     let saved_step = hosts.json(2, "summary.json")["steps"].as_u64().unwrap();
 
