@@ -55,10 +55,7 @@ impl RunResult {
 /// Describes where `--resume` would continue the job.
 pub(super) fn resume_hint(view: &v1::JobView) -> String {
     match view.checkpoints.last() {
-        Some(newest) => format!(
-            "rerun the command with --resume to continue after step {}",
-            newest.step
-        ),
+        Some(newest) => format!("rerun with --resume to continue after step {}", newest.step),
         None => "no checkpoint was saved, so --resume will start from the beginning".to_owned(),
     }
 }
