@@ -1,7 +1,7 @@
 #!/bin/sh
-# Cargo runs this in place of rustc for `cargo xtask dist`. Only the coordinator is faster with
-# link-time optimisation, but a profile can't enable that for a single program.
+# Cargo runs this in place of rustc for `cargo xtask dist`. It enables link-time optimisation for
+# the coordinator alone, which a profile can't do for a single program.
 if [ "$CARGO_BIN_NAME" = convoy-coordinator ]; then
     set -- "$@" -C lto=thin
 fi
-exec "$@" -C embed-bitcode=yes
+exec ${CONVOY_USER_RUSTC_WRAPPER:+"$CONVOY_USER_RUSTC_WRAPPER"} "$@" -C embed-bitcode=yes

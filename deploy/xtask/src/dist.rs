@@ -6,6 +6,7 @@ mod image;
 mod manylinux;
 mod wheel;
 
+use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,9 +28,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Fault-tolerant distributed training for PyTorch";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// The size limit of the wheel and the .deb with all six binaries, so that they install within
-/// seconds.
-const MAX_PACKAGE_BYTES: u64 = 75_000_000;
+/// The size limit of the wheel and the .deb, so that they download and install within seconds.
+const MAX_PACKAGE_BYTES: u64 = 55_000_000;
+/// Convoy's licences, in the repository's root.
+const LICENCE_FILES: [&str; 2] = ["LICENSE-MIT", "LICENSE-APACHE"];
 
 /// Each shell's completion file, relative to `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
@@ -61,7 +63,7 @@ pub(crate) struct DistArguments {
     images: Vec<Variant>,
     /// Use the libtorch that Convoy would find in this Python's environment, if the source tree has
     /// none yet, and the profile `release`, which builds faster. pip passes this.
-    #[arg(long, value_name = "FILE", requires = "wheel_only")]
+    #[arg(long, value_name = "FILE")]
     for_python: Option<PathBuf>,
 }
 
@@ -71,7 +73,8 @@ impl DistArguments {
         Self::parse_from(["dist"])
     }
 
-    /// Someone waits for the wheel that pip builds, and it is never downloaded.
+    /// pip installs its wheel on the machine that built it, so the build time matters and the size
+    /// does not.
     fn is_for_pip(&self) -> bool {
         self.for_python.is_some()
     }
@@ -82,6 +85,11 @@ impl DistArguments {
         } else {
             PROFILE
         }
+    }
+
+    /// The folder into which cargo builds the programs.
+    fn programs(&self, workspace: &Workspace) -> PathBuf {
+        workspace.target.join(self.profile())
     }
 
     pub(crate) fn out_folder(&self, workspace: &Workspace) -> PathBuf {
@@ -108,7 +116,7 @@ pub(crate) fn run(
     setup::install_build_dependencies(workspace, libtorch_dir.or(detected.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
     build_programs(workspace, arguments, steps)?;
-    let programs = workspace.target.join(arguments.profile());
+    let programs = arguments.programs(workspace);
     let out = arguments.out_folder(workspace);
     steps.run("packages", &workspace.display_path(&out), || {
         // Packaged files must be readable by all users.
@@ -130,7 +138,7 @@ pub(crate) fn run(
             let (bytes, destination) = (file.metadata()?.len(), out.join(file.file_name()));
             ensure!(
                 bytes <= MAX_PACKAGE_BYTES || arguments.is_for_pip(),
-                "{} has {bytes} bytes, more than the {MAX_PACKAGE_BYTES} that it may have",
+                "{} is {bytes} bytes, but the limit for packages is {MAX_PACKAGE_BYTES}",
                 destination.display()
             );
             fs::rename(file.path(), &destination)?;
@@ -144,7 +152,7 @@ pub(crate) fn run(
     })?;
     if !arguments.wheel_only {
         for variant in &arguments.images {
-            pack_image(workspace, *variant, &out, steps)?;
+            pack_image(workspace, *variant, &programs, &out, steps)?;
         }
     }
     Ok(())
@@ -155,7 +163,7 @@ fn build_programs(
     arguments: &DistArguments,
     steps: &mut Steps,
 ) -> Result<()> {
-    let programs = workspace.target.join(arguments.profile());
+    let programs = arguments.programs(workspace);
     let mut build = build_command(workspace, arguments.profile());
     if !arguments.system_compiler {
         steps.run(
@@ -185,6 +193,7 @@ fn build_programs(
 fn pack_image(
     workspace: &Workspace,
     variant: Variant,
+    programs: &Path,
     out: &Path,
     steps: &mut Steps,
 ) -> Result<()> {
@@ -195,7 +204,7 @@ fn pack_image(
     python::UV.ensure(workspace, steps)?;
     let image = Image {
         variant,
-        programs: &workspace.target.join(PROFILE),
+        programs,
         torch: &torch,
         uv: &python::uv_program(workspace),
     };
@@ -213,6 +222,9 @@ fn pack_image(
 fn build_command(workspace: &Workspace, profile: &str) -> Command {
     let mut build = quickstart::build_command(workspace, profile);
     if profile == PROFILE {
+        // Cargo accepts only one wrapper, so our script calls the user's, such as sccache.
+        let user_wrapper = env::var_os("RUSTC_WRAPPER").unwrap_or_default();
+        build.env("CONVOY_USER_RUSTC_WRAPPER", user_wrapper);
         build.env(
             "RUSTC_WRAPPER",
             workspace.root.join("deploy/xtask/compile-packages.sh"),
@@ -246,10 +258,12 @@ fn install_files(workspace: &Workspace, programs: &Path, bin: &Path, share: &Pat
         &workspace.root.join("deploy/examples"),
         &share.join("convoy/examples"),
     )?;
-    write(
-        &share.join("doc").join(NAME).join("copyright"),
-        &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")? + JPEG_CREDIT),
-    )?;
+    let mut copyright = String::new();
+    for name in LICENCE_FILES {
+        copyright += &read(workspace, name)?;
+    }
+    copyright += JPEG_CREDIT;
+    write(&share.join("doc").join(NAME).join("copyright"), &copyright)?;
     manylinux::oldest_glibc(&Vec::from_iter(binaries().map(|name| bin.join(name))))
 }
 
@@ -292,9 +306,27 @@ fn write(path: &Path, text: &str) -> Result<()> {
 mod tests {
     use super::*;
 
+    /// The crates in which training, data loading and coordinators spend their time.
+    const HOT_CRATES: [&str; 14] = [
+        "convoy_checkpoint",
+        "convoy_collective",
+        "convoy_consensus",
+        "convoy_coordinator",
+        "convoy_data",
+        "convoy_jpeg",
+        "convoy_journal",
+        "convoy_state_machine",
+        "convoy_step",
+        "convoy_torch",
+        "convoy_training",
+        "fast_image_resize",
+        "mozjpeg_sys",
+        "raft",
+    ];
+
     /// Uses cargo's unit graph, so nothing is compiled.
     #[test]
-    fn every_crate_in_the_packages_is_optimised_for_speed_or_size() {
+    fn packages_optimise_hot_crates_for_speed_and_the_others_at_least_for_size() {
         let mut plan = build_command(&Workspace::locate().unwrap(), PROFILE);
         plan.args(["-Zunstable-options", "--unit-graph"])
             .env("RUSTC_BOOTSTRAP", "1");
@@ -302,6 +334,7 @@ mod tests {
         let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
         let mut pending: Vec<_> = plan["roots"].as_array().unwrap().iter().collect();
         let mut seen = std::collections::BTreeSet::new();
+        let mut fast_crates = Vec::new();
         while let Some(index) = pending.pop() {
             let index = index.as_u64().unwrap();
             let unit = &plan["units"][usize::try_from(index).unwrap()];
@@ -314,11 +347,29 @@ mod tests {
             }
             let level = unit["profile"]["opt_level"].as_str().unwrap();
             assert!(["2", "3", "s", "z"].contains(&level), "{}", unit["pkg_id"]);
+            if ["2", "3"].contains(&level) {
+                fast_crates.push(unit["target"]["name"].as_str().unwrap());
+            }
             assert_eq!(unit["profile"]["debug_assertions"], false);
             let dependencies = unit["dependencies"].as_array().unwrap();
             pending.extend(dependencies.iter().map(|dependency| &dependency["index"]));
         }
         assert!(seen.len() > 100, "{} units", seen.len());
+        for name in HOT_CRATES {
+            assert!(fast_crates.contains(&name), "{name}");
+        }
+    }
+
+    #[test]
+    fn packages_are_compiled_through_the_users_own_wrapper() {
+        let root = Workspace::locate().unwrap().root;
+        let compile = |user_wrapper: &str| {
+            let mut script = Command::new(root.join("deploy/xtask/compile-packages.sh"));
+            script.env("CONVOY_USER_RUSTC_WRAPPER", user_wrapper);
+            commands::capture(script.args(["echo", "lib.rs"]), "the wrapper").unwrap()
+        };
+        assert!(compile("").starts_with("lib.rs"));
+        assert!(compile("echo").starts_with("echo lib.rs"));
     }
 
     #[test]

@@ -7,13 +7,11 @@ use std::process::Command;
 use anyhow::Result;
 use convoy_setup::{commands, libtorch};
 
-use super::{NAME, SUMMARY, VERSION, copy_sources, install_files, read, write};
+use super::{LICENCE_FILES, NAME, SUMMARY, VERSION, copy_sources, install_files, read, write};
 use crate::workspace::Workspace;
 
 /// `Requires-Python` admits the system Python of RHEL 8, because the programs need no Python.
 const FIXED_METADATA: &str = "\
-License-File: LICENSE-APACHE
-License-File: LICENSE-MIT
 Keywords: pytorch,distributed training,fault tolerance,elastic training,reproducibility
 Classifier: Development Status :: 3 - Alpha
 Classifier: Intended Audience :: Science/Research
@@ -61,24 +59,21 @@ fn pack_with_package(
         &tree.join("convoy"),
     )?;
     let info = tree.join(folder_name("dist-info"));
-    let (torch, licence, readme) = (
-        libtorch::VERSION,
-        env!("CARGO_PKG_LICENSE"),
-        read(workspace, "README.md")?,
-    );
+    let mut licence_fields = String::new();
+    for name in LICENCE_FILES {
+        write(&info.join("licenses").join(name), &read(workspace, name)?)?;
+        licence_fields += &format!("License-File: {name}\n");
+    }
+    let torch = libtorch::VERSION;
+    let licence = env!("CARGO_PKG_LICENSE");
+    let readme = read(workspace, "README.md")?;
     let metadata = format!(
         "Metadata-Version: 2.4\nName: {NAME}\nVersion: {VERSION}\nSummary: {SUMMARY}\nLicense-Expression: {licence}\n\
-         {FIXED_METADATA}\
+         {licence_fields}{FIXED_METADATA}\
          Provides-Extra: torch\nRequires-Dist: torch=={torch}; extra == \"torch\"\n\
          Description-Content-Type: text/markdown\n\n{readme}"
     );
     write(&info.join("METADATA"), &metadata)?;
-    for name in metadata
-        .lines()
-        .filter_map(|line| line.strip_prefix("License-File: "))
-    {
-        write(&info.join("licenses").join(name), &read(workspace, name)?)?;
-    }
     write(
         &info.join("WHEEL"),
         &format!(
