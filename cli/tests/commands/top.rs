@@ -7,6 +7,9 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use crate::cluster::TestCluster;
 use crate::fixture::TestDir;
@@ -14,6 +17,9 @@ use crate::fixture::TestDir;
 /// The escape sequences that enter and leave the alternate screen.
 const ENTER_ALT_SCREEN: &str = "\u{1b}[?1049h";
 const LEAVE_ALT_SCREEN: &str = "\u{1b}[?1049l";
+
+/// Only a hang takes this long.
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Starts `convoy top` and waits until it shows the cluster. Returns `script` and the output so
 /// far.
@@ -32,14 +38,24 @@ fn start_top(cluster: &TestCluster) -> (Child, String) {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut output = String::new();
-    let mut bytes = [0; 1];
-    let out = script.stdout.as_mut().unwrap();
-    // Only changed cells are redrawn, so a longer text may arrive in pieces.
-    while !output.contains("leads") {
-        assert_eq!(out.read(&mut bytes).unwrap(), 1, "{output}");
-        output.push(char::from(bytes[0]));
-    }
+    let mut out = script.stdout.take().unwrap();
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        let mut output = String::new();
+        let mut bytes = [0; 1];
+        // Only changed cells are redrawn, so a longer text may arrive in pieces.
+        while !output.contains("leads") {
+            assert_eq!(out.read(&mut bytes).unwrap(), 1, "{output}");
+            output.push(char::from(bytes[0]));
+        }
+        sender.send((out, output))
+    });
+    let Ok((out, output)) = receiver.recv_timeout(TIMEOUT) else {
+        script.kill().unwrap();
+        let status = script.wait().unwrap();
+        panic!("`convoy top` did not show the leading coordinator ({status})");
+    };
+    script.stdout = Some(out);
     assert!(output.contains(ENTER_ALT_SCREEN), "{output}");
     (script, output)
 }
