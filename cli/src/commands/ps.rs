@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
-use convoy_cli::formatting::{count, fraction, one_line, percent, rate};
+use convoy_cli::formatting::{count, fraction, one_line, percent, rate, whole_percent};
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_cli::{queue, unsaved};
 use convoy_client::{ClientError, JobsClient};
@@ -162,7 +162,7 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool, is_terminal: bool) -> comfy_table
             "CAPACITY-IF-WORKER-LOST",
             |JobRow { job, .. }| {
                 let speed = job.capacity.map(|capacity| capacity.speed_after_loss);
-                or_dash(speed.map(|speed| format!("{:.0}%", 100.0 * speed)))
+                or_dash(speed.map(whole_percent))
             },
         ));
     }
