@@ -1,6 +1,6 @@
 //! `convoy bench coordinator`: compares the replicated coordinator with etcd. Each runs three
-//! members on loopback, with real data folders and fsyncs. In every round, each competitor gets one
-//! timed turn.
+//! members on loopback, with real data folders and fsyncs. In every round, each of the two
+//! competitors gets one *turn*, which is a run of fixed duration.
 //!
 //! This process drives both with the same [`load`] generator, so that the client overhead is equal.
 
@@ -297,8 +297,8 @@ fn ensure_file_limit(agents: u32) -> anyhow::Result<()> {
     let allowed = raise_open_files().context("cannot raise the open file limit")?;
     if allowed < needed {
         bail!(
-            "{agents} agents need {needed} open files in a process, {allowed} are allowed: raise the hard limit \
-             (`ulimit -Hn`), or take fewer with --agents"
+            "{agents} agents need {needed} open files in a process, but only {allowed} are \
+             allowed: raise the hard limit (`ulimit -Hn`), or lower --agents"
         );
     }
     Ok(())

@@ -25,8 +25,8 @@ pub(super) const TORCHVISION: (&str, &str) = ("torchvision", "0.26.0");
 /// The baseline loader for tar archives.
 const WEBDATASET: (&str, &str) = ("webdataset", "1.0.2");
 const BATCH: u64 = 32;
-/// Small enough that a few hundred images fill several archives, because DataLoader processes split
-/// their work by archive.
+/// The size of each tar archive. It is small enough that a few hundred images fill several
+/// archives, because DataLoader processes split their work by archive.
 const ARCHIVE_BYTES: u64 = 2 << 20;
 /// Size of packed images; enough for 224-pixel crops.
 const LONGEST_SIDE_PX: u32 = 400;

@@ -27,7 +27,7 @@ use crate::training_group::TrainingGroup;
 
 /// The global batch size.
 pub(super) const BATCH: u32 = 192;
-/// Divides evenly among one to four workers.
+/// The number of parts of each batch. It divides evenly among one to four workers.
 pub(super) const DATA_SHARDS: u32 = 12;
 /// The size of Fashion-MNIST, so epochs are long and evaluations rare.
 const TRAIN_IMAGES: u32 = 60_000;
@@ -36,7 +36,7 @@ const SIDE_PX: u32 = 28;
 pub(super) const EPOCHS: u32 = 100_000;
 /// How long an agent may take to replace a killed worker.
 const WORKER_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// The process name in `/proc`, unless the job has a script.
+/// A worker's process name in `/proc`, unless the job trains a Python script.
 const WORKER_NAME: &str = "convoy-worker";
 
 /// Writes the synthetic dataset that all jobs of a benchmark share.
@@ -44,8 +44,8 @@ pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<SyntheticDataset> {
     SyntheticDataset::write(folder, TRAIN_IMAGES, SIDE_PX)
 }
 
-/// Adds a file to the code of the job in `folder`, and returns its path. The code has a subfolder,
-/// because a job pins everything beside its script.
+/// Adds a file to the code of the job in `folder`, and returns its path. The code has its own
+/// subfolder, because a job uploads every file that is next to its script.
 pub(super) fn write_code(folder: &Path, name: &str, text: &str) -> anyhow::Result<PathBuf> {
     let code = folder.join("code");
     convoy_files::ensure_folder(&code)?;
@@ -98,7 +98,7 @@ impl ElasticJob {
         Self::start_spec(hosts, folder, spec_json, None, config).await
     }
 
-    /// Like [`Self::start`], for any job. `python` is for those with a script.
+    /// Like [`Self::start`], but with any spec. `python` is needed if the job trains a script.
     pub(super) async fn start_spec(
         hosts: &Hosts,
         folder: &Path,
@@ -160,10 +160,10 @@ impl ElasticJob {
             .await
     }
 
-    /// Waits for the job's end, and returns the SHA-256 of its weights.
+    /// Waits for the job to end, and returns the SHA-256 of its weights.
     ///
     /// # Errors
-    /// Unless the job finishes and passes the audit.
+    /// Fails if the job ends without finishing, or does not pass `convoy audit`.
     pub(super) async fn audited_weights(&self, timeout: Duration) -> anyhow::Result<Vec<u8>> {
         let ended = eventually("the end of the job", timeout, async || {
             let view = self.view().await?;

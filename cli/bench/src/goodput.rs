@@ -69,7 +69,8 @@ struct GoodputResults {
     goodput: Vec<f64>,
     /// The fraction of CPU capacity in disturbed periods that went to starting replacements.
     contention: f64,
-    /// Time from each kill to the next step, minus the median step time at that group size. Sorted.
+    /// The recovery time of each kill, sorted: the time from the kill to the next completed step,
+    /// minus the median step time at that group size.
     recovery_seconds: Vec<f64>,
 }
 

@@ -1,9 +1,10 @@
 //! Runs the real state machine and scheduler with simulated workers, for `convoy bench queue` and
 //! the scheduler simulation.
 //!
-//! A worker joins its job a fixed time after placement. The worker with the most data shards
-//! determines the step time. Workers leave instantly, and no step is lost. The workers of
-//! commands are left to the caller.
+//! A worker joins its job a fixed time after placement. Each batch is split into *data shards*, and
+//! the worker with the most shards determines the step time. Workers leave instantly, and no step
+//! is lost. Jobs that run an arbitrary command instead of training steps are not simulated here;
+//! the caller must drive their workers.
 
 mod workers;
 
@@ -146,7 +147,7 @@ impl ModelCluster {
         }
     }
 
-    /// Adds a user, unless there is one of that name.
+    /// Adds a user, unless a user with that name exists.
     pub fn add_user(&mut self, name: &UserName) {
         let user = User {
             role: Role::Admin,

@@ -63,7 +63,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         MAX_DATA_SHARDS
     };
     if largest_job > max_workers.into() {
-        return Err(UsageError(format!("the largest job has {largest_job} workers, and can have {max_workers}: lower --scale, or raise --slots")).into());
+        return Err(UsageError(format!("the largest job has {largest_job} workers, but the limit is {max_workers}: lower --scale, or raise --slots")).into());
     }
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);
@@ -139,7 +139,8 @@ async fn replay(
 }
 
 fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow::Result<ModelJob> {
-    // The seed and the number of the job determine its user and its speed, which is log-uniform.
+    // A hash of the seed and the job's number picks the job's user and its speed. Speeds are
+    // distributed log-uniformly.
     let hash = blake3::hash(
         [arguments.seed, number as u64]
             .map(u64::to_le_bytes)

@@ -33,7 +33,8 @@ const WORKERS: usize = 3;
 /// Enough to survive the loss of one.
 const COORDINATORS: usize = 3;
 pub(crate) const TORCHFT_VERSION: &str = "0.2.0";
-/// torchft also accepts newer versions, some of which lack what it imports.
+/// torchft also accepts newer versions of this package, but some of them lack names that torchft
+/// imports.
 pub(crate) const TORCHFT_DEPENDENCY_PIN: &str = "opentelemetry-sdk==1.39.0";
 /// All competitors consider a worker lost after this much silence. The coordinators' default.
 const HEARTBEAT_TIMEOUT_MS: u32 = 3_000;
@@ -73,7 +74,8 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    /// For a silent worker the timeouts are equal, so all competitors detect it equally fast.
+    /// For a worker that is stopped or cut off, the collective timeout is as short as the default
+    /// heartbeat timeout, so that all competitors detect the fault equally fast.
     fn new(competitor: Competitor, fault: WorkerFault) -> Self {
         let heartbeat_timeout_ms = match competitor {
             Competitor::Convoy | Competitor::ConvoyTls | Competitor::Torchrun => {
@@ -192,6 +194,8 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
     ensure_convoy_recovered(killed.iter().chain(&silenced).chain(&cut))
 }
 
+/// Checks that Convoy recovered from every fault.
+///
 /// # Errors
 /// If Convoy failed to recover from a fault, which is a bug rather than a result.
 fn ensure_convoy_recovered<'a>(
@@ -234,7 +238,8 @@ impl RecoveryBench<'_> {
                 let reason = format!("{error:#}").replace('\n', " ");
                 let reason = one_line(&reason);
                 eprint_line(format_args!(
-                    "skipping cut links, which need root and `ip`: {reason}"
+                    "skipping the network partition measurements, which need root and the `ip` \
+                     command: {reason}"
                 ));
                 return Ok(Vec::new());
             }

@@ -1,5 +1,8 @@
-//! `convoy bench spares`: the rate of a large job whose workers are killed or become slow. Each
-//! worker has one data shard and sleeps for it, so a few cores show the capacity that is lost.
+//! `convoy bench spares`: measures the throughput of a large job whose workers are killed or become
+//! slow. A *spare* is an extra worker that stands by to take over from a lost or slow one.
+//!
+//! Each worker has one data shard (its part of each batch) and sleeps instead of computing it, so a
+//! machine with few cores can show how much capacity a large job loses.
 
 mod figures;
 mod trial;
@@ -20,18 +23,18 @@ use self::figures::Figures;
 use self::trial::Trial;
 use crate::recovery::{TORCHFT_DEPENDENCY_PIN, TORCHFT_VERSION};
 
-/// The weights of undisturbed jobs, by their numbers of data shards and steps.
+/// The digests of the final weights of undisturbed jobs, keyed by (data shards, steps).
 type References = BTreeMap<(u32, u32), Vec<u8>>;
 
 /// Runs the cases, prints each result and writes the JSON report.
 ///
 /// # Errors
-/// If a case of Convoy fails. The failure of another system is a result.
+/// Fails if a case that runs Convoy fails. A failure of another system is only recorded.
 pub(super) async fn run(arguments: &SparesArguments) -> anyhow::Result<()> {
     let report = BenchReport::start(&arguments.common).await?;
     let python = report
         .python()
-        .context("the jobs of this benchmark are Python scripts: leave out --without-python")?;
+        .context("this benchmark runs Python scripts: remove --without-python")?;
     let cases = match arguments.cases.as_slice() {
         [] => SparesCase::value_variants(),
         cases => cases,
@@ -77,12 +80,14 @@ pub(super) async fn run(arguments: &SparesArguments) -> anyhow::Result<()> {
     }))?;
     ensure!(
         !has_failed,
-        "a case of Convoy failed: see the logs in {}",
+        "Convoy failed in a benchmark case: see the logs in {}",
         root.path().display()
     );
     Ok(())
 }
 
+/// Measures one trial. For Convoy, also checks that the final weights equal those of an undisturbed
+/// run.
 async fn run_and_check(trial: &Trial<'_>, references: &mut References) -> anyhow::Result<Figures> {
     let mut group = trial.start().await?;
     let figures = trial.measure(&mut group).await?;

@@ -37,11 +37,13 @@ const WARM_UP_STEPS: u32 = 1;
 /// A longer warm-up. End-to-end runs must first use up prefetched batches, which would cost no
 /// time, and GPUs must choose their kernels.
 const LONG_WARM_UP_STEPS: u32 = 10;
-/// DDP rebuilds its buckets in the second step, and a DataLoader has two batches ready.
+/// The warm-up for scripts. DDP rebuilds its buckets in the second step, and a DataLoader starts
+/// with two prefetched batches.
 const SCRIPT_WARM_UP_STEPS: u32 = 2;
 const DEFAULT_SCRIPT: &str = include_str!("train/resnet18.py");
 const END_TO_END_STEPS: u32 = 60;
-/// Ample for a few ResNet steps on a slow core, or for one compilation.
+/// The time limit of a turn. It is ample for a few ResNet steps on a slow core, or for one
+/// compilation.
 const TURN_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The results for one workload and worker count.
@@ -65,11 +67,12 @@ struct CompetitorResults {
     /// Mean step time per round. Unlike a median, it includes occasional data waits and repeated
     /// steps.
     round_seconds: Vec<f64>,
-    /// Timed steps that were computed again because a gradient outgrew its scale.
+    /// Timed steps that were computed again because a gradient overflowed the scale that Convoy
+    /// uses for exact summation.
     repeated_steps: u64,
     /// The loss after the last step. All competitors get the same kind of random data.
     loss: f64,
-    /// One entry per member and round.
+    /// The time of each phase of a step, with one entry per member and round.
     parts: Vec<StepBreakdown>,
     /// With `--memory`: the highest peak resident memory of its processes, including libraries.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,8 +108,9 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
     report.write(json!({ "benchmark": "train", "cases": cases }))
 }
 
-/// The workloads that the arguments select. Fails unless each batch divides evenly into data
-/// shards, and those among the workers. The default script is written into `folder`.
+/// The workloads that the arguments select. Fails unless each batch divides evenly into data shards
+/// (micro-batches), and the shards divide evenly among the workers. The default script is written
+/// into `folder`.
 fn workloads(arguments: &TrainArguments, folder: &Path) -> anyhow::Result<Vec<Workload>> {
     let default: &[ModelArgument] = if arguments.end_to_end {
         &[ModelArgument::SmallCnn]
@@ -141,7 +145,7 @@ fn workloads(arguments: &TrainArguments, folder: &Path) -> anyhow::Result<Vec<Wo
             let batch = workload.batch;
             ensure!(
                 batch.is_multiple_of(*shards),
-                "a batch of {batch} can't be cut into {shards} equal micro-batches"
+                "a batch of {batch} can't be split into {shards} equal micro-batches"
             );
         }
     }
@@ -156,7 +160,8 @@ fn workloads(arguments: &TrainArguments, folder: &Path) -> anyhow::Result<Vec<Wo
             .find(|shards| !shards.is_multiple_of(*workers));
         ensure!(
             uneven.is_none(),
-            "--shards {}: not a multiple of {workers} workers, which would compute different numbers of micro-batches",
+            "--shards {} is not a multiple of the worker count {workers}, so the workers would \
+             compute different numbers of micro-batches",
             uneven.copied().unwrap_or_default()
         );
     }

@@ -1,4 +1,5 @@
-//! Waits for the steps of running workers, whichever system they belong to.
+//! Lets benchmarks wait for the training steps of running workers, whether they belong to Convoy,
+//! torchrun or torchft.
 
 use std::time::{Duration, Instant};
 
@@ -52,9 +53,14 @@ pub(crate) async fn wait_for_full_group(
     steps: usize,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    wait_until(group, "all to train together", timeout, |timeline| {
-        let (last, step_count) = timeline.newest_group()?;
-        (last.members == members && step_count >= steps).then_some(())
-    })
+    wait_until(
+        group,
+        "all workers to train together",
+        timeout,
+        |timeline| {
+            let (last, step_count) = timeline.newest_group()?;
+            (last.members == members && step_count >= steps).then_some(())
+        },
+    )
     .await
 }

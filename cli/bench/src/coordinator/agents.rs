@@ -1,6 +1,6 @@
-//! Benchmarks the leader with thousands of fake agents, each with its own connection and one
-//! heartbeat per second. Measures its CPU and memory use, and how long a directive takes to reach
-//! all agents.
+//! Benchmarks the leading coordinator with thousands of fake node agents, each with its own
+//! connection and one heartbeat per second. Measures the leader's CPU and memory use, and how long
+//! a *directive* (here, the instruction to start a worker) takes to reach all agents.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,16 +29,16 @@ const HEARTBEAT_BATCHES: usize = 100;
 const MAX_CONCURRENT_ATTACHES: usize = 64;
 /// Capacity of an agent's send queue. Heartbeats are small and infrequent.
 const MAX_QUEUED_REPORTS: usize = 4;
-/// Bounded by the number of data shards that a job may have.
+/// A job has a limited number of data shards, and each worker needs one.
 const MAX_WORKERS_PER_JOB: usize = 4_000;
-/// Only a hang takes this long.
+/// How long to wait for the next directive. Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The leader's resource use and directive latency.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct AgentLoadResults {
     agents: usize,
-    /// From the first connection to the last welcome.
+    /// The time from the first connection until the leader has accepted the last agent.
     pub(super) attach_seconds: f64,
     /// CPU seconds per second, over `watched_seconds` with no traffic but heartbeats.
     pub(super) cores: f64,
@@ -148,7 +148,7 @@ async fn attach(
     Ok((reports, directives))
 }
 
-/// The hello of an agent with one slot.
+/// The registration message of an agent with one slot.
 pub(super) fn hello(number: usize, advertised_host: String) -> v1::AgentHello {
     v1::AgentHello {
         protocol_version: PROTOCOL_VERSION,

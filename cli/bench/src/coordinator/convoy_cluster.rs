@@ -19,7 +19,8 @@ use super::{MEMBERS, VALUE_BYTES};
 
 /// Finding no leader for this long indicates a bug.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Each writer has its own annotation, so this many writers share a job. A quarter of the limit.
+/// Each writer has its own annotation, so this many writers share a job. This is a quarter of the
+/// number of annotations that a job may have.
 const ANNOTATIONS_PER_JOB: usize = 16;
 
 /// Three coordinators on loopback, and the jobs that are written to.

@@ -52,8 +52,8 @@ impl EtcdBinary {
         let output = Command::new(path).arg("--version").output();
         let output = output.with_context(|| {
             format!(
-                "{} can't be started: `apt-get install etcd-server` brings etcd 3.4 on Debian, --etcd PATH names one, \
-                 --without-etcd measures Convoy alone",
+                "{} can't be started: install etcd (`apt-get install etcd-server` on Debian), \
+                 pass --etcd PATH, or pass --without-etcd to measure only Convoy",
                 path.display()
             )
         })?;

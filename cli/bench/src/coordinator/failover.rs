@@ -19,7 +19,7 @@ const KILL_JITTER_MS: u64 = 200;
 /// Writing continues until the first acknowledgement at least this long after the kill, so that a
 /// second election is also measured.
 const MIN_AFTER_KILL: Duration = Duration::from_secs(2);
-/// Only a hang takes this long.
+/// How long to wait for an acknowledgement. Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Convoy's failover gap in seconds, as seen through the client library.

@@ -80,7 +80,8 @@ pub(super) async fn run_turn(
     })
 }
 
-/// Lets two clusters take turns, each time with new clients. Returns the turns of each.
+/// Runs `case` on the two clusters alternately, with new clients for each turn. Returns the results
+/// of each cluster.
 pub(super) async fn take_turns(
     clusters: &[ConvoyCluster; 2],
     case: Case,

@@ -19,6 +19,7 @@ use super::convoy_cluster::{ConvoyCluster, spec_json};
 use super::load;
 use super::{ONE_WRITER, agents, ensure_file_limit};
 
+/// The cluster gets one node for this many waiting jobs.
 const JOBS_PER_NODE: usize = 10;
 /// Slots per node, and also workers per job.
 const SLOTS: u32 = 8;
@@ -65,7 +66,7 @@ pub(super) async fn run(
     for agents in &mut sessions {
         ensure!(
             agents.try_join_next().is_none(),
-            "an agent lost its session, as when the leader changes"
+            "an agent lost its connection during the measurement; the leader may have changed"
         );
     }
     print_line(table(&latencies_us, nodes, waiting_jobs));

@@ -83,7 +83,7 @@ pub(super) async fn measure(
 
 async fn term(convoy: &ConvoyCluster) -> anyhow::Result<u64> {
     let status = CoordinatorsClient::new(convoy.caller()).status().await;
-    Ok(status.context("no coordinator leads")?.term)
+    Ok(status.context("the coordinators have no leader")?.term)
 }
 
 impl FakeAgents {
@@ -107,7 +107,7 @@ impl FakeAgents {
             }
             let sender = sender.clone();
             handle.spawn(async { run_agent(Link::start(endpoints, hello, TIMEOUT), sender).await });
-            // Once the limit is reached, wait for one agent to attach before starting the next.
+            // Limit concurrent attaches: wait for one agent to attach before starting the next.
             if number >= MAX_CONCURRENT_ATTACHES {
                 fake_agents.next_welcome().await?;
             }

@@ -15,7 +15,7 @@ use super::load::{self, TurnResult};
 use super::{cases, ensure_file_limit, failover, max_clients, storm, table};
 use crate::confidence::format_ratio;
 
-/// The time of each round in microseconds.
+/// One line of the results: a time in microseconds per round, without and with TLS.
 #[derive(Debug, Serialize)]
 struct Row {
     #[serde(rename = "what")]

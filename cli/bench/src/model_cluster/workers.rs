@@ -1,5 +1,5 @@
 //! Simulates the workers of a `ModelCluster`: training, progress reports, exits and new
-//! generations.
+//! generations. A *generation* is a fixed set of workers that train a job together.
 
 use anyhow::Context;
 use convoy_common::ids::{Attempt, EpochIndex, JobId, Phase, Position, Rank, StepIndex, WorkerRef};
@@ -132,6 +132,8 @@ impl ModelCluster {
         Ok(())
     }
 
+    /// Whether `worker` should no longer run: it was replaced or released, or its job is paused or
+    /// over.
     fn must_exit(&self, worker: &WorkerRef) -> bool {
         let Ok((job, assigned)) = self.state.current_worker(worker) else {
             return true;
@@ -204,6 +206,8 @@ fn fence(job: &Job) -> Option<Fence> {
     })
 }
 
+/// The progress record that the job's first member would send. Only the step and the timing matter
+/// to the scheduler, so the other fields are placeholders.
 fn progress(job: &Job, run: &JobRun) -> Option<Command> {
     let by = fence(job)?;
     let progress = Progress {

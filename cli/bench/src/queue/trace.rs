@@ -40,7 +40,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<TraceEntry>> {
 fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
     ensure!(
         bytes.len() as u64 <= MAX_BYTES,
-        "a trace has at most {} MiB",
+        "a trace may be at most {} MiB",
         MAX_BYTES >> 20
     );
     let text = str::from_utf8(bytes).context("it is not UTF-8: save it as \"CSV UTF-8\"")?;
@@ -55,9 +55,14 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
         .flexible(true)
         .from_reader(bytes);
     let mut rows = reader.records();
-    let (column_indexes, width) = rows
-        .find_map(|row| parse_header(&row.ok()?))
-        .with_context(|| format!("no header names the columns {}", COLUMNS.join(", ")))?;
+    let (column_indexes, width) =
+        rows.find_map(|row| parse_header(&row.ok()?))
+            .with_context(|| {
+                format!(
+                    "no header row with the columns {} was found",
+                    COLUMNS.join(", ")
+                )
+            })?;
     let mut entries = Vec::new();
     for row in rows {
         let row = row?;
@@ -69,12 +74,16 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
         }
     }
     entries.sort_by(|a, b| a.submit_minute.total_cmp(&b.submit_minute));
-    let first = entries.first().context("it has no job")?.submit_minute;
+    let first = entries
+        .first()
+        .context("the trace contains no jobs")?
+        .submit_minute;
     for entry in &mut entries {
         entry.submit_minute -= first;
         ensure!(
             entry.submit_minute <= MAX_MINUTES,
-            "its submissions span more than {MAX_MINUTES} minutes: are they seconds?"
+            "its submissions span more than {MAX_MINUTES} minutes: check that submit_minute is \
+             in minutes, not seconds"
         );
     }
     Ok(entries)
@@ -100,7 +109,7 @@ fn parse_entry(
     );
     ensure!(
         row.iter().skip(width).all(str::is_empty),
-        "it has {} cells, and the header {width}: write numbers without commas",
+        "the row has {} cells, but the header has {width}: write numbers without commas",
         row.len()
     );
     let [submit_minute, gpus, minutes] = [0, 1, 2].map(|column| {
@@ -114,11 +123,11 @@ fn parse_entry(
     let (submit_minute, gpus, minutes) = (submit_minute?, gpus?, minutes?);
     ensure!(
         gpus >= 1.0 && gpus.fract() == 0.0,
-        "gpus is {gpus}, and must be a whole number from 1"
+        "gpus is {gpus}, but must be a whole number of at least 1"
     );
     ensure!(
         minutes > 0.0 && minutes <= MAX_MINUTES,
-        "minutes is {minutes}, and must be above 0 and at most {MAX_MINUTES}"
+        "minutes is {minutes}, but must be above 0 and at most {MAX_MINUTES}"
     );
     Ok(TraceEntry {
         submit_minute,
@@ -143,7 +152,7 @@ mod tests {
     fn invalid_row_is_rejected_with_its_line_and_cause() {
         for (row, cause) in [
             ("Total,1,2,3", "line 3: this is a total"),
-            ("b,1,2,1,500", "line 3: it has 5 cells"),
+            ("b,1,2,1,500", "line 3: the row has 5 cells"),
             ("b,1,2,\"1,5\"", "line 3: minutes is \"1,5\""),
         ] {
             let text = format!("job,submit_minute,gpus,minutes\na,0,1,1\n{row}");

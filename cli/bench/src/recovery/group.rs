@@ -64,11 +64,13 @@ pub(crate) struct PeerJob {
     pub(crate) workers: usize,
     /// The global batch size while no worker is missing.
     pub(crate) batch: u32,
-    /// The parameters of `sleeping.py`, whose model then replaces the small CNN.
+    /// If set, the model of `sleeping.py` is trained with these parameters instead of the small
+    /// CNN.
     pub(crate) sleep: Option<Value>,
 }
 
-/// Starts `recovery.py` in one of its roles.
+/// Starts `recovery.py` in one of its roles: torchrun's launcher, or torchft's lighthouse or
+/// replica.
 pub(crate) struct ScriptRunner {
     python: Python,
     config: String,
@@ -191,7 +193,9 @@ impl Torchft {
         self.lighthouse.check()?;
         for (index, replica) in self.replicas.iter_mut().enumerate() {
             if let Err(error) = replica.check() {
-                eprint_line(format_args!("started again: {error:#}"));
+                eprint_line(format_args!(
+                    "restarting a torchft replica that exited: {error:#}"
+                ));
                 *replica = self.runner.start_replica(index)?;
             }
         }
@@ -246,7 +250,7 @@ impl ScriptRunner {
             .args(["--address", &host.address.to_string()])
             .env("OMP_NUM_THREADS", "1")
             .env("MKL_NUM_THREADS", "1")
-            // As Convoy sets them for its workers.
+            // Use the same environment that Convoy gives its workers.
             .envs(default_environment(false))
             .env("GLOO_SOCKET_IFNAME", host.interface())
             // Otherwise restarted workers find stale addresses in torchrun's store, and may retry

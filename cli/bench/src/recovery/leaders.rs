@@ -21,7 +21,7 @@ use crate::training_group::{TrainingGroup, wait_for_full_group};
 /// Length of the compared windows before and after each kill.
 const WINDOW_S: f64 = 5.0;
 const WINDOW: Duration = Duration::from_secs(WINDOW_S as u64);
-/// Keeps a coordinator's startup, which slows the workers, out of both windows.
+/// A pause that keeps the startup of a coordinator, which slows the workers, out of both windows.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a worker's progress report may take to appear in the job's status.
@@ -59,7 +59,7 @@ pub(super) async fn measure(
     let generation = timeline.newest_group().map(|(last, _)| last.group);
     ensure!(
         timeline.shrink_count() == 0,
-        "a worker was lost with the leader: generation {generation:?} is the newest"
+        "the job lost a worker when the leader was killed (newest generation: {generation:?})"
     );
     let (before, after) = step_times_around(&timeline, &kill_times);
     Ok(FailoverResults {

@@ -9,7 +9,8 @@ use super::turn::RecoverySample;
 use super::{Competitor, CompetitorResults};
 use crate::confidence::format_ratio;
 
-/// Recovery times, net of the step that has to run anyway.
+/// The table of recovery times. The main columns subtract the time of one normal step, which has to
+/// run even without a fault.
 pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
     let mut table = table_with_headers(&[
         "",

@@ -48,7 +48,7 @@ pub(super) struct RecoverySample {
     pub(super) seconds: Option<f64>,
     /// Size of the new group.
     pub(super) members: usize,
-    /// The median at that group size, in this turn.
+    /// The median step time at that group size, in this turn.
     pub(super) median_step_seconds: f64,
 }
 
@@ -66,8 +66,8 @@ pub(super) struct TurnOutcome {
     pub(super) recoveries: Vec<RecoverySample>,
     #[serde(rename = "joined")]
     pub(super) joins: Vec<Join>,
-    /// Worker losses that no fault explains. Reported because hasty eviction makes recovery appear
-    /// fast.
+    /// Worker losses that no fault explains. They are reported because a system that evicts workers
+    /// too eagerly would appear to recover quickly.
     #[serde(rename = "unasked_losses")]
     pub(super) spurious_losses: usize,
     /// The error that ended the turn early.

@@ -1,6 +1,8 @@
-//! Compares disturbed steps with the undisturbed rate. Does no I/O.
+//! Computes the results of `convoy bench spares` by comparing the steps of a run with faults to the
+//! undisturbed rate. Does no I/O.
 //!
-//! A period reaches from the end of its first step to the end of its last, so no step is cut.
+//! A *group* is a fixed set of workers that train together. A measured period runs from the end of
+//! its first step to the end of its last step, so it contains only whole steps.
 
 use std::fmt;
 
@@ -15,10 +17,10 @@ const RECOVERED_SHARE: f64 = 0.95;
 /// How a system trains without faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Baseline {
-    /// The mean.
+    /// The mean step time.
     pub(super) step_seconds: f64,
     members: usize,
-    /// Whether a step lacks the samples of missing members.
+    /// Whether the batch is smaller while members are missing, as in torchft.
     has_shrinking_batch: bool,
 }
 
@@ -28,7 +30,7 @@ pub(super) enum Figures {
     Killed(KillFigures),
     Slowed {
         undisturbed_step_seconds: f64,
-        /// From the slowdown until the rate had recovered.
+        /// The time from the slowdown until the rate recovered.
         seconds: f64,
     },
 }
@@ -36,22 +38,25 @@ pub(super) enum Figures {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct KillFigures {
     undisturbed_step_seconds: f64,
-    /// Samples per second that end in the weights, relative to the undisturbed rate.
+    /// The throughput relative to the undisturbed rate. Work that was rolled back does not count.
     rate_share: f64,
     kills: usize,
-    /// Time lost at each change to a group that is no larger, with the steps that it repeats.
+    /// Time lost at each change to a group of the same or a smaller size, including repeated steps.
     recovery_seconds: Vec<f64>,
     /// Time lost at each change to a larger group.
     join_seconds: Vec<f64>,
     /// Time lost in all other steps, because they are slower or have fewer samples.
     other_seconds: f64,
-    /// From each kill to the first step of a new group of full size, if there was one.
+    /// The time from each kill to the first step of a new group of full size, if there was one.
     replacement_seconds: Vec<f64>,
 }
 
 impl Baseline {
+    /// Computes the baseline from the steps of an undisturbed period.
+    ///
     /// # Errors
-    /// If the group changed: a low baseline would flatter the system.
+    /// Fails if there are fewer than two steps, or if the group changed. A change would lower the
+    /// baseline and make the system's results look better.
     pub(super) fn from_steps(
         steps: &[GroupStep],
         has_shrinking_batch: bool,
@@ -71,6 +76,8 @@ impl Baseline {
         })
     }
 
+    /// Compares `steps` with the baseline, and attributes the lost time to recoveries, joins and
+    /// other steps.
     pub(super) fn after_kills(self, steps: &[GroupStep], kill_times: &[UnixMicros]) -> Figures {
         let replacement = |at: &UnixMicros| {
             let group = steps.iter().rfind(|step| step.at <= *at)?.group;
@@ -97,8 +104,9 @@ impl Baseline {
         Figures::Killed(figures)
     }
 
-    /// Finds the first of `steps` after which both the next step and the next `hold_s` seconds
-    /// reach [`RECOVERED_SHARE`].
+    /// Finds when the job recovered from a slowdown at `start`: the first of `steps` after which
+    /// both the next step and the next `hold_s` seconds reach [`RECOVERED_SHARE`] of the baseline
+    /// rate.
     pub(super) fn after_slowdown(
         self,
         steps: &[GroupStep],
@@ -117,14 +125,15 @@ impl Baseline {
         })
     }
 
-    /// `steps` must not be empty.
+    /// The throughput during `steps` as a fraction of the baseline. `steps` must not be empty.
     fn rate_share(self, steps: &[GroupStep]) -> f64 {
         let pairs = steps.windows(2);
         let useful = pairs.map(|pair| self.useful_seconds(&pair[0], &pair[1]));
         useful.sum::<f64>() / steps[steps.len() - 1].at.seconds_after(steps[0].at)
     }
 
-    /// The undisturbed time for the samples that the weights gained; negative after a rollback.
+    /// How long the progress from `before` to `after` would take at the baseline rate. It is
+    /// negative after a rollback.
     fn useful_seconds(self, before: &GroupStep, after: &GroupStep) -> f64 {
         let batch_share = match self.has_shrinking_batch {
             true => after.members as f64 / self.members as f64,
@@ -134,7 +143,8 @@ impl Baseline {
     }
 }
 
-/// The time until a step is next at `phase`, from 0 to 1, if one began `elapsed_s` ago.
+/// How long to wait until a running step is at `phase` (0 is its start, 1 its end), given that a
+/// step began `elapsed_s` ago and each step takes `step_s`.
 pub(super) fn seconds_until_phase(phase: f64, elapsed_s: f64, step_s: f64) -> f64 {
     (phase * step_s - elapsed_s).rem_euclid(step_s)
 }
@@ -157,7 +167,7 @@ impl fmt::Display for Figures {
 
 impl fmt::Display for KillFigures {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `sum` gives -0.0 for no values.
+        // `sum` gives -0.0 for no values; adding 0.0 avoids printing "-0.00".
         let per_kill = |lost: &[f64]| (lost.iter().sum::<f64>() + 0.0) / self.kills as f64;
         write!(
             formatter,

@@ -1,4 +1,4 @@
-"""Convoy's script in `convoy bench spares`, with the optimizer of recovery.py."""
+"""The training script that Convoy runs in `convoy bench spares`. Uses the optimizer of recovery.py."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ def dataset(samples: int) -> torch.utils.data.Dataset:
 
 
 def loss(model: SleepingNet, batch: list[torch.Tensor], progress: Any) -> torch.Tensor:
-    # A starting worker checks itself on shards of step 0. That is part of its time to load.
+    # A starting worker tests itself by computing step 0. Count that as part of its loading time.
     is_loading = progress.step == 0
     if is_loading:
         model.wait_until_loaded()

@@ -1,4 +1,4 @@
-"""The model of `convoy bench spares` for all systems. It sleeps as if it waited for a GPU."""
+"""The model that all systems train in `convoy bench spares`. It sleeps as if waiting for a GPU."""
 
 import os
 import time
@@ -8,8 +8,10 @@ import torch
 
 
 class SleepingNet(torch.nn.Linear):
-    """The benchmark controls it by files in `folder`: `factor` multiplies the sleep of all
-    processes, and `factor-PID` that of one.
+    """A linear model whose forward pass sleeps for `shard_s` seconds.
+
+    The benchmark scales the sleep through files in `folder`: the number in `factor` applies to all
+    processes. Without that file, the number in `factor-PID` applies to the process with that PID.
     """
 
     def __init__(self, shard_s: float, load_s: float, folder: str) -> None:

@@ -1,4 +1,8 @@
-//! One run of one case: starts its workers, times them undisturbed, and then injects its faults.
+//! One run of one case of `convoy bench spares`: starts the workers, times them undisturbed, and
+//! then kills workers or slows one down.
+//!
+//! Each worker computes one *data shard*, its part of each batch. A *spare* is an extra worker
+//! without a shard that stands by to take over. A *period* is `--every-s` seconds.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,17 +27,19 @@ use crate::recovery::{COLLECTIVE_TIMEOUT_MS, Timeouts};
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
 const COORDINATORS: usize = 3;
-/// Few, so that computing them takes next to no time.
+/// Samples per data shard. The number is small, so that computing them takes almost no time.
 const SHARD_SAMPLES: u32 = 2;
 const SLOWDOWN_FACTOR: u32 = 3;
 const WARM_UP_STEPS: usize = 5;
-/// For the start or the end of a job. Dozens of processes import PyTorch on the same few cores.
+/// How long a job may take to start or to finish. It is long because dozens of processes import
+/// PyTorch on the same few cores.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a system may take to recover from a fault, beyond loading a worker.
 const RECOVERY_TIMEOUT_S: u32 = 120;
-/// Convoy's job has steps for this much more than is measured, since it trains while spares start.
+/// Convoy's job gets enough steps for this many seconds beyond the measurement, because it already
+/// trains while its spares start.
 const MARGIN_S: u32 = 60;
-/// Rare, to leave the cores to the workers.
+/// How often the processes are checked. Checks are rare, to leave the cores to the workers.
 const SUPERVISION_INTERVAL_S: f64 = 1.0;
 
 pub(super) struct Trial<'a> {
@@ -41,7 +47,7 @@ pub(super) struct Trial<'a> {
     case: SparesCase,
     python: &'a Python,
     folder: PathBuf,
-    /// Without spares; also the number of data shards.
+    /// The number of workers, not counting spares. It is also the number of data shards.
     pub(super) workers: u32,
     spares: u32,
     free_slots: u32,
@@ -89,7 +95,8 @@ impl<'a> Trial<'a> {
         (MARGIN_S + arguments.load_s + arguments.every_s + disturbed_s) * 1_000 / arguments.step_ms
     }
 
-    /// Includes the period in which the rate must hold.
+    /// How long to wait for a recovery, including the period for which the recovered rate must
+    /// hold.
     fn recovery_timeout(&self) -> Duration {
         let seconds = RECOVERY_TIMEOUT_S + self.arguments.load_s + self.arguments.every_s;
         Duration::from_secs(seconds.into())
@@ -118,7 +125,7 @@ impl<'a> Trial<'a> {
         Ok(if self.case == SparesCase::Torchft {
             WorkerGroup::Torchft(Torchft::start(runner(arguments.collective_timeout_ms)?).await?)
         } else {
-            // Its launcher notices a kill, so the timeout delays nothing.
+            // torchrun's launcher notices a killed worker, so a long timeout does not delay it.
             WorkerGroup::Torchrun(Torchrun::start(&runner(COLLECTIVE_TIMEOUT_MS)?)?)
         })
     }
@@ -210,7 +217,8 @@ impl<'a> Trial<'a> {
         Ok((shard as usize, pid))
     }
 
-    /// Waits for the steps from `start` up to the first one after `periods` periods.
+    /// Waits for `periods` periods after `start`. Returns their steps and the first step after
+    /// them.
     async fn steps_of_periods(
         &self,
         group: &mut WorkerGroup,
@@ -227,7 +235,8 @@ impl<'a> Trial<'a> {
         .await
     }
 
-    /// Lets a job of Convoy finish without sleeping, audits it, and returns its weights' digest.
+    /// Lets Convoy's job finish without sleeping, audits it, and returns the digest of its weights.
+    /// Returns `None` for the other systems.
     pub(super) async fn finish(&self, group: WorkerGroup) -> anyhow::Result<Option<Vec<u8>>> {
         let WorkerGroup::Convoy(job) = group else {
             return Ok(None);
@@ -244,7 +253,8 @@ impl<'a> Trial<'a> {
         weights.context("the undisturbed run failed")
     }
 
-    /// Writes a file for `sleeping.py`, which must never find it empty.
+    /// Writes a sleep factor for `sleeping.py`. The file is renamed into place, so that the script
+    /// never finds it empty.
     fn set_sleep_factor(&self, name: &str, factor: u32) -> anyhow::Result<()> {
         let (draft, file) = (self.folder.join("factor.new"), self.folder.join(name));
         std::fs::write(&draft, factor.to_string())

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 /// The DataLoader `num_workers` values to try; 0 loads in the training process.
 const LOADER_WORKERS: [u32; 3] = [0, 1, 2];
-/// For scripts: none, and the one loader process that a job has for each worker.
+/// The `num_workers` values for scripts: 0, and 1 to match the one loader process that each Convoy
+/// worker has.
 const SCRIPT_LOADER_WORKERS: [u32; 2] = [0, 1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(super) enum Framework {
 pub(super) enum Competitor {
     /// The trainer as jobs use it.
     Convoy {
-        /// Per worker and step.
+        /// The number of micro-batches per worker and step.
         micro_batches: u32,
         reproducibility: Reproducibility,
         /// Whether batches come from the data pipeline rather than from memory.
@@ -35,7 +36,7 @@ pub(super) enum Competitor {
     /// With several workers, uses DistributedDataParallel over Gloo, with `no_sync` for all but the
     /// last micro-batch.
     Pytorch {
-        /// Per worker and step; 1 means no gradient accumulation.
+        /// The number of micro-batches per worker and step; 1 means no gradient accumulation.
         micro_batches: u32,
         channels_last: bool,
         /// Whether to use `torch.compile` rather than eager mode.
@@ -68,7 +69,7 @@ impl Competitor {
         competitor
     }
 
-    /// Per worker and step.
+    /// The number of micro-batches per worker and step.
     pub(super) fn micro_batches(&self) -> u32 {
         match self {
             Self::Convoy { micro_batches, .. } | Self::Pytorch { micro_batches, .. } => {
@@ -211,8 +212,8 @@ pub(super) fn end_to_end_competitors(
     convoy.into_iter().chain(pytorch).collect()
 }
 
-/// Competitors for a script: for each shard count, a job in each mode and DDP with each DataLoader
-/// size. The script chooses the memory format.
+/// Competitors for a script. For each shard count, there is a Convoy job in each mode, and DDP with
+/// each DataLoader size. The script chooses the memory format.
 pub(super) fn script_competitors(
     modes: &[Reproducibility],
     shards: &[u32],

@@ -1,4 +1,8 @@
-"""Trains a script of Convoy's contract with DistributedDataParallel and a DataLoader."""
+"""The PyTorch baseline of `convoy bench train --script`.
+
+Trains a script that was written for Convoy (with `model`, `dataset`, `loss` and `optimizer`
+functions) using DistributedDataParallel and a DataLoader. A *turn* is one series of timed steps.
+"""
 
 import contextlib
 import functools
@@ -18,7 +22,7 @@ import torch
 from torch.utils.data import DataLoader, DistributedSampler
 
 if TYPE_CHECKING:
-    # The benchmark prepends that file to this one.
+    # At run time, the benchmark prepends protocol.py to this file.
     from protocol import Member  # noqa: TC004
 
 
@@ -87,7 +91,7 @@ class Training:
         progress.step += 1
 
     def turn(self, turn: dict[str, int]) -> list[float]:
-        """The seconds of each timed step. As in a job, a step ends when the last member completes it."""
+        """The seconds of each timed step. As in Convoy, a step ends when all members finish it."""
         variant = turn["micro_batches"], turn["loader_workers"]
         batches = self.loaders.setdefault(variant, self.load(*variant))
         ends = torch.zeros(turn["warm_up"] + turn["steps"], dtype=torch.float64)

@@ -1,4 +1,8 @@
-"""The training functions of the measured script, with a `loss` that waits between turns; see gated_job.rs."""
+"""Wraps the training script that `convoy bench train --script` measures; see gated_job.rs.
+
+Re-exports the script's functions. The wrapped `loss` waits before step N while the file `gate-N`
+exists, which pauses the job between its measurements.
+"""
 
 import functools
 import importlib
@@ -24,6 +28,7 @@ for name in ("model", "dataset", "optimizer", "collate", "after_step"):
 def loss(model: Any, batch: Any, progress: Any, **parameters: Any) -> Any:
     while (FOLDER / f"gate-{progress.step}").exists():
         time.sleep(POLL_INTERVAL_S)
+    # Log each call as "microseconds group step", so that the benchmark can count repeated steps.
     with (FOLDER / "shards.steps").open("a") as shards:
         shards.write(f"{time.time_ns() // 1000} 0 {progress.step}\n")
     return script.loss(model, batch, progress, **parameters)

@@ -1,5 +1,8 @@
-//! A real Python job that trains only during its turns. `gated_job.py` holds its workers before
-//! step N while the file `gate-N` exists, and records each data shard that they compute.
+//! A real Convoy job for `convoy bench train --script`. It trains only during its *turns* (series
+//! of timed steps), so that it takes no CPU time from the other competitors.
+//!
+//! `gated_job.py` makes the workers wait before step N while the file `gate-N` exists, and records
+//! each data shard (micro-batch) that they compute.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,7 @@ use super::workload::Workload;
 use crate::elastic_job::{ClusterConfig, ElasticJob, script_spec, write_code};
 use crate::training_group::wait_until;
 
-/// The first step runs at once, so that no job is still starting during the turns.
+/// The first gate is after step 0, so that every job has finished starting before the turns begin.
 const FIRST_GATE: u64 = 1;
 
 pub(super) struct GatedJob {
@@ -45,7 +48,8 @@ impl GatedJob {
     ) -> anyhow::Result<Self> {
         let folder = ScratchFolder::create(&std::env::temp_dir(), "convoy-bench-job")?;
         let path = folder.path();
-        fs::write(gate_file(path, FIRST_GATE), "").context("can't hold the job")?;
+        fs::write(gate_file(path, FIRST_GATE), "")
+            .context("can't create the file that pauses the job")?;
         let script = write_code(path, "gated_job.py", include_str!("gated_job.py"))?;
         let mut spec = script_spec(path, &script, workload.batch, data_shards);
         spec["training"]["reproducibility"] = json!(mode);
@@ -71,7 +75,8 @@ impl GatedJob {
         Ok(gated)
     }
 
-    /// The first step of `warm_up` absorbs the wait at the gate, so there must be one.
+    /// Runs `warm_up` untimed steps and then `steps` timed ones. `warm_up` must be at least 1,
+    /// because the time of the first step includes the wait at the gate.
     pub(super) async fn run_turn(
         &mut self,
         steps: u32,
@@ -99,7 +104,7 @@ impl GatedJob {
         })
     }
 
-    /// Returns the seconds of all steps so far but the first.
+    /// Waits until the workers reach the gate. Returns the duration of every step except the first.
     async fn wait_for_gate(&mut self) -> anyhow::Result<Vec<f64>> {
         wait_until(&mut self.job, "the job's steps", TURN_TIMEOUT, |timeline| {
             let (last, _) = timeline.newest_group()?;

@@ -1,6 +1,6 @@
-//! Starts the process groups for `convoy bench train`. Competitors with the same `Framework` value
-//! and kind of links share a group, unless memory is measured. With a script, each of Convoy's
-//! competitors is a job.
+//! Starts the process groups for `convoy bench train`. Competitors (the configurations that are
+//! compared) share a group if they have the same `Framework` value and TLS setting, unless memory
+//! is measured. With a script, each Convoy competitor runs as a real job instead.
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
@@ -20,9 +20,9 @@ const SCRIPT: &str = concat!(include_str!("../small_cnn.py"), include_str!("../t
 const DDP_SCRIPT: &str = include_str!("ddp.py");
 
 pub(super) struct CompetitorGroups {
-    /// Each with the first competitor that it runs.
+    /// The process groups, each paired with the first competitor that uses it.
     groups: Vec<(Competitor, ProcessGroup)>,
-    /// What runs each competitor's turns.
+    /// For each competitor, the group or job that runs its timed steps.
     runners: Vec<Runner>,
 }
 

@@ -54,6 +54,7 @@ pub(super) fn table(case: &BenchCase) -> String {
     text
 }
 
+/// For a competitor with TLS, a line that compares its step time with the same setup without TLS.
 fn tls_note(case: &BenchCase, outcome: &CompetitorResults) -> Option<String> {
     let competitor = Some(&outcome.competitor).filter(|competitor| competitor.uses_tls())?;
     let plaintext = competitor.with_tls(false);
@@ -111,7 +112,7 @@ fn breakdown_table(case: &BenchCase) -> Table {
     table
 }
 
-/// In the order of [`BREAKDOWN_HEADERS`].
+/// Accessors for the phases of a step, in the order of [`BREAKDOWN_HEADERS`].
 const BREAKDOWN_PARTS: [fn(&StepBreakdown) -> f64; 5] = [
     |parts| parts.data,
     |parts| parts.forward,

@@ -87,7 +87,8 @@ impl Workload {
         let network = NetworkFile::open(file)?.network;
         anyhow::ensure!(
             network.task.is_none(),
-            "{} declares inputs or targets: this benchmark trains classifiers of images",
+            "{} declares its own inputs or targets, but this benchmark supports only image \
+             classifiers",
             network.source
         );
         let (batch, steps_per_turn) = match gpu {

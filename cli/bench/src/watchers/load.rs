@@ -121,7 +121,10 @@ impl LoadClient {
         let request = request.header(ACCEPT, accept).body(Empty::new())?;
         let response = self.client.request(request).await?;
         let status = response.status();
-        ensure!(status.is_success(), "refused: {status}");
+        ensure!(
+            status.is_success(),
+            "the request failed with status {status}"
+        );
         Ok(Body::new(response.into_body()))
     }
 
