@@ -30,7 +30,8 @@ use crate::{box_format, stray_masks};
 /// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
 const DOCUMENT: &str = "document";
 
-/// Maximum number of distinct reasons reported per noun.
+/// Skipped items are counted by noun (such as "image") and reason. This is the maximum number of
+/// distinct reasons reported per noun.
 const MAX_REASONS: usize = 8;
 /// Maximum number of examples per message.
 const MAX_EXAMPLES: usize = 3;
@@ -48,7 +49,7 @@ struct Record {
     notes: Mutex<Vec<String>>,
     /// The class lists found next to label files.
     class_lists: Mutex<Vec<LocalClasses>>,
-    /// Whether no job has started with this data yet.
+    /// Whether the data is for a job that has not started yet. If so, some warnings become errors.
     is_new_job: bool,
 }
 
@@ -98,7 +99,8 @@ fn read_all_splits(
     let resolved = ResolvedSpec::new(files, spec)?;
     if spec.test.is_some() {
         resolved.read(Split::Test, task)?;
-        // Don't make an evaluation unpack a Parquet training split just for warnings.
+        // Skip the unused-file warnings if they would make an evaluation unpack a Parquet training
+        // split.
         if split == Split::Test
             && matches!(
                 sources::find(files, "data.train", &resolved.spec.train)?,
@@ -166,6 +168,8 @@ impl Auditor for Record {
 }
 
 impl Record {
+    /// Checks a split for masks among its images and for a wrong box format, and marks its files as
+    /// used.
     fn check_split(&self, request: &SplitRequest<'_>, layout: DataLayout, list: &SampleList) {
         stray_masks::check(request.files, &list.images);
         if matches!(layout, DataLayout::Table | DataLayout::Parquet)

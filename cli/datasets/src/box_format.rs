@@ -9,7 +9,7 @@ use convoy_data::images::samples::boxes::CoordinateUnit;
 
 use crate::sampling::spread_indexes;
 
-/// Images decoded to get their sizes.
+/// The maximum number of images that are decoded to get their sizes.
 pub(crate) const MAX_IMAGES_MEASURED: usize = 32;
 /// Relative tolerance for sides and areas: annotators draw slightly outside the image, and tools
 /// round.
@@ -112,7 +112,8 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
     let format = guess(&boxes).format;
     if format != BoxFormat::Xywh {
         files.audit.warn(format!(
-            "boxes are read as left, top, width and height, but fit their images better with data.labels.box_format = {}; check that with `convoy data show`",
+            "boxes are being read as (left, top, width, height), but they fit their images \
+             better with data.labels.box_format = {}; check the boxes with `convoy data show`",
             serde_json::json!(format)
         ));
     }

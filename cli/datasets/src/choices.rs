@@ -1,4 +1,5 @@
-//! The flags that steer layout recognition.
+//! The command-line flags that guide the recognition of a dataset's *layout*: the way in which its
+//! images and labels are arranged, such as class folders or COCO.
 
 use std::path::PathBuf;
 

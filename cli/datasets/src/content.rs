@@ -70,8 +70,9 @@ pub struct ContentFindings {
     pub class_counts: Vec<u64>,
 }
 
-/// Sorts by field order, so equal inputs become adjacent, training samples first. 64 bits suffice:
-/// with a million samples, one dataset in 30 million has a collision.
+/// The hashes of one sample's inputs and targets. The derived ordering follows the fields, so
+/// sorting makes equal inputs adjacent, with training samples first. 64-bit hashes suffice: with a
+/// million samples, one dataset in 30 million has a collision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SampleHashes {
     inputs: u64,

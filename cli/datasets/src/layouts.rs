@@ -1,5 +1,6 @@
-//! Each submodule recognises one layout from a [`Survey`] of the dataset's files. The readers of
-//! the layouts are in [`convoy_data::images::layouts`].
+//! Recognises dataset *layouts*: the ways in which images and labels are arranged, such as class
+//! folders or COCO. Each submodule recognises one layout from a [`Survey`], a listing of the
+//! dataset's files. The readers of the layouts are in [`convoy_data::images::layouts`].
 
 mod class_folders;
 mod coco;

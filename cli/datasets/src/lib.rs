@@ -5,7 +5,8 @@
 //! **Invariant:** no worker crate depends on this one. Only commands guess, and they write each
 //! guess into the spec that workers follow.
 //!
-//! **Boundary:** loops over pixels belong in `convoy-data`, which is optimised more.
+//! **Boundary:** loops over pixels belong in `convoy-data`, which is compiled at a higher
+//! optimisation level.
 
 mod audit;
 mod box_format;

@@ -1,4 +1,8 @@
-//! Guesses the `[data.masks]` settings from a histogram of sampled masks.
+//! Guesses the `[data.masks]` settings, which say how the pixels of segmentation masks map to
+//! classes, from a histogram of sampled masks.
+//!
+//! The histogram counts the pixels of each *shade* (distinct pixel value) that lie in *flat areas*,
+//! where neighbouring pixels are equal. This separates class colours from blurred edges.
 
 mod count;
 

@@ -1,4 +1,5 @@
-//! Heuristics on file and folder names, and the form of paths in messages.
+//! Heuristics on file and folder names for recognising a dataset's layout, and the formatting of
+//! paths in messages.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -26,8 +27,8 @@ pub(crate) fn is_label_file_name(path: &Path) -> bool {
         || split_words(&name).iter().any(is_usual)
 }
 
-/// Minus the number of words and numbers that only one of the paths has, ignoring split names. The
-/// best score is 0, as for `labels/train` and `labels/val`.
+/// Scores how similar two paths are: the negated number of words and numbers that only one of them
+/// has, ignoring split names. The best score is 0, as for `labels/train` and `labels/val`.
 pub(crate) fn path_similarity(left: &Path, right: &Path) -> isize {
     let tokens = |path: &Path| {
         let text = path.to_string_lossy();

@@ -32,7 +32,7 @@ pub(crate) struct DatasetPart {
     pub(crate) evidence: String,
     /// Guesses that the user should check.
     pub(crate) notes: Vec<String>,
-    /// A flag of `convoy new` that reads the same labels for another task, with its explanation.
+    /// A `convoy new` flag that would use the same labels for another task, with an explanation.
     pub(crate) other_task_hint: Option<String>,
 }
 
@@ -43,11 +43,12 @@ pub(crate) enum TaskFit {
     Named,
     /// The part could hold the targets.
     Guessed,
-    /// Unknown until the part is read.
+    /// Whether the part holds the targets is unknown until it is read.
     LastResort,
     /// The part has a kind of label that the task does not use.
     OtherTask(LabelKind),
-    /// The part names images but has no targets, for the given reason. It may be a split list.
+    /// The part names images but has no targets, for the given reason. It may still be a list of
+    /// the images in a split.
     Unusable(String),
 }
 

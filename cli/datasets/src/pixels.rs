@@ -18,7 +18,8 @@ const MIN_CONTRAST: f64 = 0.1;
 /// Images that use a smaller fraction of the value range look flat.
 const MIN_RANGE_FRACTION: f64 = 0.05;
 
-/// A foreground brighter than this gets a black background instead of a white one.
+/// If the foreground's mean brightness exceeds this fraction, it gets a black background instead of
+/// a white one.
 const MAX_ON_WHITE: f64 = 0.8;
 
 /// Warns about image data that `spec` would discard.
@@ -44,7 +45,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         ));
     }
     if stats.has_more_pages {
-        files.audit.warn("TIFF files have several pages, and only the first is read: save channels as the bands of one page".to_owned());
+        files.audit.warn("some TIFF files have several pages, but only the first page is read: save all channels as bands of a single page".to_owned());
     }
     if spec.bands.is_empty() && has_extra_bands(stats) {
         files.audit.warn(unused_bands_warning(

@@ -60,7 +60,7 @@ pub struct RecognisedDataset {
 }
 
 impl RecognisedDataset {
-    /// Withdraws the guesses that would rename or leave out any of a trained model's `classes`.
+    /// Undoes the guesses that would rename or omit any of a trained model's `classes`.
     pub fn keep_classes(&mut self, classes: &[String]) {
         let labels = &mut self.images.labels;
         let old_notes = label_notes(labels);
@@ -256,7 +256,7 @@ fn build_result(
     }
 }
 
-/// The notes on the guesses that decide which labels are classes.
+/// The notes for the user about guesses that affect which labels count as classes.
 fn label_notes(labels: &LabelsSpec) -> Vec<String> {
     let mut notes = Vec::new();
     let markers = labels.missing_values.as_deref().unwrap_or_default();
@@ -274,7 +274,8 @@ fn label_notes(labels: &LabelsSpec) -> Vec<String> {
     notes
 }
 
-/// If there is no test split, the validation split is used as the test split.
+/// Converts the interpretation into a spec. If there is no test split, the validation split is used
+/// as the test split.
 fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
     let mut parts = Vec::from_iter(interpretation.parts());
     // From here on, index 0 is the training split, 1 the test split and 2 the validation split.

@@ -1,6 +1,6 @@
 //! Picks evenly spaced examples, so that a large dataset need not be read in full.
 
-/// Maximum images sampled from a part.
+/// The maximum number of images sampled from one candidate split of a dataset.
 pub(crate) const MAX_EXAMPLES: usize = 2_000;
 
 /// At most `count` of the indexes below `length`, spread evenly.
@@ -14,8 +14,8 @@ pub(crate) fn sample_evenly<T>(items: &[T], count: usize) -> impl Iterator<Item 
     items.iter().step_by(items.len().div_ceil(count).max(1))
 }
 
-/// Samples a stream evenly. It keeps runs of consecutive items, because rows for one image are
-/// adjacent and splits or classes may alternate.
+/// Samples a stream of unknown length evenly. It keeps runs of consecutive items rather than every
+/// n-th one, because the rows for one image are adjacent, and splits or classes may alternate.
 pub(crate) struct StreamSampler<T> {
     pub(crate) items: Vec<T>,
     pub(crate) offered: usize,
@@ -36,6 +36,7 @@ impl<T> StreamSampler<T> {
     const RUN_LENGTH: usize = 25;
 
     pub(crate) fn offer(&mut self, item: impl FnOnce() -> T) {
+        // When the sample is full, drop every other run and keep half as many runs from now on.
         if self.items.len() == 2 * MAX_EXAMPLES {
             let mut index = 0..;
             self.items.retain(|_| {

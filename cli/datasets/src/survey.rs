@@ -1,5 +1,6 @@
-//! A survey is a listing of all files under a dataset's root. It is built once and shared by the
-//! recognisers of all layouts.
+//! A *survey* is a listing of all files under a dataset's root. It is built once and shared by the
+//! recognisers of all layouts (class folders, COCO, tables and so on). A *document* is a table or
+//! annotation file that may describe many images.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -40,7 +41,7 @@ pub(crate) struct Survey<'a> {
     pub(crate) choices: &'a LayoutChoices,
     /// The path that the user gave, unless it is the root itself.
     pub(crate) named_path: Option<PathBuf>,
-    /// Sorted. Like all paths here, they are relative to `root`.
+    /// The image files, sorted. Like all paths here, they are relative to `root`.
     pub(crate) images: Vec<PathBuf>,
     pub(crate) other_files: Vec<PathBuf>,
     /// For each folder, its subfolders that contain images at any depth.
@@ -152,8 +153,8 @@ impl<'a> Survey<'a> {
         paths_under(&self.images, folder)
     }
 
-    /// The folder with all partitions, if `file` is in one. As for the reader, folders are not
-    /// partitions if images lie below any of them.
+    /// If `file` belongs to a partitioned table, returns the folder that holds all its partitions.
+    /// As in the table reader, folders don't count as partitions if any of them contains images.
     pub(crate) fn partition_root<'f>(&self, file: &'f Path) -> Option<&'f Path> {
         let root = partitions::root(file)?;
         let mut image_folders = self.children(root).iter();
@@ -279,8 +280,10 @@ impl<'a> Survey<'a> {
         )
     }
 
-    /// If most names are paths relative to the document, uses those. Otherwise each name votes for
-    /// the base folders where it matches, and takes the best ranked. A tenth must be found.
+    /// Finds the files that `names` refer to. If most names are paths relative to the document,
+    /// uses those. Otherwise each name votes for the base folders in which it matches a file, and
+    /// is then resolved in the best-ranked of them. Returns `None` unless at least a tenth of the
+    /// names are found.
     fn locate_files(
         &self,
         names: &[String],

@@ -13,7 +13,8 @@ use convoy_data::images::lookup::{file_name, parent};
 use convoy_data::images::names::SplitRole;
 use convoy_data::images::sheet;
 
-/// How many folders above a shard the card can be, as for `config/train/0000.parquet`.
+/// How many folders above a Parquet file to look for the card. `config/train/0000.parquet` needs
+/// three.
 const MAX_LEVELS_UP: usize = 3;
 
 /// Warns about each split near `shard` whose row count differs from the card's.

@@ -38,7 +38,7 @@ pub(super) fn check(
         is_applied: names == applied_names,
         names,
     };
-    // Two lists that are both applied never conflict.
+    // Two lists never conflict if each is used for its own labels.
     let conflicts = |other: &&LocalClasses| {
         !(list.is_applied && other.is_applied)
             && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
@@ -51,7 +51,9 @@ pub(super) fn check(
         return Ok(());
     };
     let reason = format!(
-        "it numbers the classes differently from {other:?}, so labels would be swapped; delete the outdated file. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
+        "it lists the classes in a different order than {other:?}, so labels would be swapped; \
+         delete the outdated file. To match classes by name, give each split a folder with \
+         images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
     );
     files.audit.reject_if_new_job(unusable(&file, reason))
 }

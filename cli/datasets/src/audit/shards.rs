@@ -12,7 +12,7 @@ use convoy_data::stream::INFO_FILE;
 use convoy_data::{Files, ImagesError};
 use serde_json::Value;
 
-/// A larger number in a name is a date or an id.
+/// The largest shard index. A larger number in a file name is taken to be a date or an id.
 const MAX_INDEX: u32 = 100_000;
 /// Tools that pad the index to this width number shards from 0.
 const ZERO_BASED_DIGITS: usize = 5;
@@ -65,7 +65,8 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
             first_names.push(file_name(file).into_owned());
             continue;
         };
-        // An index that occurs again, with another hash or padding, belongs to another series.
+        // If an index occurs again (with a different hash or padding in its name), that file
+        // belongs to another series.
         let key = (shard.prefix.clone(), shard.total);
         let repeat = repeats.entry((key.clone(), shard.index)).or_default();
         *repeat += 1;
@@ -74,7 +75,8 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
     let first_shards = Vec::from_iter(series.values().map(|shards| &shards[0]));
     first_names.extend(first_shards.iter().map(|shard| shard.file.clone()));
     let message = format!(
-        "{} series of shards are read as one split, beginning with {}; remove the outdated ones, or select one series with a pattern",
+        "{} series of shard files are read as one split (their first files are \
+         {}); remove the outdated ones, or select one series with a pattern",
         first_names.len(),
         format_names(&first_names)
     );

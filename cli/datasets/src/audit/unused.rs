@@ -13,7 +13,7 @@ use convoy_data::{Files, ImagesError};
 use super::{DOCUMENT, Record};
 use crate::names::{is_documentation, quote_path};
 
-/// A longer suffix is considered part of the name.
+/// The maximum length of a file extension. A longer suffix is considered part of the name.
 const MAX_EXTENSION_BYTES: usize = 8;
 
 /// Records the unused files in the spec's folders. Call it after all splits have been read.
@@ -45,7 +45,8 @@ pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
     }
 }
 
-/// Example paths in the notes are prefixed with `display_root`.
+/// Records the unused files in `folder`, which is relative to `root`. Example paths in the messages
+/// are prefixed with `display_root`.
 fn count_below(
     record: &Record,
     files: &Files,

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use icu_normalizer::ComposingNormalizerBorrowed;
 
-/// Typos are detected only if the longer name has this many characters. Shorter words often differ
-/// by one letter (`cat`, `car`), and longer ones are too slow to compare.
+/// Typos are detected only if the length of the longer name is in this range. Shorter words often
+/// differ by one letter (`cat`, `car`), and longer ones are too slow to compare.
 const TYPO_LENGTHS: std::ops::RangeInclusive<usize> = 5..=64;
 
 /// Pairs of classes whose names differ only in case, Unicode form, separators or the form of a
@@ -63,13 +63,14 @@ fn normalised_key(name: &str) -> String {
     if let Some(number) = canonical_integer(&name) {
         return number;
     }
-    // `a` and `A` are two classes of handwriting, and `A-` is a grade.
+    // Keep very short names as they are: `a` and `A` may be two handwritten letters, and `A-` may
+    // be a grade.
     if name.chars().count() <= 2 {
         return name.into_owned();
     }
     let mut key = String::new();
     for word in words(&name.to_lowercase()) {
-        // `1_12` is not `11_2`.
+        // Keep a separator between numbers, so that `1_12` differs from `11_2`.
         if key.ends_with(char::is_numeric) && word.starts_with(char::is_numeric) {
             key.push(' ');
         }

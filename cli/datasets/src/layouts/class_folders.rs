@@ -80,6 +80,7 @@ fn has_splits_in_each(survey: &Survey<'_>, folder: &Path) -> bool {
     classes.len() > 1 && !are_splits(classes) && classes.iter().all(has_splits)
 }
 
+/// Finds the candidate parts of a dataset whose top folder is not divided into splits.
 fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<DatasetPart> {
     let Some(whole) = try_part(survey, top) else {
         return Vec::new();
@@ -113,6 +114,8 @@ fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<DatasetPart> {
     [whole.clone()].into_iter().chain(alternatives).collect()
 }
 
+/// Returns the part whose classes are the subfolders of `folder`, unless they don't look like
+/// classes.
 fn try_part(survey: &Survey<'_>, folder: &Path) -> Option<DatasetPart> {
     let classes = survey.children(folder);
     (!classes.is_empty() && non_class_content(classes).is_none())

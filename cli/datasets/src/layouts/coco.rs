@@ -12,6 +12,7 @@ use crate::part::{AnnotationContent, DatasetPart, TaskFit};
 use crate::sampling::{MAX_EXAMPLES, sample_evenly};
 use crate::survey::Survey;
 
+/// Returns one candidate part of the dataset for each COCO annotation file whose images are found.
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
         let head = read_head(survey.files, &survey.root.join(path));
@@ -32,7 +33,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             has_masks: outline.has_masks,
             has_tags: !outline.has_boxes,
         };
-        // These files are usable, but must lose against `instances_*.json`.
+        // Keypoint and "stuff" files are usable, but `instances_*.json` must be preferred.
         let is_secondary = ["keypoints", "stuff"]
             .iter()
             .any(|word| stem(path).contains(word));

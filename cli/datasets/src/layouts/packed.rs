@@ -1,4 +1,5 @@
 //! Recognises files that hold many images with their labels: WebDataset shards and Parquet files.
+//! Each set of such files becomes a *part*, a candidate for one split of the dataset.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -52,7 +53,8 @@ pub(crate) fn recognise_parquet(survey: &Survey<'_>) -> Vec<DatasetPart> {
         .collect()
 }
 
-/// Returns a part and the files for each folder of partitions. They may hold images or name them.
+/// Returns a part and its files for each partitioned Parquet table. Such a table may embed its
+/// images or refer to them by name.
 fn partitioned_tables(survey: &Survey<'_>) -> Vec<(DatasetPart, Vec<PathBuf>)> {
     let mut groups: BTreeMap<&Path, Vec<PathBuf>> = BTreeMap::new();
     for file in &survey.other_files {
@@ -92,7 +94,7 @@ fn series(
         let full_paths = Vec::from_iter(files.iter().map(|file| survey.root.join(file)));
         let part = DatasetPart {
             role,
-            // Enough to outweigh some loose images beside them.
+            // An estimate that is large enough to outweigh a few loose images beside the shards.
             samples: files.len() * MAX_EXAMPLES,
             evidence: format!("{} contains images with their labels", quote_path(&path)),
             ..DatasetPart::new(layout, &path, TaskFit::Named)

@@ -1,5 +1,6 @@
-//! Recognises paired layouts: turns matched folders of images and label files into candidate
-//! dataset parts, each of which may become a split, and detects their label format.
+//! Recognises *paired* layouts, in which each image has a label file or mask that is named after
+//! it. Turns matched folders of images and label files into *parts* (candidates for a split of the
+//! dataset), and detects their label format.
 
 mod groups;
 
@@ -27,7 +28,8 @@ use crate::survey::Survey;
 
 /// Label files read per part to detect their format.
 const MAX_SAMPLED_TEXTS: usize = 64;
-/// Large, because LabelMe may embed the image. An even larger file describes a whole dataset.
+/// The size limit of a label file. It is large because LabelMe may embed the image. An even larger
+/// file is assumed to describe a whole dataset.
 const MAX_LABEL_FILE_BYTES: u64 = 16 << 20;
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
@@ -146,7 +148,8 @@ fn sample_texts(survey: &Survey<'_>, files: &[PathBuf]) -> Vec<String> {
         .collect()
 }
 
-/// Whether all texts are single lines and some repeat, which captions would not.
+/// Whether the texts look like class names: all are single lines, and some repeat, which captions
+/// would not.
 fn are_class_names(texts: &[String]) -> bool {
     let distinct = BTreeSet::from_iter(texts.iter().map(|text| text.trim()));
     distinct.len() < texts.len()

@@ -62,7 +62,8 @@ fn is_list_of_objects(json: &str) -> bool {
     items.is_some_and(|items| items.trim_start().starts_with('{'))
 }
 
-/// Returns one part per split and column assignment. `template` provides the layout and split role.
+/// Returns one part for each combination of a split and a way to assign the columns to the task's
+/// fields. `template` provides the layout and split role.
 fn parts(survey: &Survey<'_>, table: &TableProfile, template: &DatasetPart) -> Vec<DatasetPart> {
     let image_column = table.image_column(survey);
     if table.rows.is_empty() || (image_column.is_none() && !survey.task.without_image) {
@@ -130,7 +131,7 @@ fn complete_part(
             .map(|label| to_nfc(strip_zero_fraction(&label)).into())
             .collect();
     }
-    // A competition's test rows have no labels, or all have the same placeholder.
+    // In competition datasets, the test rows have no labels, or all have the same placeholder.
     let is_blank = |row: &&Value| columns.iter().all(|name| is_empty(&row[column_name(name)]));
     let is_held_out = part.role.is_some_and(|role| !role.is_training());
     let is_constant = is_class && columns.len() == 1 && part.classes.len() < 2 && rows.len() > 5;
@@ -319,7 +320,7 @@ pub(crate) fn embedded_parts(
         return Vec::new();
     };
     let parts = parts(survey, &table, template);
-    // `TaskFit` is ordered best first, so this means that no part is usable.
+    // `TaskFit` is ordered best first, so a fit above `LastResort` means that the part is unusable.
     if table.types.has_images() && parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
             "the split {} is skipped, because it has no labels or the same label in every row. If that label is correct, set data.test to this split and remove data.test_share, or pass the split to `convoy evaluate --data`",

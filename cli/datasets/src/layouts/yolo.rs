@@ -1,4 +1,5 @@
-//! Recognises YOLO's label files, and the splits in its YAML file.
+//! Recognises YOLO's label files, and the splits in its YAML file. Each split becomes a *part*: a
+//! set of labelled images that is a candidate for one split of the job spec.
 
 use std::path::Path;
 

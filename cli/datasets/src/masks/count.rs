@@ -16,7 +16,8 @@ const MIN_AREA_SHARE: f64 = 1e-3;
 const MAX_SOLID_SHADE_SHARE: f64 = 0.2;
 
 impl MaskEncoding<'_> {
-    /// Returns at least 2. Pixels equal to `ignore` have no class.
+    /// Estimates the number of classes, which is at least 2. Pixels equal to `ignore` have no
+    /// class.
     pub(crate) fn count_classes(&self, list: Option<&ClassList>, ignore: Option<u16>) -> usize {
         let listed_colours = list.map_or(&[][..], |list| &list.colours);
         let counted = match self.alphas().or_else(|| self.numbers(listed_colours)) {

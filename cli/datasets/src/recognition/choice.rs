@@ -1,5 +1,5 @@
-//! The last step of layout recognition: picks one interpretation of a dataset, or explains why none
-//! can be picked.
+//! The last step of layout recognition: picks one *interpretation* of a dataset (a training split
+//! and its held-out splits, with their labels), or explains why none can be picked.
 
 use std::path::{Path, PathBuf};
 
@@ -20,8 +20,8 @@ use crate::part::{DatasetPart, LabelKind, TaskFit};
 use crate::sampling::sample_evenly;
 use crate::survey::Survey;
 
-/// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
-/// switches to the other task.
+/// The start of the last clause of the error for labels that belong to another task. If recognition
+/// switches to that task, it finds the clause by this text and keeps it as a note.
 pub(super) const CLASS_FOLDERS_HINT: &str = "to use the folders as classes instead";
 
 pub(super) enum ChoiceError {
@@ -198,9 +198,10 @@ fn labels_most_images(other: &Interpretation, folders: &Interpretation) -> bool 
     2 * other.samples() * files_per_sample >= folders.samples()
 }
 
-/// The error of an unreadable file that probably holds the labels: the file that the user named or,
-/// without flags, one named like a label file (any file, if nothing else was found). Text files
-/// count only if the user named them, since many are just notes.
+/// Returns the read error of a file that probably holds the labels. That is the file that the user
+/// named. If the user named none and gave no flags, it is a file named like a label file, or any
+/// file if nothing else was found. Text files count only if the user named them, since many are
+/// just notes.
 fn label_file_error(
     survey: &Survey<'_>,
     has_user_choice: bool,

@@ -15,7 +15,7 @@ use crate::pixels::suggest_pixels;
 use crate::sampling::spread_indexes;
 
 const MAX_IMAGES_SAMPLED: usize = 32;
-/// Higher than for images, because a class may be rare.
+/// More masks than images are sampled, because a class may be rare.
 const MAX_MASKS_SAMPLED: usize = 200;
 
 /// Files sampled from across the training split.
@@ -28,7 +28,8 @@ pub(super) struct ExampleFiles<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MaskClassCount {
     pub(super) classes: usize,
-    /// With two classes, whether the second is known to be 1, and not 255.
+    /// Whether any pixel has the value 1. With two classes, the second class is then 1 rather than
+    /// 255.
     pub(super) has_ones: bool,
 }
 
@@ -78,7 +79,8 @@ pub(super) fn suggest(
 }
 
 fn read_sample(files: &Files, paths: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
-    // In bit-reversed order every prefix is evenly spread too, for callers that stop early.
+    // Read in bit-reversed order, so that the files are evenly spread even if the caller stops
+    // early.
     let mut indexes = Vec::from_iter(spread_indexes(paths.len(), count).enumerate());
     indexes.sort_by_key(|(rank, _)| rank.reverse_bits());
     indexes

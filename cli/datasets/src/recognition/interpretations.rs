@@ -63,7 +63,8 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
             .iter()
             .any(|other| is_alike(part, other) && predicate(other.role))
     };
-    // Another split is used for training only if no similar part is better suited to it.
+    // A `trainval`, validation or test part is used for training only if no similar part is better
+    // suited.
     let can_be_train_split = |part: &&DatasetPart| match part.role {
         None | Some(SplitRole::Train) => true,
         Some(SplitRole::TrainVal) => !has_similar(part, |role| role == Some(SplitRole::Train)),

@@ -20,7 +20,8 @@ use crate::sampling::spread_indexes;
 
 /// Images sampled for the size statistics.
 const MAX_IMAGES_MEASURED: usize = 32;
-/// Below this share, images with several labels may be duplicate rows in a single-label table.
+/// Labels are read as lists only if at least this share of the images has several. Fewer may just
+/// be duplicate rows in a single-label table.
 const MIN_SHARE_WITH_SEVERAL_LABELS: f64 = 0.05;
 const AMBIGUOUS_LABELS_NOTE: &str = "each label is read as the name of one class; if some are lists of classes, add --task multi_label";
 
@@ -40,7 +41,7 @@ pub struct TaskStats {
     pub classes: u32,
     /// For `model.ignore_index`.
     pub ignore_index: Option<u16>,
-    /// Whether masks are files, and not drawn from outlines.
+    /// Whether the masks are image files rather than drawn from outlines.
     pub has_mask_files: bool,
     /// Width and height of some training images.
     pub sizes: Vec<(u32, u32)>,
@@ -121,6 +122,8 @@ pub fn recognise_task(
     }
 }
 
+/// Checks whether a dataset that was recognised for classification really has several classes per
+/// image.
 fn label_form(
     files: &Files,
     path: &Path,
@@ -227,6 +230,7 @@ fn with_unknown_classes(task: TaskName, ignore_index: Option<u16>) -> Task {
     Task::built_in(&model).unwrap_or_else(|| Task::classifier([3, 0, 0], 0))
 }
 
+/// Reads the dataset's labels and a sample of its images to compute its statistics.
 fn measure(
     files: &Files,
     dataset: &RecognisedDataset,

@@ -1,5 +1,6 @@
-//! The first step in recognising paired layouts. Groups a dataset's files by folder, type and name
-//! pattern, then matches each group of label files to the images that they are named after.
+//! The first step in recognising layouts in which each image has its own label file or mask. Groups
+//! a dataset's files by folder, type and name pattern, then matches each group of label files to
+//! the images that they are named after.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
@@ -52,6 +53,7 @@ pub(super) struct Pair<'s> {
     pub(super) examples: Vec<&'s Path>,
 }
 
+/// Groups the images and possible label files by folder, file type and label affix.
 fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
     let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     let same_stem = survey
@@ -152,7 +154,7 @@ impl Group<'_> {
 /// Image groups, indexed by the name parts that their files may share with label files.
 struct ImageIndex<'g, 's> {
     groups: Vec<(&'g Group<'s>, Vec<String>)>,
-    /// The values are `(group index, pattern index)`.
+    /// Maps a shared name to the groups that have it, as `(group index, pattern index)`.
     by_name: HashMap<String, Vec<(u32, u8)>>,
     /// The groups of each folder.
     by_folder: HashMap<&'s Path, Vec<u32>>,
@@ -209,6 +211,7 @@ impl<'g, 's> ImageIndex<'g, 's> {
                         .flatten()
                         .any(|groups| groups.contains(group_index))
                 };
+                // Beyond the limit, consider only the groups in the labels' folder or its parent.
                 let nearby_rest = matches.iter().skip(MAX_COMPARED_GROUPS).filter(is_near);
                 Vec::from_iter(
                     matches
@@ -261,6 +264,7 @@ fn closeness(images: &Group<'_>, labels: &Group<'_>) -> Option<(bool, bool, usiz
     ))
 }
 
+/// Finds all groups of label files whose names match a group of images.
 pub(super) fn pairs<'s>(survey: &'s Survey<'_>) -> Vec<Pair<'s>> {
     let groups = groups(survey);
     let image_groups = groups

@@ -81,9 +81,9 @@ pub(super) fn candidate_specs(
             return vec![(labels_spec.clone(), TaskFit::Unusable(reason))];
         }
     }
-    // With a single candidate, the file name adjusts the fit. In a `labels.csv` with two columns,
-    // the second must be the label. A task without targets fits any table that names images, so
-    // there a file with another name is only a guess.
+    // If there is only one candidate, the table's file name is extra evidence. In a `labels.csv`
+    // with two columns, the second must be the label. A task without targets fits any table that
+    // names images, so such a table is only a guess unless it is named like a label file.
     if let [(_, fit)] = &mut candidates[..] {
         let has_targets = !task.targets.is_empty();
         match is_label_file_name(&table.path) {
@@ -161,7 +161,8 @@ fn is_one_hot(table: &TableProfile, columns: &[&String]) -> bool {
 /// Returns the alternatives for the columns of `field`. The first rule that applies decides:
 /// 1. The columns that the user chose, for the main target.
 /// 2. Box coordinates or run lengths, with their class column.
-/// 3. Columns of the field's type. With embedded images, masks are found in no later way.
+/// 3. Columns of the field's type. For masks in a table with embedded images, this rule is the
+/// last.
 /// 4. The column named like the field or, without a header, the first of several free columns
 ///    unless it is numeric.
 /// 5. A group of columns, such as one 0/1 flag per class.

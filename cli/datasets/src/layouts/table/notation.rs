@@ -88,7 +88,7 @@ pub(super) fn guess_notation(
     }
 }
 
-/// Sets how a table with a column for each class says that a class is absent.
+/// For a table with one column per class, guesses which cell values mean that the class is absent.
 fn guess_absence(table: &TableProfile, columns: &[String], labels_spec: &mut LabelsSpec) {
     let cells = || columns.iter().flat_map(|column| table.cells(column));
     let has_value = |flag| cells().any(|cell| parse_number(cell) == Ok(flag));
@@ -99,8 +99,8 @@ fn guess_absence(table: &TableProfile, columns: &[String], labels_spec: &mut Lab
         has_value(1.0) && cells().all(|cell| parse_number(cell) == Ok(1.0));
 }
 
-/// Sets how the column with classes or file names writes missing values and class indexes. Columns
-/// of numbers and flags need neither.
+/// Guesses which texts mark missing values in a column of classes or file names, and whether class
+/// indexes are written as floats. Columns of numbers or flags need neither setting.
 fn guess_markers(
     table: &TableProfile,
     field: &Field,

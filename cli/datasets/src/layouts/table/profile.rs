@@ -76,6 +76,7 @@ const BOX_COLUMNS: [([&str; 4], BoxFormat); 14] = [
     (["left", "top", "w", "h"], BoxFormat::Xywh),
 ];
 
+/// The header, column types and sampled rows of one table.
 #[derive(Default)]
 pub(super) struct TableProfile {
     pub(super) path: PathBuf,
@@ -91,7 +92,8 @@ pub(super) struct TableProfile {
     pub(super) shards: Vec<PathBuf>,
     /// The folder that the paths of embedded images are relative to.
     pub(super) base: PathBuf,
-    /// The markers of missing values in each column, by normalised name. `rows` has null for them.
+    /// The texts that mark missing values (such as `NA`) in each column, by normalised column name.
+    /// In `rows`, these texts are replaced with null.
     pub(super) markers: BTreeMap<String, BTreeSet<String>>,
     /// The normalised names of the leading columns that have a value in any row of the table.
     pub(super) filled_columns: BTreeSet<String>,
@@ -175,7 +177,8 @@ impl TableProfile {
             .or(self.find(&EXTRA_LABEL_COLUMNS))
     }
 
-    /// The columns worth inspecting. In a very wide table, the rest are one flag per class.
+    /// The first columns, which are the only ones inspected. In a very wide table, the remaining
+    /// columns are usually one flag per class.
     pub(super) fn leading_columns(&self) -> impl DoubleEndedIterator<Item = &String> {
         self.header.iter().take(MAX_COLUMNS_INSPECTED)
     }
@@ -240,6 +243,7 @@ impl TableProfile {
 
     /// Finds the columns with box coordinates, and their format.
     pub(super) fn box_columns(&self) -> Option<(Vec<String>, BoxFormat)> {
+        // Returns the short form of a column name, and whether it had a prefix such as `bbox`.
         let normalise = |name: &str| {
             let name = column_name(name).replace(['_', '.'], "");
             let prefixes = ["bbox", "box", "roi"];
@@ -300,7 +304,7 @@ impl TableProfile {
         boxes.collect::<Result<_, _>>().ok()
     }
 
-    /// The column with run lengths.
+    /// Finds the column with run-length encoded masks.
     pub(super) fn runs_column(&self) -> Option<&String> {
         self.leading_columns().find(|column| {
             let is_long = |cell: &Value| {

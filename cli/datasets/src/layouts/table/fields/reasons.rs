@@ -1,4 +1,5 @@
-//! Explains why no column of a table holds a field, and how else its columns can be read.
+//! Builds the messages that explain why no column of a table holds a *field* (an input or target of
+//! the model), and that suggest other ways to read the columns.
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::Field;
@@ -31,7 +32,8 @@ pub(super) fn no_column_reason(
     )
 }
 
-/// Says so if the column that the user chose, or that is named like the field, has no values.
+/// Returns a message if the field's column has no values. That column is the one that the user
+/// chose, or else one that is named like the field.
 pub(crate) fn empty_column_reason(
     survey: &Survey<'_>,
     table: &TableProfile,
@@ -55,7 +57,8 @@ pub(crate) fn empty_column_reason(
     Some(reason)
 }
 
-/// For a classifier, the flag that learns all columns of flags at once, if there are several.
+/// If the task is a classifier but the table has several columns of 0/1 flags, returns a hint to
+/// train on all of them with `--task multi_label`.
 pub(crate) fn multi_label_hint(
     survey: &Survey<'_>,
     table: &TableProfile,

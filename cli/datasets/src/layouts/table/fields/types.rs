@@ -29,10 +29,10 @@ fn typed_label_columns<'t>(
         .collect()
 }
 
-/// If the task has one class per image, returns the other kind of label that the column types show.
-/// In order:
-/// 1. The column that the user chose with `--column` decides alone.
-/// 2. A column with a name such as `label` means `None`, unless its type is of another kind.
+/// For a task with one class per image, checks whether the column types show that the table has
+/// another kind of label, and returns that kind. The first rule that applies decides:
+/// 1. If the user chose a column with `--column`, only that column counts.
+/// 2. If a column has a name such as `label` and no type of another kind, the result is `None`.
 /// 3. Otherwise any column may show another kind, such as `objects` with a list of boxes.
 pub(super) fn other_task_by_type(
     survey: &Survey<'_>,

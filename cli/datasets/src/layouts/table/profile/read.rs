@@ -1,5 +1,5 @@
-//! Builds a [`TableProfile`]: finds the header, samples the rows, and notes the markers of missing
-//! values in all of them.
+//! Builds a [`TableProfile`]: finds the table's header, samples its rows, and scans all rows for
+//! texts that mark missing values, such as `NA`.
 
 use std::path::{Path, PathBuf};
 
@@ -89,13 +89,15 @@ impl TableProfile {
         })
     }
 
-    /// Takes the sampled rows, with null for the markers that are not classes.
+    /// Stores the sampled rows, and replaces the missing-value markers in them with null. A marker
+    /// that is also a class name is kept.
     fn with_rows(mut self, survey: &Survey<'_>, rows: StreamSampler<Value>) -> Self {
         self.total_rows = rows.offered;
         self.rows = rows.items;
         for (column, mut markers) in std::mem::take(&mut self.markers) {
             markers.retain(|marker| !survey.task.class_names.contains(marker));
-            // Among codes such as `EU` and `AS`, `NA` is another one.
+            // In a column of two-letter codes such as `EU` and `AS`, `NA` is a code, not a missing
+            // value.
             let is_code = |text: &String| {
                 text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_uppercase())
             };

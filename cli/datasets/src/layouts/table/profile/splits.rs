@@ -11,10 +11,11 @@ use convoy_data::images::sheet::column_name;
 
 use super::TableProfile;
 
-/// A column with more distinct values is not a split column.
+/// The maximum number of distinct values in a split column.
 const MAX_SUBSETS: usize = 8;
 
-/// A value for `data.labels.train_subset` or its like, and the split that it selects.
+/// A value for a key such as `data.labels.train_subset`, and the split that it selects. Alternative
+/// spellings are joined with `|`.
 type Subset = (String, SplitRole);
 
 impl TableProfile {
@@ -24,6 +25,8 @@ impl TableProfile {
             .find_map(|column| Some((column, self.subsets(column)?)))
     }
 
+    /// Returns the values of `column` that select each split, or `None` if it is not a split
+    /// column. It must yield a training split and at least one other.
     fn subsets(&self, column: &str) -> Option<Vec<Subset>> {
         let values = self.distinct(column);
         if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text))) {
@@ -44,6 +47,8 @@ impl TableProfile {
         };
         let mut roles = Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
         let are_mostly_splits = values.len() <= 2 * roles.len();
+        // If the column marks only test or validation rows, the rows without a value are for
+        // training.
         let marks_only_held_out = has_split_name(column)
             && roles.len() == values.len()
             && roles.iter().all(|(_, role)| !role.is_training());
