@@ -1,10 +1,10 @@
 //! An *allocation*: a temporary cluster of all nodes that run the same command, such as the tasks
 //! of a Slurm step, the pods of an indexed Job, or hosts reached by ssh.
 //!
-//! [`LaunchConfig`] defines how the nodes find each other. At the [`rendezvous`] each reports its
-//! resources, and one builds the [`roster`]. Each [`AllocationNode`] then starts an agent, and up
-//! to three start a coordinator. The first of these, the *founder*, creates the cluster and adds
-//! the others.
+//! [`LaunchConfig`] defines how the nodes find each other. At the [`rendezvous`], each node reports
+//! its resources, and one of them builds the [`roster`], which is the layout of the cluster. Each
+//! [`AllocationNode`] then starts an agent, and up to three also start a coordinator. The first of
+//! these, the *founder*, creates the cluster and adds the others.
 //!
 //! A *local run* (`convoy run --workers N`) is an allocation of one node that skips the rendezvous.
 //!

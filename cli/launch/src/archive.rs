@@ -60,7 +60,8 @@ impl Archive {
         Self::start(vec![read(work_dir, job)?], Some(work_dir)).await
     }
 
-    /// `work_dir` is where the runs have their work folders, unless they come from a bucket.
+    /// Starts a coordinator that serves `runs`. `work_dir` holds their work folders; it is `None`
+    /// for runs that come from a bucket.
     pub(crate) async fn start(runs: Vec<Backup>, work_dir: Option<&Path>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot create a temporary folder")?;
         let mut settings = CoordinatorSettings::embedded_reopened(data.path().join("log"));
@@ -113,7 +114,7 @@ pub(crate) async fn save(
     Ok(())
 }
 
-/// Records what [`spec_folder`] returns. `folder` is absolute.
+/// Saves the folder of the run's spec, which [`spec_folder`] reads back. `folder` is absolute.
 pub(crate) fn save_spec_folder(work_dir: &Path, job: &JobId, folder: &Path) -> anyhow::Result<()> {
     let path = relative_path(&work_dir.canonicalize()?, folder);
     let file = work_dir.join(job.as_str()).join(SPEC_FOLDER_FILE);

@@ -1,4 +1,8 @@
-//! Finds the jobs whose checkpoints are in a bucket, to show or to continue them. Requests block.
+//! Finds the jobs whose checkpoints are in an object storage bucket, in order to show or continue
+//! them. All requests are blocking.
+//!
+//! Each job has a folder in the bucket with its checkpoints and its *record*: its spec and history.
+//! A new job that continues from a record is the *successor* of the job that wrote it.
 
 mod lineage;
 
@@ -17,17 +21,19 @@ use convoy_coordinator::{Checkpoint, JobRecord, decode_record};
 pub use self::lineage::Lineage;
 use crate::archive::Archive;
 
-/// A job of which a bucket has a record.
+/// A job that has a record in a bucket.
 #[derive(Clone)]
 pub struct StoredJob {
     /// The job's folder in the bucket.
     folder: String,
     pub address: String,
-    /// Lists only complete checkpoints, with their addresses, and the inputs to take over.
+    /// The record lists only complete checkpoints, with their addresses, and the inputs (code,
+    /// weights and data) that a successor takes over.
     pub record: JobRecord,
 }
 
-/// The folder of a job in a bucket, in one listing with those of the other jobs of its name.
+/// The folder of a job in a bucket, listed together with the folders of other jobs of the same
+/// name.
 pub struct ListedJob {
     pub bucket: CheckpointBucket,
     /// The `name` of the spec.
@@ -39,12 +45,12 @@ pub struct ListedJob {
 /// A checkpoint that another job needs.
 pub struct NeededCheckpoint {
     pub step: u64,
-    /// The address of that job, if it has uploaded anything.
+    /// The address of the job that needs it, if that job has uploaded anything.
     pub successor: Option<String>,
 }
 
 impl ListedJob {
-    /// Resolves `s3://BUCKET/FOLDER/JOB`, with or without the token.
+    /// Resolves `s3://BUCKET/FOLDER/JOB`. `JOB` may omit the `.TOKEN` suffix of the folder's name.
     pub fn resolve(address: &str) -> anyhow::Result<Self> {
         let (root, last) = address
             .trim_end_matches('/')
@@ -88,7 +94,7 @@ impl ListedJob {
         jobs.pop().context("the job has not uploaded a checkpoint")
     }
 
-    /// The job that has come furthest, of this one and those that continue it or that it continues.
+    /// The job that has trained furthest, among this one, its predecessors and its successors.
     pub fn read_furthest(&self) -> anyhow::Result<StoredJob> {
         let own = self.read()?;
         let may_be_related = |other: &JobFolder| {
@@ -106,8 +112,8 @@ impl ListedJob {
         &self.folders
     }
 
-    /// A checkpoint that a successor of this job needs, and that no folder would have once those
-    /// with the addresses `removed` are gone.
+    /// Finds a checkpoint that a successor of this job needs, and that would be lost if the folders
+    /// at the addresses `removed` were deleted.
     pub fn checkpoint_needed_by_successor(
         &self,
         removed: &[String],
@@ -126,7 +132,7 @@ impl ListedJob {
         let remaining = Vec::from_iter(all.iter().filter(|other| {
             other.number(name).is_some() && !removed.contains(&bucket.address_of(&other.name))
         }));
-        // Jobs that continue one another have the same start. Without a record, none can be
+        // Jobs that continue one another have the same start time. A job without a record can't be
         // continued.
         let own_job = StoredJob::read(bucket, own, all).ok().flatten();
         let own_start = own_job.map(|job| job.record.began_unix_ms);
@@ -152,6 +158,8 @@ impl ListedJob {
                     }));
                 }
             }
+            // The successor no longer depends on this job once it has uploaded a checkpoint at or
+            // after the continued step, and either the inputs or its final model.
             has_successor_uploaded |= other.last_step().is_some_and(|last| last >= continued_step)
                 && (other.has_inputs_like(own) || other.has_final_model())
                 && own_start.is_none_or(|start| start == other_job.record.began_unix_ms);
@@ -214,8 +222,8 @@ fn locate_checkpoints(
     });
 }
 
-/// Whether `json` describes the same training as `spec`, wherever their inputs were uploaded and
-/// whatever credentials they have. Relative paths start from `folder`.
+/// Whether `json` describes the same training as `spec`, ignoring where their inputs were uploaded
+/// and which credentials they have. Relative paths are resolved against `folder`.
 #[must_use]
 pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
     let essence = |json: &str| {
@@ -223,7 +231,8 @@ pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
         spec.resolve_paths(folder);
         spec.env.clear();
         spec.inputs.clear();
-        // A submission pins the branch's current commit, which no checkpoint depends on any more.
+        // Compare only the Hub repository. Submitting pins the branch's current commit, but that no
+        // longer matters once the job has a checkpoint.
         if let Some(WeightsSource::Hub(address)) = &spec.model.init {
             let repository = address.file().ok()?.repository;
             spec.model.init = Some(WeightsSource::File(repository.into()));
@@ -277,8 +286,8 @@ impl StoredJob {
         let is_same = |job: &&Self| is_same_job(&job.record.spec_json, spec, folder);
         let same = jobs.iter().rfind(is_same).cloned().map(|job| {
             let mut job = job.furthest_among(jobs);
-            // The spec's own code and weights are used. Data that were listed anew would have the
-            // objects that were added since.
+            // Take over only the list of data files: the code and weights come from the new spec.
+            // Listing the data again would include objects that were added since.
             job.record.inputs.retain(|kind, _| *kind == InputKind::Data);
             job
         });
@@ -287,8 +296,9 @@ impl StoredJob {
         })
     }
 
-    /// The furthest job of the same training. `jobs` are sorted by [`stored_jobs`]. If it was lost
-    /// before it had uploaded some input, it gets that of a predecessor.
+    /// The job that has trained furthest among those that continue the same training. `jobs` must
+    /// be sorted by [`stored_jobs`]. If that job was lost before it uploaded one of its inputs, the
+    /// input is taken from a predecessor.
     fn furthest_among(self, mut jobs: Vec<Self>) -> Self {
         let began = self.record.began_unix_ms;
         jobs.retain(|job| began.is_some() && job.record.began_unix_ms == began);

@@ -18,7 +18,7 @@ pub use finding::{Finding, Severity};
 
 /// Space for a few checkpoints of a ResNet-50.
 const LOW_SPACE_BYTES: u64 = 1_000_000_000;
-/// One each for launching kernels, for NCCL and for loading data.
+/// A GPU needs one CPU each for launching kernels, for NCCL and for loading data.
 const MIN_CPUS_PER_GPU: u32 = 3;
 /// An estimate for CUDA's libraries, prefetched batches and the state copy made for a checkpoint.
 const MIN_BYTES_PER_GPU: u64 = 6_000_000_000;

@@ -1,8 +1,9 @@
 //! Lets commands reach a run of `convoy run` through its work folder while it is running.
 //!
-//! The run holds a lock on the file with its address, so the address of a killed run, whose port
-//! may belong to another run by now, is never used. Commands hold a lock on a second file, for
-//! which an ending run waits, so that they are not cut off in the middle of their work.
+//! The run holds a lock on the file that contains its address. Commands use the address only while
+//! that file is locked, because the port of a killed run may by now belong to another run. Each
+//! command also locks a second file. An ending run waits for that lock, so that commands are not
+//! cut off in the middle of their work.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{BufReader, Read};
@@ -21,7 +22,7 @@ use tokio::time::{sleep, timeout};
 // Both are hidden, because every other file in the coordinator's folder counts as part of its log.
 const ADDRESS_FILE: &str = ".address.json";
 const COMMANDS_LOCK_FILE: &str = ".commands.lock";
-/// Far more than the addresses of all coordinators and a path.
+/// The size limit of the address file, far more than the coordinators' addresses and a path need.
 const MAX_ADDRESS_BYTES: u64 = 64 << 10;
 /// How long an ending run waits for connected commands.
 const LINGER: Duration = Duration::from_secs(5);
@@ -69,7 +70,8 @@ impl PublishedRun {
         Ok(run)
     }
 
-    /// Sends new commands to the archive, and gives the connected ones time to finish.
+    /// Withdraws the address, so that new commands use the archive of ended runs instead. Then
+    /// gives connected commands time to finish.
     pub(crate) async fn close(self) {
         // A leftover file is harmless once it is unlocked.
         let _ = fs::remove_file(&self.path);
@@ -84,7 +86,7 @@ impl PublishedRun {
     }
 }
 
-/// A command's side: a client of a run, which waits a few seconds for this to be dropped.
+/// A command's side: a client of a run. An ending run waits a few seconds for this to be dropped.
 pub struct LiveRun {
     pub jobs: JobsClient,
     _lock: File,
@@ -93,7 +95,7 @@ pub struct LiveRun {
 impl LiveRun {
     /// `None` unless the run is running, and belongs to this user.
     pub fn connect(work_dir: &Path, job: &JobId) -> anyhow::Result<Option<Self>> {
-        // Lock first: a run that is still found after that will wait.
+        // Take the lock first: if the run is still found afterwards, it will wait for this command.
         let lock = File::open(path_of(work_dir, job, COMMANDS_LOCK_FILE)).ok();
         let lock = lock.filter(|lock| lock.try_lock_shared().is_ok());
         let Some((lock, file)) = lock.zip(open_address(work_dir, job)) else {

@@ -17,7 +17,8 @@ pub const DEFAULT_WORK_DIR: &str = ".convoy";
 /// Flags that select a cluster, shared by all commands that connect to one.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClusterFlags {
-    /// Addresses of coordinators, http://HOST:PORT, separated by commas; any of them will do.
+    /// Comma-separated coordinator addresses (http://HOST:PORT); any coordinator of the cluster
+    /// works.
     ///
     /// Defaults to the variable CONVOY_COORDINATORS, then to the default cluster in the
     /// configuration file, then to http://127.0.0.1:7700.
@@ -106,11 +107,11 @@ pub struct RendezvousFlags {
     /// Number of nodes that run this command, N or MIN:MAX.
     #[arg(long, value_name = "MIN:MAX", value_parser = node_range)]
     pub nnodes: Option<NodeRange>,
-    /// Rendezvous address: one of the nodes, the same on all of them. The default port is 29400.
-    /// All nodes also need the same --cluster-key.
+    /// Address (of one of the nodes) at which the nodes find each other. The default port is 29400.
+    /// All nodes need the same address and the same --cluster-key.
     #[arg(long, alias = "rdzv_endpoint", value_name = "HOST:PORT", value_parser = rendezvous_endpoint)]
     pub rdzv_endpoint: Option<String>,
-    /// Workers on this node; by default one for each GPU with --gpus, or else one.
+    /// Number of workers on this node; by default one per GPU with --gpus, or else one.
     #[arg(long, alias = "nproc_per_node", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub nproc_per_node: Option<u32>,
     /// Address or interface at which other nodes reach this one; by default the one on its route to

@@ -1,5 +1,6 @@
-//! Audits a job: checks in its ledger (the record of what each generation and epoch contributed)
-//! that every sample was trained on exactly once per epoch.
+//! Audits a job: checks that every sample was trained on exactly once per epoch. The evidence is
+//! the job's *ledger*, the coordinator's record of what each epoch and each *generation* (a fixed
+//! set of workers that train together) contributed.
 
 use anyhow::{Context, bail};
 use convoy_client::JobsClient;

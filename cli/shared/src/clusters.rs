@@ -24,7 +24,7 @@ const COORDINATORS_VARIABLE: &str = "CONVOY_COORDINATORS";
 const CLUSTER_VARIABLE: &str = "CONVOY_CLUSTER";
 const CLUSTER_KEY_VARIABLE: &str = "CONVOY_CLUSTER_KEY";
 
-/// Several times the longest token.
+/// The size limit of a token, several times that of the longest real one.
 pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// Lifetime of the certificate that a command issues to itself from a coordinator's credentials.
@@ -39,8 +39,8 @@ pub(crate) struct ClusterSelection {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Resolves the cluster and reads its credentials. `credentials_dir` is that of a coordinator, from
-/// `--credentials`.
+/// Resolves the cluster and reads its credentials. `credentials_dir` is a coordinator's credentials
+/// folder, from `--credentials`.
 ///
 /// # Errors
 /// If the selection is invalid, or the configuration file or the credentials can't be read.
@@ -79,7 +79,8 @@ pub(crate) fn endpoints(
         credentials
     };
     let endpoints = Endpoints::new(coordinators)?.with_credentials(credentials);
-    // A follower can forward a call with its token, but not with its client certificate.
+    // A follower can forward a call to the leader if it carries a token, but not if it is
+    // authenticated by a client certificate.
     Ok(if credentials_dir.is_some() {
         endpoints
     } else {
@@ -144,7 +145,8 @@ fn resolve_target(
             None => without_credentials(vec![DEFAULT_ADDRESS.parse()?]),
         },
     };
-    // A cluster that a flag names keeps its own key, even if the variable names another.
+    // If `--cluster` selected the cluster, its configured key takes precedence over the environment
+    // variable.
     target.cluster_key = match is_cluster_from_flag {
         true => flags.key.or(target.cluster_key).or(variables.key),
         false => flags.key.or(variables.key).or(target.cluster_key),

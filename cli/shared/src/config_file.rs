@@ -10,7 +10,7 @@ use convoy_client::CoordinatorAddress;
 use convoy_common::document::{self, Document};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 
-/// Far more than any configuration has.
+/// The size limit of a file, far more than any configuration needs.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// A configuration file in memory, until it is saved.

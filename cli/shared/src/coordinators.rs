@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use convoy_client::{ClientError, CoordinatorAddress, CoordinatorsClient};
 
-/// Coordinators are added one at a time, and several hosts may join at once.
+/// The cluster adds one coordinator at a time and rejects the others meanwhile, so a host that
+/// joins at the same time as others needs several attempts.
 const MAX_ADD_ATTEMPTS: u32 = 40;
 const ADD_RETRY_PERIOD: Duration = Duration::from_millis(250);
 

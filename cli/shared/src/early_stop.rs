@@ -9,7 +9,8 @@ use convoy_status::Evaluation;
 use crate::formatting::{count, printable};
 use crate::summary::{Outcome, summarise};
 
-/// For example, `stopped early: val_loss did not rise for 2 epochs`. `None` unless the job did.
+/// Returns a line such as `stopped early: val_loss did not fall for 2 epochs`, or `None` if the job
+/// did not stop early.
 #[must_use]
 pub fn reason(view: &v1::JobView) -> Option<String> {
     if view.state() != v1::JobState::Finished {
@@ -24,13 +25,14 @@ pub fn reason(view: &v1::JobView) -> Option<String> {
     let metric = printable(last.best_by.as_deref()?);
     let is_lowest_best = last.best_is.as_deref() == Some(BestIs::Lowest.name());
     let direction = if is_lowest_best { "fall" } else { "rise" };
-    // Of equal evaluations, any may be `best_step`, but only the first was an improvement.
+    // If several evaluations tie, `best_step` may be any of them, but only the first was an
+    // improvement. So count the epochs since the first.
     let best = evaluations
         .iter()
         .find(|entry| Some(entry.step) == view.best_step)?;
     let is_best = |entry: &Evaluation| ranked_value(entry) == ranked_value(best);
     let period = match evaluations.len() - 1 - evaluations.iter().position(is_best)? {
-        // The best epoch of a fork may be one of its parent's.
+        // This can happen in a forked job, whose best epoch may belong to its parent.
         0 => "any further".to_owned(),
         epochs => format!("for {}", count(epochs as u64, "epoch")),
     };
@@ -39,6 +41,8 @@ pub fn reason(view: &v1::JobView) -> Option<String> {
     ))
 }
 
+/// The value by which evaluations are ranked: the first metric, on the validation split if there is
+/// one.
 fn ranked_value(evaluation: &Evaluation) -> Option<f64> {
     let metric = evaluation.results.first()?;
     metric.validation.or(metric.test)

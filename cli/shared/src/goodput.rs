@@ -30,8 +30,8 @@ pub fn from_status(reported: convoy_status::Goodput) -> Goodput {
     }
 }
 
-/// `95.0% of 1 min 05 s: steps 95.0%, missing workers 1.2%, evaluation 3.8%`; none before the
-/// first step.
+/// Formats a line such as `95.0% of 1 min 05 s: steps 95.0%, missing workers 1.2%, evaluation
+/// 3.8%`. Returns `None` before the first step.
 pub fn line(goodput: &Goodput) -> Option<String> {
     let wall = goodput.wall_seconds;
     let full_speed = goodput.share? * wall;

@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use crate::failure::UsageError;
 
-/// Reserved for documentation (RFC 5737), so that only the default route leads there.
+/// An address that is reserved for documentation (RFC 5737), so only the default route leads to it.
 const ROUTE_PROBE_TARGET: (&str, u16) = ("192.0.2.1", 9);
 
 /// Returns the host name without its domain.

@@ -92,13 +92,14 @@ impl InputUploader<'_> {
         if let Some(name) = spec.environment_name() {
             self.warn_if_unknown(name).await?;
         }
-        // A fork already has its parent's code.
+        // A fork (a job that starts from another job's checkpoint) already has its parent's code.
         let has_new_code = spec.has_code() && !spec.inputs.contains_key(&InputKind::Network);
         let code = has_new_code
             .then(|| copy_code(spec, self.folder, self.print_line))
             .transpose()?;
         let (code, _code_store) = code.unzip();
-        // The same key chooses the same nodes, which have most of the files from earlier uploads.
+        // This key selects the nodes to upload to. It is stable, so that later submissions choose
+        // the nodes that already have most of the files.
         let key = match &data {
             Some(data) => data.origin().key(),
             None => digest_of(self.folder.as_os_str().as_encoded_bytes()),
@@ -278,7 +279,8 @@ impl Submission<'_> {
             // Only if all nodes can be queried: one with an older agent may have the files.
             (Some(_), None) if self.nodes.all_support_queries() => return true,
             (Some((node, reply)), Some(path)) => self.print_line(&format!(
-                "warning: cannot find the {kind}: there is no {} on this machine, and on node {} {}",
+                "warning: cannot find the {kind}: there is no {} on this machine, and on node {} \
+                 {}",
                 path.display(),
                 node.node(),
                 reply.missing
@@ -376,8 +378,8 @@ impl Submission<'_> {
         upload_result.with_context(|| format!("the {noun} could not be uploaded"))
     }
 
-    /// Sends all but the last input again if needed: it may since have been evicted, or lost with a
-    /// node.
+    /// Sends every input except the last again if needed. While later inputs were uploaded, an
+    /// earlier one may have been evicted, or lost with its node.
     async fn verify_earlier_uploads(&mut self) -> anyhow::Result<()> {
         let mut earlier = std::mem::take(&mut self.uploaded);
         earlier.pop();

@@ -1,4 +1,5 @@
-//! Handles Ctrl-C, SIGTERM, SIGHUP and spot notices in `convoy` commands.
+//! Handles Ctrl-C, SIGTERM, SIGHUP and spot notices in `convoy` commands. A *spot notice* is a
+//! cloud provider's warning that it is about to reclaim the machine.
 
 use std::future::pending;
 use std::sync::Once;
@@ -22,7 +23,7 @@ pub(crate) fn before_signal_exit(explain: fn(Interrupt)) {
             request.signal.terminate_process();
         }
     };
-    // Without a listener, only the explanation is lost.
+    // Ignore a failure to listen: the signal still ends the process, just without an explanation.
     LISTENER.call_once(|| drop(listen_for_shutdown(on_signal)));
 }
 
@@ -37,7 +38,7 @@ pub enum Interrupt {
     HangUp,
     /// The run has reached `--pause-after-epoch`.
     Planned,
-    /// The cloud of `--spot` has given notice.
+    /// The cloud provider named by `--spot` is about to reclaim this machine.
     SpotNotice,
 }
 
@@ -86,7 +87,8 @@ enum Request {
     SpotNotice,
 }
 
-/// Decides which requests count, since a second interrupt makes a run stop without saving.
+/// Filters out duplicate requests. This matters because a second interrupt stops a run without
+/// saving.
 #[derive(Default)]
 struct History {
     debouncer: SignalDebouncer,
@@ -128,8 +130,8 @@ impl Interrupts {
         pending().await
     }
 
-    /// Like [`Self::next`], for a run that is already saving or uploading its job. A notice or a
-    /// first SIGTERM asks for just that, and so does not end it. Cancel safe.
+    /// Like [`Self::next`], for a run that is already saving or uploading its job. A spot notice or
+    /// a first SIGTERM only asks the run to save, so both are skipped. Cancel safe.
     pub async fn next_while_saving(&mut self) -> Interrupt {
         loop {
             let is_first_signal = !self.history.has_signal;
@@ -144,7 +146,8 @@ impl Interrupts {
 }
 
 impl History {
-    /// A notice and the signals of the machine's shutdown count as one, in either order.
+    /// Returns the interrupt for `request`, unless it is a duplicate. A spot notice and the signals
+    /// from the machine's shutdown count as one interrupt, in either order.
     fn record(&mut self, request: Request) -> Option<Interrupt> {
         let Request::Signal(request) = request else {
             self.has_notice = true;

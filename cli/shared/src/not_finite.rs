@@ -1,10 +1,11 @@
-//! Warnings about steps that were skipped because they were not finite.
+//! Warnings about training steps that were skipped because they produced NaN or infinite values.
 
 use convoy_proto::v1;
 
 use crate::formatting::{count, grouped, one_line};
 
-/// A line for each different problem. Only bad samples differ within one cause, layer and line.
+/// Returns one line per distinct problem. Steps with the same cause, layer and source line count as
+/// one problem, unless they are caused by different bad samples.
 #[must_use]
 pub fn warnings(steps: &[v1::NotFiniteStep]) -> Vec<String> {
     let is_alike = |one: &v1::NotFiniteStep, other: &v1::NotFiniteStep| {
@@ -18,8 +19,8 @@ pub fn warnings(steps: &[v1::NotFiniteStep]) -> Vec<String> {
     Vec::from_iter(new.map(|(_, step)| format!("warning: {}", one_line(&step.text))))
 }
 
-/// The lines for the end of a job, which succeeds despite skipped steps but may have learned
-/// nothing.
+/// The warnings to print when a job ends. A job with skipped steps still succeeds, but it may have
+/// learned nothing.
 #[must_use]
 pub fn final_warnings(view: &v1::JobView) -> Vec<String> {
     let explained = warnings(&view.not_finite_steps);

@@ -24,7 +24,7 @@ pub struct Login<'a> {
     pub cluster_key: Option<&'a Path>,
 }
 
-/// Where a login was stored. Displays as a hint that completes a message to the user.
+/// Where a login was stored. Its `Display` output is a hint to append to a message for the user.
 #[derive(Debug)]
 pub struct SavedLogin {
     name: String,
@@ -82,7 +82,8 @@ pub fn save(login: &Login<'_>) -> anyhow::Result<SavedLogin> {
     })
 }
 
-/// Replaces an address in the logins to the cluster with this certificate authority.
+/// Replaces a coordinator's address in the saved logins for the cluster whose certificate authority
+/// has this fingerprint.
 ///
 /// # Errors
 /// If the configuration can't be read or written.

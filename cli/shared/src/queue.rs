@@ -24,7 +24,7 @@ pub fn workers(job: &JobSummary) -> String {
     )
 }
 
-/// `in 12 min`, if that is known.
+/// Formats the time until a queued job is expected to start, such as `in 12 min`, if it is known.
 pub fn expected_start(scheduling: &Scheduling, now_unix_ms: u64) -> Option<String> {
     let start = scheduling.expected_start_unix_ms?;
     Some(format!("in {}", age(now_unix_ms, start)))

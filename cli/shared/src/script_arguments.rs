@@ -104,6 +104,7 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         return Ok(());
     };
     let flag = option.flag.to_owned();
+    // Match on the current `=` value, the option's number of words, and the new value.
     let replacement = match (option.joined_value, option.words.len(), value) {
         (_, _, "") | (None, 1, "false") => Vec::new(),
         (Some(_), _, _) => vec![format!("{flag}={value}")],

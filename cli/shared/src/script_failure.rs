@@ -1,4 +1,5 @@
-//! Says how to debug and continue a job that an exception or a hang of its script has ended.
+//! Tells the user how to debug and continue a job that failed because its script raised an
+//! exception or hung.
 
 use convoy_common::script_failure::{EXCEPTION_MARKER, FailedStep, HANG_MARKER};
 use convoy_common::spec::JobSpec;
@@ -6,7 +7,9 @@ use convoy_proto::v1;
 
 use crate::formatting::printable;
 
-/// `is_local` is true for a job of `convoy run`, whose forks take its folder as it is then.
+/// Returns the hint, or `None` if the job did not fail in this way. `is_local` is true for a job of
+/// `convoy run`. Forking such a job uses the current contents of its folder, so `--code` is not
+/// needed.
 #[must_use]
 pub fn hint(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Option<String> {
     spec.python.as_ref()?;

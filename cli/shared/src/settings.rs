@@ -96,7 +96,8 @@ impl Setting {
         let word = |value: &Value| value.as_str().map(str::to_owned);
         let words: Option<Vec<String>> = list.into_iter().flatten().map(word).collect();
         let mut words = words.ok_or("every item of python.arguments must be a quoted string")?;
-        // Hydra's names have dots.
+        // Rejoin the parts after `python.arguments`: option names of the Hydra library contain
+        // dots.
         let parts = self.tables.iter().chain([&self.name]).skip(2);
         let name = Vec::from_iter(parts.map(Key::get)).join(".");
         let quoted = self.value.parse::<Value>().ok();
@@ -139,7 +140,7 @@ pub struct SparesFlag {
 }
 
 impl SparesFlag {
-    /// The flag's setting comes last, so that it wins.
+    /// Returns `settings` plus this flag's setting, which comes last so that it takes precedence.
     #[must_use]
     pub fn added_to(&self, settings: &[Setting]) -> Vec<Setting> {
         let setting = self.spares.map(|spares| Setting {
@@ -179,7 +180,8 @@ fn apply_all(settings: &[Setting], document: &mut DocumentMut) -> Result<(), Usa
     remove_overridden_epochs(settings, document)
 }
 
-/// `training.steps` overrides `training.epochs`, so the latter can't be set beside it.
+/// Removes `training.epochs` if `training.steps` is set, since that overrides it. Fails if the user
+/// set the epochs with `--set`, which would have no effect.
 fn remove_overridden_epochs(
     settings: &[Setting],
     document: &mut DocumentMut,
@@ -202,7 +204,8 @@ fn remove_overridden_epochs(
     Ok(())
 }
 
-/// Whether a spec has this key after `settings`. A parsed spec can't tell that from its default.
+/// Whether the spec text sets this key once `settings` are applied. A parsed spec can't show that,
+/// because a missing key gets its default.
 #[must_use]
 pub fn has_key(text: &str, settings: &[Setting], table: &str, key: &str) -> bool {
     let edited = edited_text(text, settings).unwrap_or_default();

@@ -35,7 +35,7 @@ pub struct Workload {
     pub model: ModelSpec,
     /// See [`uses_batch_statistics`].
     pub uses_batch_statistics: bool,
-    /// Names of the classes, if the data name any.
+    /// Names of the classes, if the data has any.
     pub class_names: Vec<String>,
     /// Equal for datasets with the same samples and labels.
     pub fingerprint: convoy_data::Fingerprint,
@@ -126,14 +126,15 @@ pub fn open_data(source: &Files, data: &DataSpec, model: &ModelSpec) -> anyhow::
     })?)
 }
 
-/// The source from which to check the data of `spec`. Indexes them if they are streamed.
+/// The source from which to check the data of `spec`. Streamed data is indexed first.
 pub fn data_source(spec: &JobSpec) -> anyhow::Result<Files> {
     Ok(with_files(&Files::default(), |disk| {
         disk.for_checking(spec)
     })?)
 }
 
-/// Calls `read` with `source` if that streams, or else with a progress bar for any downloads.
+/// Calls `read` with `source` if that streams its data. Otherwise `read` gets a source that shows a
+/// progress bar for any downloads.
 pub fn with_files<T>(source: &Files, read: impl FnOnce(&Files) -> T) -> T {
     if source.is_streamed() {
         return read(source);
@@ -225,7 +226,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
         .chain(splits.validation.iter().map(|split| ("validation", split)));
     let mut classes = splits.train.classes();
     if source.is_sampled() && spec.model.classes.is_none() {
-        // The other shards may have the classes that the spec expects.
+        // Only some shards were read, so assume that the others have the remaining classes.
         let outputs = file.as_ref().map_or(0, |file| file.network.classes);
         classes = classes
             .max(outputs)

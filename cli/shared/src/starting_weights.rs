@@ -196,7 +196,8 @@ fn check_init(
     )))
 }
 
-/// Infinity and NaN have all exponent bits set, and the exponent is in a value's last two bytes.
+/// Whether all values are finite. Infinity and NaN have all exponent bits set, and the exponent is
+/// in the last two bytes of a little-endian value.
 fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
     let exponent_mask = match dtype {
         Dtype::F16 => 0x7c00,

@@ -1,4 +1,8 @@
 //! Describes how a job will stream its data, and warns if it would train slowly or badly.
+//!
+//! Streamed data is fetched and cached in *blocks*. Each *data shard* (one part of every batch)
+//! shuffles a *window* of several blocks at a time. A *lazy index* lets training start without
+//! listing all samples first.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +12,22 @@ use convoy_data::{Dataset, Splits, TaskDataset};
 
 use crate::formatting::{count, grouped, size};
 
-/// With fewer blocks of one class each, the batches of a window are far from a random sample.
+/// If data is sorted by class, a window needs this many blocks. With fewer, its batches are far
+/// from a random sample.
 const MIN_SORTED_BLOCKS: u64 = 32;
 const MB: u64 = 1_000_000;
-/// Measured for tar shards. A row of a Parquet file takes more.
+/// The memory needed to list one sample, as measured for tar shards. A Parquet row takes more.
 const LISTED_SAMPLE_BYTES: u64 = 187;
-/// A full index of more samples takes over ten seconds to load, and to copy to each node.
+/// From this many samples, a lazy index is advised: a full one takes over ten seconds to load and
+/// to copy to each node.
 const MIN_LAZY_INDEX_SAMPLES: u64 = 2_000_000;
+/// A sample list that needs more memory than this gets a warning.
 const MAX_LIST_BYTES: u64 = 1_000 * MB;
-/// The Hub allows a free account 5,000 in five minutes (its page "Hub Rate limits").
+/// The Hugging Face Hub allows a free account 5,000 file requests in five minutes (see its page
+/// "Hub Rate limits").
 const HUB_RESOLVES_PER_HOUR: u64 = 60_000;
 
-/// What `run` and `submit` can say about streamed data without opening them.
+/// The lines that `run` and `submit` can print about streamed data without opening it.
 #[must_use]
 pub fn announcement(spec: &JobSpec) -> Vec<String> {
     let Some(sizes) = spec.streaming() else {
@@ -33,7 +41,7 @@ pub fn announcement(spec: &JobSpec) -> Vec<String> {
     [line].into_iter().chain(warning).collect()
 }
 
-/// A line about the shuffle window, and the warnings. `None` unless the data are streamed.
+/// Returns a line about the shuffle window, and any warnings. `None` unless the data is streamed.
 #[must_use]
 pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> {
     let train = splits.train.as_streamed()?;
@@ -132,7 +140,8 @@ fn is_on_hub(spec: &JobSpec) -> bool {
     })
 }
 
-/// Each node asks the Hub for a link to each file that it reads, and a link lasts an hour.
+/// Compares the job's requests with the Hub's rate limit. Each node asks the Hub for a link to each
+/// file that it reads, and a link lasts an hour.
 fn hub_estimate(files: u64, max_workers: u32) -> String {
     let max_nodes = HUB_RESOLVES_PER_HOUR / files.max(1);
     let estimate = format!(
@@ -149,7 +158,8 @@ fn hub_estimate(files: u64, max_workers: u32) -> String {
     )
 }
 
-/// One node may have all data shards, from the start or after the others are lost.
+/// Warns if a node's cache can't hold the windows of all data shards. One node may have to train
+/// all of them, from the start or after the other nodes are lost.
 fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
     let (cache, shards) = (
         spec.streaming()?.cache_bytes(),
@@ -166,7 +176,9 @@ fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
     })
 }
 
-/// A held-out share has samples in nearly every block that can only be fetched whole.
+/// Warns if a split that is held out from the training files (such as by `data.test_share`) is
+/// spread over most blocks. Blocks can only be fetched whole, so each evaluation then downloads
+/// most of the data.
 fn share_warning(
     spec: &JobSpec,
     name: &str,
@@ -211,6 +223,8 @@ fn is_sorted_by_class(split: &dyn Dataset, blocks: &Blocks) -> bool {
     let by_chance = equal / all;
     let in_blocks = (0..blocks.count()).map(|block| count_pairs(blocks.samples(block)));
     let (equal, all) = in_blocks.fold((0.0, 0.0), |sum, pairs| (sum.0 + pairs.0, sum.1 + pairs.1));
+    // The rate within blocks must be twice that by chance, or halfway from it to 1 if that is
+    // lower.
     equal > all * f64::min(2.0 * by_chance, by_chance.midpoint(1.0))
 }
 

@@ -17,7 +17,8 @@ use crate::goodput::goodput;
 
 pub use format::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 
-/// More than a summary needs with the maximum number of workers and the longest log paths.
+/// The largest file that may be a summary. It allows for the maximum number of workers with the
+/// longest log paths.
 const MAX_SUMMARY_BYTES: u64 = 4 << 20;
 
 /// Summarises the last view of a job that has ended or was abandoned.
@@ -41,7 +42,7 @@ pub fn summarise(
         .max(checkpoint_step);
     let mut workers: Vec<_> = view.workers.iter().collect();
     workers.sort_by_key(|worker| worker.worker_id);
-    // Workers without shards were lost or have left.
+    // Count only workers that have data shards; the others were lost, have left, or are spares.
     let members = workers.iter().filter(|worker| !worker.shards.is_empty());
     let not_finite_steps = view.not_finite_steps.iter().cloned();
     RunSummary {
@@ -103,7 +104,8 @@ pub fn completed_epochs(steps: u64, progress: &v1::Progress) -> u32 {
     let total = u128::from(progress.steps);
     let is_reported = progress.position.is_some_and(|at| at.step == steps);
     if is_reported && !scaled.is_multiple_of(total) {
-        // The share of the steps is too high if the last epoch is shorter than the others.
+        // Use the reported epoch: an estimate from the fraction of steps is too high if the last
+        // epoch is shorter than the others.
         return progress.epoch;
     }
     u32::try_from(scaled / total)

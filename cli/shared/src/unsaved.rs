@@ -1,4 +1,5 @@
-//! Says how much work a total loss would cost a job.
+//! Formats a job's *unsaved work*: the training that would have to be repeated if all its workers
+//! or machines were lost now.
 
 use std::time::Duration;
 
@@ -6,10 +7,11 @@ use convoy_status::UnsavedWork;
 
 use crate::formatting::{count, duration, grouped};
 
-/// Less would only clutter a progress line.
+/// Shorter times are left out of the progress line, where they would only be clutter.
 const MIN_NOTABLE: Duration = Duration::from_secs(60);
 
-/// `losing all machines now would cost 120 steps (3 min 20 s), back to step 400`
+/// Formats a sentence such as `losing all machines now would cost 120 steps (3 min 20 s), back to
+/// step 400`.
 #[must_use]
 pub fn sentence(work: UnsavedWork) -> String {
     let lost = if work.needs_upload {
@@ -26,14 +28,15 @@ pub fn sentence(work: UnsavedWork) -> String {
     format!("losing all {lost} now would cost {steps}{time}, back to step {saved}")
 }
 
-/// `3 min 20 s unsaved`, for a progress line.
+/// Formats a note for a progress line, such as `3 min 20 s unsaved`.
 #[must_use]
 pub fn note(work: UnsavedWork) -> Option<String> {
     let time = time(work).filter(|time| *time >= MIN_NOTABLE)?;
     Some(format!("{} unsaved", duration(time)))
 }
 
-/// `3 min 20 s`, or the steps while their time is unknown, for a table.
+/// Formats a table cell: a time such as `3 min 20 s`, or the number of steps if the time is
+/// unknown.
 #[must_use]
 pub fn amount(work: UnsavedWork) -> String {
     time(work).map_or_else(|| count(work.steps, "step"), duration)

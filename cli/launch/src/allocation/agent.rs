@@ -1,4 +1,4 @@
-//! Runs the agent of an allocation's node, a child process that in turn spawns the workers.
+//! Runs the *agent* of one node of a `convoy run`: a child process that in turn spawns the workers.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use super::log_tail::last_lines;
 
-/// Longer than the few seconds that the agent gives its workers to exit.
+/// How long the agent may take to stop. This is longer than the few seconds that it gives its
+/// workers to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running agent. The kernel terminates it if this process exits for any reason.
@@ -24,8 +25,8 @@ pub struct LocalAgent {
 }
 
 impl LocalAgent {
-    /// Appends the agent's output to `log`, whose folder must exist. Removes the folder with its
-    /// `credentials` when it exits.
+    /// Starts the agent and appends its output to `log`, whose folder must exist. The temporary
+    /// `credentials` folder is removed when the agent exits.
     pub(super) fn start(
         mut command: Command,
         log: PathBuf,

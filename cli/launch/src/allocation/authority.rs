@@ -1,6 +1,7 @@
-//! The certificate authority of one launch. The rendezvous host generates it and sends it to all
-//! nodes, each of which then issues its own certificates. That gives a node no rights beyond those
-//! of the cluster key, which it has proven.
+//! The TLS certificate authority of one *launch* (one start or resume of a multi-node run). The
+//! node that hosts the rendezvous generates the authority and sends it to all nodes, which then
+//! issue their own certificates. This gives a node no extra rights, because it has already proven
+//! that it has the cluster key.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use convoy_common::ids::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tempfile::TempDir;
 
-/// Longer than any launch, so that nothing is renewed. Nothing trusts them after the launch.
+/// Ten years: longer than any launch, so certificates never need renewing. Nothing trusts them
+/// after the launch has ended.
 const CERTIFICATE_LIFETIME_S: u64 = 3_650 * 86_400;
 
 #[derive(Clone, Debug)]
@@ -24,7 +26,7 @@ impl LaunchAuthority {
         ))
     }
 
-    /// For a coordinator, and for this process's own calls.
+    /// Creates the TLS identity for this node's coordinator and for this process's own requests.
     pub(super) fn identity(&self, host: &str) -> anyhow::Result<Identity> {
         let authority = self.0.clone();
         Ok(Identity::coordinator(
@@ -34,13 +36,13 @@ impl LaunchAuthority {
         )?)
     }
 
-    /// Writes an agent's credentials into a temporary folder, which is removed when dropped. It
-    /// lies in `fallback` if the system's temporary folder is not writable.
+    /// Writes an agent's credentials into a temporary folder, which is removed when dropped. The
+    /// folder is created in `fallback` if the system's temporary folder is not writable.
     pub(super) fn certify_node(&self, node: &NodeId, fallback: &Path) -> anyhow::Result<TempDir> {
         let prefix = ".convoy-credentials-";
         let folder = TempDir::with_prefix(prefix)
             .or_else(|_| TempDir::with_prefix_in(prefix, fallback))
-            .context("cannot create a folder for the agent's certificate: set TMPDIR")?;
+            .context("cannot create a folder for the agent's certificate: set TMPDIR to a writable folder")?;
         let (key, lifetime_s) = (generate_key()?, CERTIFICATE_LIFETIME_S);
         let chain = (self.0).certify_node(node, 0, key.public_key_raw(), lifetime_s)?;
         Identity::write_node(folder.path(), &key, &chain, lifetime_s)?;

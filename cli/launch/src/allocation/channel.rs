@@ -1,5 +1,6 @@
-//! A rendezvous connection between the nodes of an allocation: one JSON message each way, over TLS
-//! in which both ends prove the cluster key. Without a key, both must be of one Unix user.
+//! A connection over which the nodes of a multi-node run meet (the *rendezvous*). It carries one
+//! JSON message in each direction, over TLS in which both ends prove that they have the cluster
+//! key. Without a key, both ends must belong to the same Unix user.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use tokio::net::TcpStream;
 /// Increment the digit when the message format changes.
 const MAGIC: &[u8; 8] = b"convoyR3";
 
-/// Enough for all GPU identifiers of a node, or for a long error.
+/// The message size limit. It is enough for all GPU identifiers of a node, or for a long error.
 const MAX_MESSAGE_BYTES: u32 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,14 +52,16 @@ impl Channel {
         if magic != *MAGIC {
             return Err(ChannelError::ProtocolMismatch);
         }
-        // Both check before the handshake, after which a dialer may send and close at once. For a
-        // host on another machine, `Access::check_listen` gives the dialer a better error.
+        // Both ends check the peer's user before the handshake, because afterwards the dialer may
+        // send its message and close at once. The dialer ignores a failed check of a peer on
+        // another machine, since `Access::check_listen` gives a better error for that case.
         let user_check = check_user(&stream, access).await;
         let is_loopback = stream.peer_addr()?.ip().to_canonical().is_loopback();
         let deferred_check = match (role, user_check) {
             (Role::Dialer, Err(error)) if is_loopback => return Err(error),
             (Role::Dialer, _) => Ok(()),
-            // The connection stays open until the dialer has checked too, and can name the cause.
+            // The listener delays its error until after the handshake, so that the dialer can run
+            // its own check and report the cause.
             (Role::Listener, result) => result,
         };
         // A run without a cluster key uses a fixed one, which anyone can know.
@@ -114,7 +117,7 @@ async fn check_user(stream: &TcpStream, access: &Access) -> Result<(), ChannelEr
     }
     check_owner(stream).await.map_err(|error| match error {
         NotOwner::OtherUser { peer, .. } => ChannelError::OtherUser(peer),
-        // The peer may just have ended, so this is worth another attempt.
+        // The peer may just have exited, so return an I/O error, which the caller retries.
         NotOwner::Unknown(_) => io::Error::other(error).into(),
     })
 }

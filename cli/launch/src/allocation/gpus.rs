@@ -1,4 +1,4 @@
-//! Finds the GPUs that this node of an allocation may use, through NVML and `CUDA_VISIBLE_DEVICES`.
+//! Finds the GPUs that this node of a run may use, through NVML and `CUDA_VISIBLE_DEVICES`.
 
 use anyhow::{Context, ensure};
 use convoy_common::limits::MAX_SLOTS;
@@ -9,9 +9,10 @@ pub(super) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 
 #[derive(Clone, Debug)]
 pub(super) struct Gpu {
-    /// As `CUDA_VISIBLE_DEVICES` names it in this process.
+    /// The index or UUID that selects this GPU in this process's `CUDA_VISIBLE_DEVICES`.
     pub(super) name: String,
-    /// Identical in all processes, even if cgroups show each task its own GPU as number 0.
+    /// The UUID is the same in all processes, even if cgroups show each task its own GPU as number
+    /// 0.
     pub(super) uuid: String,
 }
 

@@ -12,7 +12,8 @@ use convoy_cli::failure::UsageError;
 use super::gpus;
 use super::slurm::{SlurmStep, StepFiles};
 
-/// Where this is false, a run would refuse its own connections. Warns once.
+/// Whether this system can tell which Unix user owns a connection. If not, a run that admits only
+/// its owner would refuse its own connections, so that restriction is dropped with one warning.
 static CAN_RECOGNISE_OWNER: LazyLock<bool> = LazyLock::new(|| {
     let probe = probe_owner_lookup().inspect_err(|error| {
         convoy_output::eprint_line(format_args!(
@@ -52,7 +53,7 @@ pub struct LaunchConfig {
     /// An absolute path.
     pub(crate) key_file: Option<PathBuf>,
     pub(super) rendezvous_point: RendezvousPoint,
-    /// The slots of this node; by default one for each GPU, or else one.
+    /// The number of worker slots on this node. The default is one per GPU, or one without GPUs.
     pub(crate) slots: Option<u32>,
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
@@ -69,7 +70,7 @@ impl LaunchConfig {
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
             return match flags.rendezvous.is_given() {
                 true => Err(UsageError(
-                    "add --nnodes, with the number of nodes that run this command".to_owned(),
+                    "multi-node options need --nnodes: add --nnodes, with the number of nodes that run this command".to_owned(),
                 )
                 .into()),
                 false => Ok(None),
@@ -141,7 +142,7 @@ impl LaunchConfig {
         matches!(self.rendezvous_point, RendezvousPoint::Endpoint(_))
     }
 
-    /// Whether the nodes encrypt their connections. That takes a secret which they share.
+    /// Whether the nodes encrypt their connections, which requires a shared cluster key.
     pub(super) fn uses_tls(&self) -> bool {
         self.key_file.is_some() && !matches!(self.rendezvous_point, RendezvousPoint::SingleNode)
     }

@@ -1,5 +1,7 @@
-//! Runs one node of an allocation: its agent, and possibly a coordinator. The node with
-//! the first coordinator is the *founder*.
+//! Runs one node of an *allocation*, the temporary cluster of the nodes that run the same command.
+//! Each node has an agent, which starts workers, and may have a coordinator. The node with the
+//! first coordinator is the *founder*. Each start or resume of a run is a *launch*, and the
+//! *roster* lists its coordinators.
 
 mod founder;
 mod startup;
@@ -24,7 +26,7 @@ use crate::live::PublishedRun;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long coordinators keep serving so that other nodes learn that the run has ended.
 const LINGER: Duration = Duration::from_secs(15);
-/// For queries that are retried or optional.
+/// The timeout of queries that are retried or optional.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that has been silent for longer is about to be declared lost.
 const MAX_SILENCE_MS: u64 = 2_500;
@@ -39,7 +41,8 @@ pub struct NodePaths<'a> {
     pub input_dir: Option<PathBuf>,
     /// The Python for a job with a script.
     pub python: Option<&'a Path>,
-    /// The environment that the spec names. A run has no admin, so `python` stands for it.
+    /// The name of the Python environment that the spec asks for. A run has no admin to define
+    /// named environments, so `python` is used under that name.
     pub environment: Option<&'a str>,
     pub logs: PathBuf,
     pub replicas: ReplicaFolders,
@@ -65,7 +68,7 @@ impl AllocationNode {
         &self.admission.roster
     }
 
-    /// Differs between the launches of a run.
+    /// An id that is different for each launch of a run.
     pub(crate) fn launch_id(&self) -> String {
         format!("{:016x}", self.roster().cluster)
     }
@@ -98,7 +101,7 @@ impl AllocationNode {
     /// Saves the job's progress, which determines the founder of the next launch.
     pub(crate) fn record_step(&self, step: u64) {
         if let Some(index) = self.admission.coordinator_index() {
-            // A full disk is reported by the coordinator.
+            // Ignore a write error; the coordinator itself reports a full disk.
             let _ = self
                 .replicas
                 .record_step(self.roster().launch, index as u64 + 1, step);
@@ -152,8 +155,9 @@ impl AllocationNode {
             .any(|node| node.node_id == self.name().as_str() && node.is_drained)
     }
 
-    /// Drains this node and returns whether the others can continue without it. The check follows
-    /// the commit of the drain, so if several nodes leave at once, the last sees all their drains.
+    /// Drains this node (asks the cluster to move work off it), and returns whether the others can
+    /// continue without it. The check runs after the drain is committed, so if several nodes leave
+    /// at once, the last one sees all their drains.
     pub(crate) async fn try_to_leave(&self, reason: &str) -> anyhow::Result<bool> {
         // Slurm signals all tasks at once, so none would remain. A run with a fixed number of nodes
         // has none to spare.

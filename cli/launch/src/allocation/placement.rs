@@ -50,8 +50,9 @@ pub(super) fn assess(
     checks::merge(all_findings)
 }
 
-/// NCCL chooses peer-to-peer access even to a GPU that a cgroup hides, and then fails
-/// (NVIDIA/nccl#1066). It never does between MIG slices.
+/// Checks that the tasks of a host can access each other's GPUs. NCCL chooses peer-to-peer access
+/// even to a GPU that a cgroup hides, and then fails (NVIDIA/nccl#1066). MIG slices are exempt,
+/// because NCCL never uses peer-to-peer access between them.
 fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Option<Finding> {
     let accessible = resources.accessible_gpus.as_ref()?;
     let is_accessible = |gpu: &str| accessible.iter().any(|uuid| uuid.starts_with(gpu));
@@ -62,7 +63,7 @@ fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Opti
             "tasks on the same node can access each other's GPUs",
         ));
     }
-    let message = "tasks of one node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
+    let message = "tasks on the same node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
     let hint = "replace --gpus-per-task with --ntasks-per-node=1 --gpus-per-node=N, or add --gpu-bind=none or (since Slurm 23.11) --gres-flags=allow-task-sharing";
     Some(Finding::new("binding", message).problem(hint))
 }
@@ -86,9 +87,9 @@ fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
         .values()
         .find(|name| name.starts_with("ib"))
     {
-        Some(infiniband) if !is_chosen && !name.starts_with("ib") => {
-            finding.note(&format!("InfiniBand is up: add --local-addr {infiniband}"))
-        }
+        Some(infiniband) if !is_chosen && !name.starts_with("ib") => finding.note(&format!(
+            "InfiniBand is up: add --local-addr {infiniband} to use it"
+        )),
         _ => finding,
     }
 }

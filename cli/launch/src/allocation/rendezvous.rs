@@ -51,7 +51,8 @@ pub struct JoinProposal {
     pub work_hash: String,
     /// A hash of the data, which must also match.
     pub(crate) data_hash: String,
-    /// A hash of a script's modules. It must match at a job's start, when any node may pin them.
+    /// A hash of a script's modules. It must match on all nodes when a job starts, because any
+    /// node's copy may become the job's saved code.
     pub(crate) code_hash: Option<convoy_inputs::Digest>,
     pub(crate) history: RunHistory,
     /// Why this node can't participate. It still connects, so that the others don't wait for it.
@@ -91,11 +92,13 @@ pub enum RendezvousOutcome {
 pub struct Admission {
     pub(crate) roster: Roster,
     pub(super) assignment: NodeAssignment,
-    /// Whether it joins a running cluster. If so, it gets no coordinator and its name may be taken.
+    /// Whether the node joins a cluster that is already running. If so, it gets no coordinator, and
+    /// its name may already be in use.
     pub(super) is_late: bool,
     /// The assigned GPUs, as a value for `CUDA_VISIBLE_DEVICES`.
     pub(super) gpus: Option<String>,
-    /// Bound but not listening, to keep the port for the coordinator. `None` in a local run.
+    /// A socket that is bound but not listening, to reserve the coordinator's port. `None` in a
+    /// local run.
     pub(super) reserved_port: Option<TcpSocket>,
     /// Background tasks that admit late nodes or announce the cluster, until dropped.
     pub(super) tasks: JoinSet<()>,
@@ -156,7 +159,7 @@ impl Admission {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum HostResponse {
-    /// A new cluster starts, with this part for the node.
+    /// A new cluster is starting, and this is the node's assignment in it.
     Start(Roster, NodeAssignment),
     /// The cluster runs already; the node joins it late.
     Running(Roster),
@@ -210,7 +213,9 @@ pub async fn collect_findings(
     let result = timeout_at(deadline + HELLO_TIMEOUT, meeting).await;
     match result {
         Err(_) if !launch.has_endpoint() => {
-            anyhow::bail!("this task did not reach task 0, so its node is missing from the report")
+            anyhow::bail!(
+                "this Slurm task could not reach task 0, so its node is missing from the report"
+            )
         }
         role => match role.context("no node responds at --rdzv-endpoint")?? {
             RendezvousRole::Host(listener) => {
@@ -343,8 +348,8 @@ fn build_hello(
     Ok((hello, gpus))
 }
 
-/// Derives a valid node name, leaving space for a numeric suffix. Keeps the end of a long name,
-/// where a pod has its index.
+/// Derives a valid node name from a host name, leaving space for a numeric suffix. A long name is
+/// cut at the front, because a Kubernetes pod has its index at the end.
 fn node_name(host: &str) -> String {
     const MAX_BYTES: usize = 56;
     let valid =

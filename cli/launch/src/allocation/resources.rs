@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::gpus;
 use super::launch_config::LaunchConfig;
 
-/// A Kubernetes host can have an address for every service, and a `Hello` message has a size limit.
+/// The maximum number of addresses reported. A Kubernetes host can have one for every service, and
+/// the rendezvous message that carries them has a size limit.
 const MAX_ADDRESSES: usize = 256;
 
 /// The resources of one task, possibly shared with other tasks on its host.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TaskResources {
     pub(super) cpus: u32,
-    /// Equal for the tasks of a host that share their CPUs.
+    /// The task's CPU affinity mask. It is equal for tasks that share the same CPUs of a host.
     pub(super) affinity: Option<String>,
     pub(super) memory_bytes: u64,
     /// All GPUs that the task's device cgroup allows; `None` if peer-to-peer access is not needed.

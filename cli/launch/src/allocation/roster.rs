@@ -1,5 +1,6 @@
 //! The rendezvous messages of a multi-node run, and the assignment of names, GPUs and coordinators
-//! to its nodes. The *founder* is the coordinator that creates the cluster.
+//! to its nodes. The *roster* is the resulting layout of the cluster, the *founder* is the
+//! coordinator that creates the cluster, and a *launch* is one start or resume of the run.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,8 @@ use super::authority::LaunchAuthority;
 use super::resources::TaskResources;
 use crate::checks::Finding;
 
-/// Two coordinators tolerate no failure, so fewer than three hosts get just one.
+/// The number of coordinators. With fewer than three hosts there is just one, because two
+/// coordinators would tolerate no failure either.
 const COORDINATORS: usize = 3;
 
 /// The launch number of a local run.
@@ -39,7 +41,7 @@ pub(super) struct Hello {
     /// The host name, converted to a valid node name.
     pub(super) host: String,
     pub(super) address: IpAddr,
-    /// Reserved for a coordinator.
+    /// The port that the node has reserved for a coordinator.
     pub(super) port: u16,
     /// Used only if `gpus` is empty.
     pub(super) slots: u32,
@@ -80,8 +82,8 @@ pub(crate) struct RunHistory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ResumeCandidate {
     pub(crate) job_number: u64,
-    /// (newest launch whose log the node has, last step recorded there); see
-    /// [`super::ReplicaFolders`].
+    /// The newest launch whose Raft log the node has, and the last step recorded in that launch;
+    /// see [`super::ReplicaFolders`].
     pub(crate) progress: Option<(u64, u64)>,
     /// The newest launch that has a folder on the node, even an empty one.
     pub(crate) newest_launch: u64,
@@ -153,13 +155,15 @@ impl Roster {
                 (reserve_job_number(newest.unwrap_or(0))?, 1)
             }
         };
+        // Ephemeral nodes may vanish at any time, so they get no coordinator if the founder is
+        // stable.
         if members
             .first()
             .is_some_and(|(hello, _)| !hello.is_ephemeral)
         {
             members.retain(|(hello, _)| !hello.is_ephemeral);
         } else if let Some(others) = members.get_mut(1..) {
-            // The founder has a newer log than any stable node, and may vanish, so it needs peers.
+            // The founder is ephemeral, so it needs peers. Prefer stable nodes for them.
             others.sort_by_key(|(hello, _)| hello.is_ephemeral);
         }
         // Choose the coordinators from the first node of each host: three, or else only one.

@@ -30,8 +30,9 @@ impl LocalOutputs for RunOutputs {
     }
 }
 
-/// Points `plan` at the checkpoints in the project that has `work_dir`. The work folder of a copied
-/// project still has the paths of the original, whose files must stay.
+/// Points the cleanup `plan` at the checkpoints in the project that contains its work folder. If
+/// the project was copied, the work folder still records the paths of the original, whose files
+/// must not be deleted.
 pub fn follow_project(plan: &mut CleanupPlan) -> anyhow::Result<()> {
     let (work_dir, job) = (&plan.work_dir, &plan.job);
     let (Some(token), Ok(backup)) = (plan.token, super::read(work_dir, job)) else {
@@ -53,7 +54,7 @@ pub fn follow_project(plan: &mut CleanupPlan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The submitted spec, with its relative paths below the present place of its project.
+/// The submitted spec, with its relative paths resolved against the project's current location.
 fn spec_in_project(work_dir: &Path, job: &JobId, json: &str) -> anyhow::Result<Option<JobSpec>> {
     let Ok(spec_folder) = super::spec_folder(work_dir, job) else {
         return Ok(None);
@@ -64,7 +65,8 @@ fn spec_in_project(work_dir: &Path, job: &JobId, json: &str) -> anyhow::Result<O
 }
 
 impl RunOutputs {
-    /// The run's folder moves with its project, or else is still where it was written.
+    /// Finds the run's output folder. Looks first in the project's current location, in case the
+    /// project was moved, and then where the files were originally written.
     fn find(&self, job: &JobId, spec_json: &str) -> anyhow::Result<Option<OutputFolder>> {
         let Some(token) = owner_of(&self.work_dir.join(job.as_str()))? else {
             return Ok(None);
@@ -75,7 +77,8 @@ impl RunOutputs {
             return Ok(Some(folder));
         }
         let work_folders = WorkFolder::list(&self.work_dir, None, |id| id == job)?;
-        // A run whose workers never started has no such spec, and no files either.
+        // A run whose workers never started has no spec in its work folder, and no output files
+        // either.
         let original = work_folders.first().map(WorkFolder::read_spec);
         match original {
             Some(Ok(spec)) => Ok(self.find_by_spec(&spec, job, token)?),

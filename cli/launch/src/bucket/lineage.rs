@@ -1,4 +1,5 @@
-//! Submits a job with a bucket, which may continue an earlier one.
+//! Submits a job that keeps its checkpoints in a bucket. The job may continue an earlier one from
+//! that job's *record*: its spec and history, as stored in the bucket.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,17 +20,19 @@ use convoy_output::eprint_line;
 
 use super::{StoredJob, locate_checkpoints};
 
-/// What a job with a bucket is submitted with. The default is for any other job.
+/// The extra data with which a job that has a bucket is submitted. Other jobs use the default
+/// value.
 #[derive(Default)]
 pub struct Lineage {
-    /// Of the job to continue; empty for a new start.
+    /// The encoded record of the job to continue; empty for a new start.
     record: Vec<u8>,
     data_digest: Option<String>,
 }
 
 impl Lineage {
-    /// `data` are the job's data files, if this machine has them. Checks that `earlier` had the
-    /// same, and protects its checkpoints from its own retention.
+    /// `data` lists the job's data files, if this machine has them. Checks that the `earlier` job
+    /// had the same data, and marks its newest checkpoint so that its retention policy does not
+    /// delete it.
     pub fn new(
         spec: &JobSpec,
         earlier: Option<StoredJob>,
@@ -110,12 +113,13 @@ impl Lineage {
     }
 }
 
-/// Names the streamed objects that may keep `job` from being continued. Without its list of them
-/// there is only a hash of their versions, so the error of its successor can't name them.
+/// Warns about streamed dataset objects that were written after `job` started, since they may
+/// prevent continuing it. If the job's list of objects was not saved, only a hash of their versions
+/// is known, so the new job's error could not name them.
 fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     let began = UNIX_EPOCH.checked_add(Duration::from_millis(job.record.began_unix_ms?))?;
     let data = DataSource::new(spec, Path::new("/"))?;
-    // The nodes may have other credentials.
+    // Ignore a listing error: the nodes may have other credentials than this machine.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
         "Added objects are ignored, but a replaced object makes the job fail."

@@ -10,10 +10,11 @@ use super::Finding;
 
 pub const INSTALL_HINT: &str =
     "install NVIDIA's driver 580 or newer (CUDA 13), and check that `nvidia-smi` lists the GPUs";
-/// NVML has no timeout of its own.
+/// How long to wait for the driver. NVML has no timeout of its own.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A driver runs all builds up to its own CUDA major version ("minor version compatibility").
+/// Checks that the driver supports the CUDA version of the installed torch. A driver can run all
+/// builds up to its own CUDA major version (NVIDIA's "minor version compatibility").
 pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let (driver, cuda) = (nvml.sys_driver_version()?, nvml.sys_cuda_driver_version()?);
     // NVML encodes CUDA 12.8 as 12080.

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use convoy_cli::formatting::one_line;
 use serde::{Deserialize, Serialize};
 
-/// A node's findings must fit into one message of the rendezvous.
+/// Messages are cut to this length, because all of a node's findings must fit into the one message
+/// that it sends when the nodes of a run meet.
 const MAX_CHARS: usize = 4_000;
 const MAX_NAMED_HOSTS: usize = 4;
 

@@ -72,8 +72,8 @@ pub(super) fn local(
     })
 }
 
-/// Checks the run and waits for the other nodes. Breaks with the exit code of a node that should
-/// exit without a message.
+/// Checks a multi-node run and waits for the other nodes. Returns `Break` with an exit code if this
+/// node should exit without a message.
 pub(super) async fn by_rendezvous(
     options: &RunOptions,
     launch: LaunchConfig,
@@ -167,8 +167,8 @@ fn require_locks(options: &RunOptions) -> anyhow::Result<()> {
     }
 }
 
-/// Reserves a job number above `floor`, since there is no run to resume. Fails under `--resume`,
-/// unless the bucket may have one.
+/// Reserves a job number above `floor`, for when there is no local run to resume. With `--resume`
+/// this is an error, unless the bucket may have a job to continue.
 fn reserve_new_job(
     options: &RunOptions,
     setup: &RunSetup,

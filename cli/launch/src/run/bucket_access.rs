@@ -7,7 +7,8 @@ use convoy_output::eprint_line;
 use super::job_number::newest_unfinished;
 use super::options::RunOptions;
 
-/// A run that is resumed from `--work-dir` starts even if its bucket is unreachable.
+/// Whether the run needs its bucket in order to start. A run that resumes from `--work-dir` does
+/// not, so it starts even if the bucket is unreachable.
 pub(super) fn starts_from_bucket(options: &RunOptions, spec: &JobSpec) -> bool {
     spec.checkpoints.bucket.is_some() && !resumes_locally(options, spec)
 }

@@ -1,5 +1,5 @@
 //! Computes a digest with which the nodes of a multi-node run detect that their copies of the data
-//! differ. Otherwise the job would train on whichever copy is pinned first.
+//! differ. Otherwise the job would train on whichever node's copy is registered first.
 
 use std::path::Path;
 

@@ -8,7 +8,8 @@ use convoy_inputs::CodeFiles;
 use super::preflight::PreparedRun;
 use crate::allocation::AllocationNode;
 
-/// Returns a warning if the spec's data shards are too small for these workers.
+/// A function that returns a warning if the spec's data shards (the parts of each batch) are too
+/// small for these workers.
 pub type ShardWarning =
     fn(spec: &JobSpec, data: &Workload, workers: u32, on_gpus: bool) -> Option<String>;
 

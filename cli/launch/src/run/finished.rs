@@ -47,8 +47,9 @@ pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
     written.is_ok()
 }
 
-/// Returns the summary of the newest run of this spec, if it finished. The search ends at an
-/// unfinished run. Fails if it found only finished runs of the same name with another spec.
+/// Returns the summary of the newest run of this spec, if it finished. The search goes from newest
+/// to oldest, and stops at an unfinished run. Fails if the only finished runs it found have the
+/// same name but a different spec.
 pub(super) fn newest_summary(
     file: &SpecFile,
     work_dir: &Path,
@@ -97,7 +98,7 @@ pub(super) fn summary_before_requeue(file: &SpecFile, work_dir: &Path) -> Option
     Some(run?.summary)
 }
 
-/// The spec with absolute paths, and with its network named by content.
+/// The spec with absolute paths, and with its network file identified by the hash of its content.
 pub(super) fn pinned_spec(file: &SpecFile) -> anyhow::Result<JobSpec> {
     let mut spec = file.spec.clone();
     spec.resolve_paths(&file.folder);

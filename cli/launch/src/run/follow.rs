@@ -1,6 +1,6 @@
 //! Follows a job until it ends: displays its progress, and handles signals and the exit of the
 //! local agent, if there is one. The job belongs to a local run, a multi-node run or a standing
-//! cluster (see [`WorkerHost`]). A first interrupt stops it gracefully; a second one kills.
+//! cluster (see [`WorkerHost`]). A first interrupt stops the job gracefully; a second kills it.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub(crate) struct JobFollower<'a> {
     screen: &'a mut Screen,
     /// Set by the first interrupt.
     stop: Option<PendingStop>,
-    /// The run stops once this step has been evaluated.
+    /// The run stops once this epoch has been evaluated.
     pause_epoch: Option<u32>,
     view: v1::JobView,
     /// Since when the job has been waiting for nodes.
@@ -165,7 +165,7 @@ impl<'a> JobFollower<'a> {
     async fn pause_if_due(&mut self) {
         let newest = self.view.evaluations.last().and_then(|last| last.epoch);
         let is_due = match (newest, self.pause_epoch) {
-            // The ledger counts epochs from 0.
+            // Evaluations count epochs from 0, but `--pause-after-epoch` counts from 1.
             (Some(evaluated), Some(pause_epoch)) => evaluated.epoch + 1 >= pause_epoch,
             _ => false,
         };

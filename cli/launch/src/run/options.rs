@@ -15,11 +15,11 @@ pub struct RunOptions {
     /// --nnodes.
     #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub workers: Option<u32>,
-    /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
+    /// Use one GPU per worker, chosen from those in CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     pub gpus: bool,
-    /// Python for a job with a script: a program, or a virtual environment. Defaults to
-    /// CONVOY_PYTHON, or the active one.
+    /// Python to use for a job with a script: an interpreter or a virtual environment. Defaults to
+    /// CONVOY_PYTHON, or else the active Python.
     #[arg(long)]
     pub python: Option<PathBuf>,
     /// Resume the newest run of this spec that was interrupted or killed, or the named one, from
@@ -28,18 +28,18 @@ pub struct RunOptions {
     pub resume: Option<Option<JobId>>,
     /// For scripts that are rerun: start a new run, resume an unfinished one, or exit with 0 if the
     /// newest one finished.
-    // Messages advise adding --resume to a command, which must also work for one with this flag.
+    // Error messages advise adding --resume. That must also work for a command that has this flag.
     #[arg(long, overrides_with = "resume")]
     pub resume_or_start: bool,
     /// Save and exit with 0 once this epoch is evaluated; --resume continues the run.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub pause_after_epoch: Option<u32>,
-    /// Save and exit with 143 as soon as this machine's cloud gives notice of reclaiming it: aws,
-    /// azure or gcp.
+    /// Save and exit with code 143 as soon as the cloud provider announces that it will reclaim
+    /// this machine. CLOUD is aws, azure or gcp.
     #[arg(long, value_name = "CLOUD")]
     pub spot: Option<SpotCloud>,
-    /// With --nnodes: this machine may vanish, so it runs a coordinator only if all machines may.
-    /// --spot implies it.
+    /// With --nnodes: mark this machine as one that may vanish. It then runs a coordinator only if
+    /// all machines are ephemeral. Implied by --spot.
     #[arg(long)]
     pub ephemeral: bool,
     /// Address that the coordinator listens on; port 0 selects a free one.
@@ -83,7 +83,8 @@ impl RunOptions {
         self.resume.is_some() || self.resume_or_start
     }
 
-    /// A run in `--work-dir` may be far behind the job in a bucket that the command names.
+    /// Whether a run in `--work-dir` may be resumed. It may not if the command names a job in a
+    /// bucket, because the local run could be far behind that job.
     pub(super) fn may_resume_locally(&self) -> bool {
         self.may_resume() && !self.names_stored_job
     }

@@ -1,5 +1,6 @@
-//! Chooses the earlier run that a node offers to resume at the rendezvous, and stores what that
-//! choice depends on: the run's *origin*.
+//! Chooses the earlier run that a node offers to resume when the nodes of a multi-node run meet
+//! (the rendezvous). Also stores each run's *origin*, the spec and Slurm job on which that choice
+//! depends.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -32,7 +32,7 @@ impl RunResult {
         }
     }
 
-    /// Says how to continue if the job's script has failed.
+    /// If the job's script has failed, appends a hint on how to continue to the reason.
     pub(super) fn add_script_hint(&mut self, spec: &JobSpec, is_local: bool) {
         if let Some(hint) = script_failure::hint(&self.view, spec, is_local) {
             self.reason = format!("{}\n{hint}", self.reason);
@@ -43,7 +43,9 @@ impl RunResult {
     pub(crate) fn is_final(&self) -> bool {
         match self.outcome {
             Outcome::Finished | Outcome::Cancelled => true,
-            // The bucket has all its state, and the next try must pin the code as it is then.
+            // The job continued from a bucket but never trained. The bucket still has all its
+            // state, and the next attempt must be a new job, so that it picks up any changes to the
+            // code.
             Outcome::Failed if self.view.is_untrained_continuation => !self.is_node_only,
             // The job itself failed, rather than this process, and it never trained.
             Outcome::Failed => outcome(&self.view).is_some() && self.view.generation == 0,

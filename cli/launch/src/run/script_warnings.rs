@@ -1,5 +1,5 @@
 //! Shows the warnings about a job's script, which its workers write to their logs. All workers run
-//! the same code, so the log of one is read.
+//! the same code, so only one worker's log is read.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -21,9 +21,9 @@ use super::run_result::RunResult;
 const MARKER: &str = "script warning: ";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A lost node must not hold up the end of the run.
+/// Limits a read, so that a lost node does not delay the end of the run.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A script can write anything to its log.
+/// Limits the number of warnings shown, since a script can write anything to its log.
 const MAX_WARNINGS: usize = 50;
 
 /// Follows a job to its end, and meanwhile shows the warnings about its script, if it has one.
@@ -90,12 +90,14 @@ impl ScriptWarnings {
 
     /// Ignores errors: the warnings stay in the log, and the next call tries again.
     async fn show_new(&mut self, view: &v1::JobView) {
-        // A node that takes over the display then reads the log from its start.
+        // A silent node reads nothing, so if it later takes over the display, it shows all
+        // warnings.
         if self.printer.is_silent() {
             return;
         }
         let started = view.workers.iter().filter(|worker| worker.pid > 0);
-        // Spares load no batches, and don't call the loss.
+        // Prefer a worker with data shards. Spare workers have none, so they never load a batch or
+        // call the script's loss function.
         let Some(chosen) =
             started.min_by_key(|worker| (worker.shards.is_empty(), worker.worker_id))
         else {

@@ -1,14 +1,15 @@
-//! How each kind of interrupt stops a run.
+//! Defines how each kind of interrupt (a signal, a cloud's spot notice or a planned pause) stops a
+//! run.
 
 use std::time::Duration;
 
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_stores::spot::MAX_NOTICE;
 
-/// Slurm and Kubernetes kill a process 30 s after their signal.
+/// Shorter than the 30 s after which Slurm and Kubernetes kill a process that they have signalled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// After this a graceful stop becomes a kill, as on a second Ctrl-C.
+/// How long a graceful stop may take before the workers are killed, as on a second Ctrl-C.
 pub(super) fn stop_timeout(interrupt: Interrupt) -> Duration {
     match interrupt {
         Interrupt::SpotNotice => MAX_NOTICE,
@@ -25,7 +26,8 @@ pub(super) fn is_signal(interrupt: Interrupt) -> bool {
     }
 }
 
-/// `is_saving` says that this process must live on for the job to be saved or uploaded.
+/// Waits for the next interrupt. With `is_saving`, this process must stay alive to save or upload
+/// the job, so interrupts that only ask for a save are skipped.
 pub(super) async fn next_interrupt(interrupts: &mut Interrupts, is_saving: bool) -> Interrupt {
     if is_saving {
         return interrupts.next_while_saving().await;

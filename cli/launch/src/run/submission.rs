@@ -1,4 +1,6 @@
-//! Submits the job of a run, or resumes it. One node does so, the *founder*; the others wait.
+//! Submits the job of a run, or resumes it. One node, the *founder*, does this while the others
+//! wait. Each start or resume of a run is a *launch*. A *slot* is room for one worker on a node,
+//! and a *spare* is an extra worker that stands by to replace a lost one.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +23,8 @@ use crate::allocation::{Admission, AllocationNode};
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for the founder's agent to connect. Until then a resumed cluster lists it as lost.
 const FOUNDER_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
-/// A local job that has no slots after this shows why. Its agent usually needs under a second.
+/// How long a local job may wait for slots before the reason is shown. Its agent usually connects
+/// in under a second.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const SUBMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The job annotation that identifies the launch which last submitted or resumed the job.
@@ -31,8 +34,9 @@ const LAUNCH_ANNOTATION: &str = "launch";
 #[error("job {0} can't be resumed: it stopped before training began; omit --resume to start over")]
 pub(super) struct NeverStartedError(JobId);
 
-/// One worker per slot, within the spec's limits. Slots are left for `spares` only if that costs no
-/// speed; otherwise the job would always be as slow as it is after a loss.
+/// The number of workers to run on `slots`: one per slot, within the spec's limits. Slots are set
+/// aside for `spares` only if that costs no speed; otherwise the job would always be as slow as it
+/// is after losing a worker.
 pub(super) fn workers_on(bounds: WorkerBounds, spares: u32, slots: u32) -> u32 {
     let max = slots.min(bounds.data_shards).min(bounds.max_workers);
     (slots.saturating_sub(spares)..max)
@@ -64,8 +68,8 @@ fn worker_range(bounds: WorkerBounds, spares: u32, size: AllocationSize) -> Work
     }
 }
 
-/// Submits or resumes the job of a local run. Call before the agent starts, which would give
-/// workers even to a job that turns out not to be resumable.
+/// Submits or resumes the job of a local run. Call this before starting the agent, because the
+/// agent would start workers even for a job that turns out not to be resumable.
 pub(super) async fn submit_local(
     prepared: &PreparedRun<'_>,
     jobs: &JobsClient,
@@ -110,7 +114,8 @@ pub(super) async fn submit_as_founder(
     let (bounds, spares) = (spec.worker_bounds(), spec.elastic.spares);
     let workers = worker_range(bounds, spares, size);
     node.assemble().await?;
-    // The coordinators of each launch begin without the network.
+    // Upload the network file even for a resumed job: each launch has new coordinators that lack
+    // it.
     send_network(prepared, &jobs).await?;
     if node.is_resumed {
         check_same_spec(prepared, &jobs, screen).await?;
@@ -157,7 +162,7 @@ async fn resume(
     screen: &Screen,
 ) -> anyhow::Result<()> {
     let view = jobs.describe(job).await?;
-    // Only its upload to a bucket may be left to do.
+    // A finished job needs no resuming; at most its upload to a bucket remains.
     if view.state() == v1::JobState::Finished {
         return Ok(());
     }
@@ -200,8 +205,9 @@ async fn check_same_spec(
     Ok((submitted.workers, original))
 }
 
-/// Waits briefly for a local run's job to get slots. Until its agent has connected, its status says
-/// that it fits on no node. Errors are left to the follower of the job.
+/// Waits briefly for a local run's job to get slots. Until the agent has connected, the job's
+/// status would misleadingly say that it fits on no node. Errors are reported later, while
+/// following the job.
 pub(super) async fn wait_for_slots(job: &JobId, node: &mut AllocationNode) {
     let jobs = node.jobs();
     let is_waiting = |view: v1::JobView| view.state() == v1::JobState::Waiting;
@@ -216,8 +222,8 @@ pub(super) async fn wait_for_slots(job: &JobId, node: &mut AllocationNode) {
     }
 }
 
-/// Waits for this launch's annotation. Until then a resumed job still shows the previous launch's
-/// outcome.
+/// Waits until the founder has annotated the job with this launch's id. Until then, a resumed job
+/// still shows the previous launch's outcome.
 pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyhow::Result<()> {
     let (jobs, launch, started) = (node.jobs(), node.launch_id(), Instant::now());
     if node.launch.slurm.is_none() {

@@ -1,4 +1,5 @@
-//! What a run with checkpoints in a bucket does before it starts and before it exits.
+//! The extra steps of a run that keeps its checkpoints in a bucket. Before it starts, it looks
+//! there for a job to continue. Before it exits, it waits until its last checkpoint is uploaded.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +70,8 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
     let task = setup.workload.as_ref().and_then(|data| data.task.clone());
     let stored = setup.stored.clone();
     let find = move || {
-        // The data can't be listed without the job's network. Its fingerprint has their contents.
+        // For a job named by its bucket address, skip hashing the data: listing it would need the
+        // job's network file. The job's dataset fingerprint covers the contents instead.
         if stored.is_some() {
             return Lineage::new(&spec, stored, None);
         }
@@ -83,12 +85,12 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
         );
         Lineage::new(&spec, earlier, data)
     };
-    // The coordinator shares this thread.
+    // Use a blocking thread, because the embedded coordinator runs on the current one.
     tokio::task::spawn_blocking(find).await?
 }
 
-/// Waits until the bucket has the job's last checkpoint. A run fails if it would otherwise report
-/// success without that.
+/// Waits until the bucket has the job's last checkpoint. If the upload fails, a run that would have
+/// exited successfully is marked as failed; any other run prints a warning.
 pub(super) async fn wait(
     (jobs, job): (&JobsClient, &JobId),
     mut host: WorkerHost<'_>,
@@ -96,7 +98,8 @@ pub(super) async fn wait(
     screen: &Screen,
     result: &mut RunResult,
 ) {
-    // An inherited checkpoint has its address in the bucket until it is downloaded.
+    // If the newest checkpoint has a bucket address, it was inherited from an earlier job and is
+    // already uploaded.
     let newest = result.view.checkpoints.last();
     if result.is_node_only
         || result.outcome == Outcome::Cancelled
@@ -121,7 +124,9 @@ pub(super) async fn wait(
         "last checkpoint"
     };
     let cure = match host {
-        WorkerHost::Node(_) => "keep the disks, and repeat the command with --resume",
+        WorkerHost::Node(_) => {
+            "keep the local checkpoint files, and rerun the command with --resume"
+        }
         WorkerHost::Cluster => "the cluster will keep retrying the upload",
     };
     let message = format!("the {subject} of job {job} is not in the bucket: {error:#}; {cure}");
@@ -132,6 +137,8 @@ pub(super) async fn wait(
     }
 }
 
+/// Polls the job until its newest checkpoint is uploaded, or uploads have failed for
+/// `FAILING_TIMEOUT`.
 async fn poll(
     jobs: &JobsClient,
     job: &JobId,

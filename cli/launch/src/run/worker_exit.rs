@@ -6,7 +6,7 @@ use std::time::Duration;
 use convoy_proto::v1;
 use tokio::time::{Instant, sleep};
 
-/// The kernel kills the workers within milliseconds of the agent's exit.
+/// A generous limit: the kernel kills the workers within milliseconds of the agent's exit.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

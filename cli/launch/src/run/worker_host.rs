@@ -14,8 +14,8 @@ use convoy_proto::v1;
 
 use crate::allocation::{AllocationNode, LocalAgent};
 
-/// How long a multi-node job may wait for nodes. Slurm never restores a node, so its timeout only
-/// has to cover forming a generation.
+/// How long a multi-node job may wait for nodes. Slurm never replaces a lost node, so under Slurm
+/// the timeout only has to let the remaining workers regroup.
 const SLURM_NODE_TIMEOUT: Duration = Duration::from_secs(180);
 const RENDEZVOUS_NODE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -93,8 +93,8 @@ impl WorkerHost<'_> {
         Ok(StopScope::Job)
     }
 
-    /// Whether the job is waiting for nodes. Loading workers of a multi-node run don't count:
-    /// loading may be slow, and the leader detects stalls.
+    /// Whether the job is waiting for nodes. A multi-node job whose workers are still loading does
+    /// not count: loading may be slow, and the leading coordinator detects stalls.
     pub(super) fn waits_for_nodes(&self, view: &v1::JobView) -> bool {
         view.state() == v1::JobState::Waiting
             && !(self.rendezvous_node().is_some() && is_loading(view))

@@ -1,6 +1,7 @@
 //! Compares successive views (status snapshots) of a job, and produces a line of text for each new
-//! event, such as a worker start, an evaluation or a checkpoint. Generations, pids and paths appear
-//! only in verbose output, or for a worker that was lost.
+//! event, such as a worker start, an evaluation or a checkpoint. Pids, paths and the numbers of
+//! *generations* (fixed sets of workers that train together) appear only in verbose output, or for
+//! a worker that was lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,23 +25,26 @@ pub(crate) struct EventLines {
     /// The user has stopped the run, so its workers are expected to leave.
     pub(crate) is_stopping: bool,
     has_seen_view: bool,
-    /// The first view of a run that was killed may still say that it trains.
+    /// Whether the run was resumed. If it was killed before, its first view may still say that it
+    /// is training.
     pub(crate) is_resumed: bool,
     generation: u64,
     last_evaluation_step: Option<u64>,
     last_checkpoint_step: Option<u64>,
-    /// The (worker id, incarnation) of each reported start; `ended` has the exits.
+    /// The (worker id, incarnation) of each reported start, where an incarnation is one process of
+    /// that worker. `ended` holds the same for exits.
     started: BTreeSet<(u32, u64)>,
     ended: BTreeSet<(u32, u64)>,
     /// The currently active warnings.
     warnings: Vec<String>,
     cannot_save: bool,
     is_stalled: bool,
-    /// The warnings about steps that were not finite.
+    /// The warnings already shown about steps with NaN or infinite values.
     not_finite: BTreeSet<String>,
     /// The last reported warning that the workers' connections keep breaking.
     repeated_breaks: Option<String>,
-    /// The last reported step at which the job moved to hardware with other numerics.
+    /// The last reported step at which the job moved to hardware that gives different numerical
+    /// results.
     comparable_until: Option<u64>,
 }
 
@@ -71,8 +75,8 @@ impl EventLines {
         lines
     }
 
-    /// The evaluations and checkpoints that a job has before it trains are from an earlier run.
-    /// They get one line, so that they don't look new.
+    /// Summarises an earlier run in one line. Evaluations and checkpoints that a job has before it
+    /// trains come from such a run, and must not be reported as new.
     fn history(&mut self, view: &v1::JobView) -> Option<String> {
         let is_first_view = !std::mem::replace(&mut self.has_seen_view, true);
         let is_starting = matches!(
@@ -97,7 +101,8 @@ impl EventLines {
         let mut lines: Vec<String> = new
             .map(|warning| format!("warning: {}", one_line(warning)))
             .collect();
-        // Older coordinators omit `cannot_save`; all their warnings mean it.
+        // Older coordinators omit `cannot_save`, but they warn only when checkpoints can't be
+        // saved.
         let cannot_save = view.cannot_save.unwrap_or(!view.warnings.is_empty());
         if self.cannot_save && !cannot_save {
             lines.push("checkpoints can be written again".to_owned());
@@ -106,7 +111,7 @@ impl EventLines {
         lines
     }
 
-    /// One warning for each stall, with the stacks.
+    /// Returns one warning when the job stalls, followed by the stack traces.
     fn stall(&mut self, view: &v1::JobView) -> Vec<String> {
         let was_stalled = std::mem::replace(&mut self.is_stalled, view.stall.is_some());
         let Some(stall) = view.stall.as_ref().filter(|_| !was_stalled) else {
@@ -162,7 +167,7 @@ impl EventLines {
         let is_notable = |capacity: &v1::Capacity| {
             self.is_verbose || capacity.speed < 1.0 || capacity.spares_wanted > 0
         };
-        // What the loss of a job's only worker costs is obvious.
+        // Omit the capacity for a job with one worker, where the effect of a loss is obvious.
         let capacity = view.capacity.filter(|_| view.workers.len() > 1);
         Some(match capacity.filter(is_notable) {
             Some(capacity) => format!("{line}; {}", Capacity::from(capacity)),
@@ -209,7 +214,7 @@ impl EventLines {
 
     fn location(&self, worker: &v1::WorkerView) -> String {
         let log = relative_to(&self.folder, Path::new(&worker.log_path));
-        // A worker whose inputs could not be staged never had a process.
+        // A worker has no process (pid 0) if its input files could not be prepared.
         match worker.pid {
             0 => format!("on node {}", printable(&worker.node_id)),
             pid => format!("pid {pid}, log {log}"),

@@ -11,7 +11,7 @@ use crate::formatting::{MAX_LISTED, count, one_line};
 
 /// A longer table of workers or nodes is summarised, to leave room on a screen for the rest.
 pub const MAX_ROWS: usize = 16;
-/// Rows of the healthy category in a summary, to compare the others with.
+/// How many healthy rows a summary keeps, for comparison with the others.
 const TYPICAL_ROWS: usize = 2;
 
 /// A column of a list of `T`s.
@@ -42,7 +42,7 @@ impl<T> Column<T> {
     }
 }
 
-/// Rows are never wrapped, so that `grep` and `awk` can read them.
+/// Builds the table of `items`. Rows are never wrapped, so that `grep` and `awk` can read them.
 pub fn list<T>(columns: &[Column<T>], is_wide: bool, items: &[T]) -> Table {
     let visible = || columns.iter().filter(|column| is_wide || !column.is_wide);
     let mut table = plain_table(visible().map(|column| column.title));
@@ -55,8 +55,8 @@ pub fn list<T>(columns: &[Column<T>], is_wide: bool, items: &[T]) -> Table {
     table
 }
 
-/// Cuts a long list down to the first items of each category, the rarest first. If it does, returns
-/// a line that counts them all.
+/// Shortens a long list to the first few items of each category, with the rarest category first.
+/// Returns a line with the full counts, or `None` if the list was short enough already.
 pub fn summarise<T>(
     items: &mut Vec<T>,
     noun: &str,

@@ -102,7 +102,7 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         .collect()
 }
 
-/// Each file, or if there are many, their folders.
+/// Lists each log file or, if there are many, only their folders.
 fn logs(files: &[PathBuf], folder: &Path) -> Option<String> {
     let path = |path: &Path| formatting::relative_to(folder, path);
     if files.len() > formatting::MAX_LISTED {
@@ -122,7 +122,7 @@ fn outcome(outcome: Outcome) -> &'static str {
     }
 }
 
-/// `accuracy 87.31%, loss 0.3491, f1 0.8123`
+/// Formats the test metrics, such as `accuracy 87.31%, loss 0.3491, f1 0.8123`.
 fn metrics(summary: &RunSummary) -> Option<String> {
     let standard = [(ACCURACY, summary.test_accuracy), (LOSS, summary.test_loss)];
     let standard = standard
@@ -143,7 +143,7 @@ fn epochs(summary: &RunSummary) -> String {
     }
 }
 
-/// `120: 7, 9, 12, ...`, numbered from 1.
+/// Formats the number of skipped steps and the first few, numbered from 1: `120: 7, 9, 12, ...`.
 fn skipped(steps: &SkippedSteps) -> Option<String> {
     if steps.count == 0 {
         return None;

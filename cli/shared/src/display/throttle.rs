@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use convoy_proto::v1::JobState;
 
-/// Often enough to show progress, rarely enough to keep an overnight log readable.
+/// The time between lines: short enough to show progress, and long enough to keep an overnight log
+/// readable.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Remembers the time and milestone of the last printed line.

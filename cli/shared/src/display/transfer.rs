@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::formatting::printable;
 
-/// Often enough to appear live. Shorter operations show nothing.
+/// How often the display is updated. Operations that are shorter than this show nothing.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// The initial interval between lines when there is no terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(2);

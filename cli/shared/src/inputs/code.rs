@@ -71,12 +71,12 @@ fn omission_note(list: &FileList) -> Option<String> {
         .then(|| format!("note: excluded from the job's copy of this folder: {names}; {cure}"))
 }
 
-/// A copy of a job's code in which its script is checked. It lasts until this is dropped.
+/// A temporary copy of a job's code, in which its script is checked. It is removed on drop.
 #[derive(Debug)]
 pub struct TemporaryCode {
     original: PathBuf,
     copy: PathBuf,
-    /// Relative to both folders.
+    /// The copied files, as paths relative to both `original` and `copy`.
     pinned: BTreeSet<PathBuf>,
     _store: TempDir,
 }
@@ -112,8 +112,8 @@ impl TemporaryCode {
         })
     }
 
-    /// Moves what the script has written beside `__file__` to the original folder. It may be a
-    /// download, which the next check and the job then find. `mv` prints its own errors.
+    /// Moves files that the script wrote beside `__file__` back to the original folder. They may be
+    /// downloads, which the next check and the job can then reuse. `mv` prints its own errors.
     pub fn keep_new_files(&self) {
         let folders = self.pinned.iter().flat_map(|name| name.ancestors().skip(1));
         let folders = BTreeSet::from_iter(folders);

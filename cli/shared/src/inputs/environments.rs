@@ -1,4 +1,4 @@
-//! Checks the name of a job's environment against those that the nodes offer.
+//! Checks that some node offers the named Python environment that a job asks for.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::InputUploader;
 use crate::formatting::printable;
 
 impl InputUploader<'_> {
-    /// It is no error, since a node with that environment may still join.
+    /// Warns if no node offers the environment. This is not an error, since such a node may still
+    /// join.
     pub(super) async fn warn_if_unknown(&self, name: &str) -> anyhow::Result<()> {
         let nodes = JobsClient::new(self.caller.clone()).list_nodes().await?;
         let labels = nodes.iter().flat_map(|node| node.labels.keys());

@@ -28,7 +28,8 @@ pub(super) struct UploadNodes<'a> {
     /// The id of a live node that is not known to accept uploads, if any: it is either too old, or
     /// has not reported on its store yet.
     outdated: Option<String>,
-    /// Whether a node answered that it has no store. Unlike `outdated`, waiting never changes this.
+    /// Whether a node answered that it has no store, because its agent is too old. Unlike with
+    /// `outdated`, waiting does not help.
     has_old_agent: bool,
     /// Whether a node has no store address, because its agent is old or the cluster has only just
     /// started.
@@ -67,8 +68,8 @@ impl<'a> UploadNodes<'a> {
             .iter()
             .find(|node| node.silent_ms.is_some() && !node.takes_uploads);
         let outdated = outdated.map(|node| node.node_id.clone());
-        // Draining and withheld nodes come last. Hashing the dataset's key with the node id gives
-        // each dataset its own stable order (rendezvous hashing).
+        // Nodes that are draining or withholding their slots come last. Hashing the dataset's key
+        // with the node id gives each dataset its own stable order (rendezvous hashing).
         nodes.sort_by_cached_key(|node| {
             let rank = digest_of(&[&key.0, node.node_id.as_bytes()].concat());
             (node.drains.is_some(), node.withheld.is_some(), rank)

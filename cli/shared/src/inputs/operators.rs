@@ -1,5 +1,6 @@
-//! Decides whether a network must run on nodes with a sandbox. The coordinators can't, since they
-//! don't read its file.
+//! Decides whether a job must run on nodes with a sandbox, because a non-admin user's network calls
+//! restricted operators. The client decides this, since the coordinators don't read the network
+//! file.
 
 use convoy_client::{AccountsClient, Caller};
 use convoy_common::accounts::Role;

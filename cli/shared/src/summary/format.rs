@@ -32,7 +32,7 @@ pub struct RunSummary {
     /// Steps whose gradients were not finite.
     #[serde(default)]
     pub skipped_steps: SkippedSteps,
-    /// Those of them that workers have explained.
+    /// The skipped steps for which a worker found the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// Corrupt samples skipped in each epoch, if any.
@@ -56,7 +56,7 @@ pub struct RunSummary {
     /// Breakdown of the wall time since training started.
     #[serde(default)]
     pub goodput: Option<Goodput>,
-    /// Workers of the last generation.
+    /// The number of workers that were training at the end.
     pub workers: u32,
     /// The result of a finished job's audit, in one sentence.
     #[serde(default)]

@@ -1,4 +1,6 @@
-//! Bootstraps an allocation's cluster. Runs on the founder, the node with the first coordinator.
+//! Bootstraps the temporary cluster of a run. This code runs on the *founder*, the node with the
+//! first coordinator. Each start or resume of a run (a *launch*) creates a new cluster, which takes
+//! over the state of the previous one.
 
 use anyhow::{Context, bail};
 use convoy_cli::coordinators::add_coordinator;
@@ -27,7 +29,7 @@ pub(super) fn prepare(
         StartMode::Create
     };
     if is_resumed {
-        // Mark this log as one that has the state, before the earlier logs are deleted.
+        // Record that the new Raft log has the job's state, before the earlier logs are deleted.
         replica_folders.record_step(roster.launch, replica.id.0, 0)?;
     }
     replica_folders.remove_before(roster.launch);
@@ -75,8 +77,8 @@ impl AllocationNode {
         for node in nodes {
             let name = NodeId::try_from(node.node_id)?;
             if node.lost.is_some() {
-                // Rejected if the node has the only copy of the checkpoint; the job then reports
-                // that it is waiting.
+                // The removal is rejected if the node has the only copy of a checkpoint. The job
+                // then reports that it is waiting for that node.
                 let _ = NodesClient::new(self.caller.clone())
                     .remove(&name, false)
                     .await;

@@ -89,8 +89,9 @@ impl AllocationNode {
     }
 }
 
-/// The coordinator of a local run opens its earlier log, if there is one. Any other joins the
-/// founder's new cluster, and gets a log file of its own.
+/// The settings for this node's coordinator. In a local run (one node, no rendezvous), it reopens
+/// its earlier Raft log, if there is one. Otherwise it joins the founder's new cluster, and logs to
+/// a file of its own.
 fn coordinator_settings(
     launch: &LaunchConfig,
     admission: &Admission,
@@ -161,7 +162,12 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     };
     Caller::connect(&awaited, START_TIMEOUT)
         .await
-        .with_context(|| format!("the cluster did not start; see {} for details", founder.0))?;
+        .with_context(|| {
+            format!(
+                "the cluster did not start; see the output on node {} for details",
+                founder.0
+            )
+        })?;
     Ok(Caller::new(endpoints(coordinators)?))
 }
 
@@ -207,7 +213,8 @@ fn start_agent(
         .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
         .args(launch.is_insecure.then_some("--insecure"))
         .envs(admission.gpus.as_ref().map(|gpus| (VISIBLE_GPUS, gpus)));
-    // The other nodes tell from the list of nodes which coordinators are lost, so those must stay.
+    // Other nodes use the node list to tell which coordinators are lost. So a node with a
+    // coordinator must stay in that list, and is never marked as ephemeral.
     if launch.is_ephemeral && admission.coordinator_index().is_none() {
         command.arg("--ephemeral");
     }

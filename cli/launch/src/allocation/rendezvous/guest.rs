@@ -14,7 +14,8 @@ use crate::allocation::channel::{Channel, ChannelError};
 use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::roster::Hello;
 
-/// Short enough that several announcements arrive within the host's wait for more nodes.
+/// How often a running cluster is announced. Several announcements must arrive while a restarted
+/// host is still waiting for more nodes.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Makes one attempt to join. The inner error is retryable; the outer one is fatal.
@@ -104,7 +105,7 @@ impl WaitTimer {
             let seconds = waited.as_secs();
             return Err(match &hello.problem {
                 Some(problem) => anyhow!("on {}: {problem}", hello.host),
-                None => anyhow!("no rendezvous within {seconds} s: {reason}"),
+                None => anyhow!("could not join the other nodes within {seconds} s: {reason}"),
             });
         }
         // Only the last Slurm task prints, to avoid duplicate lines.

@@ -28,7 +28,8 @@ use crate::checks::{Finding, Severity};
 
 /// Once the minimum node count is reached, how long to wait for more after the latest arrival.
 const MORE_NODES_TIMEOUT: Duration = Duration::from_secs(10);
-/// Further connections wait in the kernel's accept queue.
+/// The maximum number of concurrent handshakes. Further connections wait in the kernel's accept
+/// queue.
 const MAX_UNAUTHENTICATED: usize = 256;
 
 struct Guest {
