@@ -13,7 +13,8 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
-    // Git appends to the reflog whenever HEAD moves.
+    // Git appends to the reflog whenever HEAD moves, so watching it reruns this script on each
+    // commit.
     let reflog =
         git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|reflog| Path::new(reflog).exists());
     println!(

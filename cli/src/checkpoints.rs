@@ -60,7 +60,8 @@ impl Checkpoint {
         Ok(Self::find_with_author(source, choice, locator)?.0)
     }
 
-    /// Like [`Self::find`], for a command that will run the checkpoint's network.
+    /// Like [`Self::find`], but also returns who wrote the checkpoint, which a command needs to
+    /// know before it runs the checkpoint's network.
     pub(crate) fn find_with_author(
         source: &Path,
         choice: CheckpointChoice,

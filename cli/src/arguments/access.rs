@@ -29,8 +29,8 @@ pub(crate) struct DashboardArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct TokenArguments {
-    /// Hours until the token expires. It also expires when your own token does or your user is
-    /// revoked; one issued with a cluster key can be revoked only by replacing that key.
+    /// Hours until the token expires. It also expires when your own token does, or when your user
+    /// is revoked. A token issued with a cluster key can be revoked only by replacing that key.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
     pub(crate) hours: u32,
     /// Allow read access only.

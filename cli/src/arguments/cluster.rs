@@ -13,7 +13,8 @@ use super::access::{MAX_HOURS, one_of};
 use super::jobs::node_id;
 use super::{InitArguments, OutputFormat};
 
-/// Long enough to set up a cluster; the same default as kubeadm.
+/// The default lifetime of a join token: long enough to set up a cluster, and the same as in
+/// kubeadm.
 pub(crate) const JOIN_TOKEN_HOURS: u32 = 24;
 
 #[derive(Debug, Args)]

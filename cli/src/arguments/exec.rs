@@ -10,7 +10,7 @@ use super::SchedulingFlags;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExecArguments {
-    /// The slots (GPUs) that the command gets, on one node.
+    /// Number of slots (GPUs) that the command gets on one node.
     #[arg(long, visible_alias = "gpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub(crate) slots: u32,
     /// Run this many copies together, each with its own slots.
@@ -25,7 +25,7 @@ pub(crate) struct ExecArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct CommandFlags {
-    /// The job's name. Default: that of the script or program.
+    /// The job's name. Default: the name of the script or program.
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// Print the job's id and return, instead of following its output.
@@ -35,10 +35,12 @@ pub(crate) struct CommandFlags {
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
     pub(crate) env: Vec<(String, String)>,
     /// Run the command with the packages in this file: a uv.lock, requirements.txt, pyproject.toml
-    /// or pylock.toml, or a script with inline metadata. Default: those of the node's Python.
+    /// or pylock.toml, or a script with inline metadata. Default: the packages installed in the
+    /// node's Python.
     #[arg(long, value_name = "FILE")]
     pub(crate) packages: Option<PathBuf>,
-    /// The Python for --packages, such as 3.12. Default: that of .python-version, or else yours.
+    /// The Python version for --packages, such as 3.12. Default: the version in .python-version, or
+    /// else that of your Python.
     #[arg(long, value_name = "VERSION", requires = "packages")]
     pub(crate) python_version: Option<String>,
     /// Optional dependencies of the project in --packages. May be repeated.
@@ -50,14 +52,15 @@ pub(crate) struct CommandFlags {
     /// Maximum number of times to restart all processes after one fails.
     #[arg(long, alias = "max_restarts", value_name = "N", default_value_t = 0)]
     pub(crate) max_restarts: u32,
-    /// The command continues from its own checkpoint, so it may be paused and preempted.
+    /// Declare that the command continues from its own checkpoint, so it may be paused and
+    /// preempted.
     #[arg(long)]
     pub(crate) resumable: bool,
     /// An argument to add on every restart. May be repeated.
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     pub(crate) restart_arg: Vec<String>,
-    /// Where nodes keep the job's copy of this folder. Name a shared folder if all nodes must see
-    /// the files that it writes. Default: in each node's work folder.
+    /// Where nodes keep the job's copy of the current folder. Use a shared folder if all nodes must
+    /// see the files that the command writes. Default: in each node's work folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) files_in: Option<PathBuf>,
     #[command(flatten)]

@@ -25,7 +25,8 @@ pub(crate) struct HostOptions {
     /// Folder for configuration, credentials and data; by default ~/.local/state/convoy.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) dir: Option<PathBuf>,
-    /// Set up and start the systemd unit of the .deb, instead of running in the foreground.
+    /// Set up and start the systemd service from the .deb package, instead of running in the
+    /// foreground.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) systemd: bool,
     /// Add credentials to the existing coordinator or agent that uses this configuration file and a
@@ -64,7 +65,8 @@ pub(crate) struct JoinArguments {
     /// Train on CPUs even if this host has GPUs.
     #[arg(long)]
     pub(crate) no_gpus: bool,
-    /// This host may vanish with its disk, as a spot machine does; the cluster then forgets it.
+    /// Mark this host as one that may vanish with its disk, such as a spot machine; the cluster
+    /// then forgets it.
     #[arg(long)]
     pub(crate) ephemeral: bool,
     /// A folder or URL prefix that jobs of users with the member role may use on this node; can be

@@ -13,8 +13,9 @@ use super::{ListFormat, OutputFormat, SchedulingFlags, Tracker};
 use crate::job_locator::{JobControl, JobLocator, JobSource};
 use crate::spec_source::SpecSource;
 
-const SPEC_HELP: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
-                              weights that no node has are uploaded from beside the spec";
+const SPEC_HELP: &str = "The job spec, a TOML file. Its relative paths are resolved against each \
+    node's work folder. Data and weights that no node has are uploaded from this machine, \
+    relative to the spec's folder";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("path", |spec| spec.help(SPEC_HELP)))]
@@ -30,11 +31,12 @@ pub(crate) struct SubmitArguments {
     /// Upload this machine's data and weights even if the nodes have files at the same paths.
     #[arg(long)]
     pub(crate) upload: bool,
-    /// With checkpoints in a bucket: continue the newest job of this spec from there, unless it has
-    /// finished or is open in this cluster.
+    /// If checkpoints are kept in a bucket, continue the newest job of this spec from there, unless
+    /// it has finished or is still active in this cluster.
     #[arg(long)]
     pub(crate) resume_or_start: bool,
-    /// Send the job to this tracker, by running `convoy track` in the background.
+    /// Log the job's metrics to this experiment tracker, by running `convoy track` in the
+    /// background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,
     /// Follow the job until it ends, with the exit codes of `convoy run`; Ctrl-C cancels it.
@@ -135,7 +137,7 @@ pub(crate) struct CancelArguments {
     /// Job ids, as `convoy ps` prints them.
     #[arg(value_name = "JOB", required_unless_present = "owner", value_parser = job_id)]
     pub(crate) jobs: Vec<JobId>,
-    /// Cancel all open jobs of this user.
+    /// Cancel all of this user's jobs that have not ended.
     #[arg(long, value_name = "USER", conflicts_with_all = ["jobs", "work_dir"], value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
     /// Reason to show in the job's status.
@@ -217,14 +219,14 @@ pub(crate) struct EventsArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArguments {
-    /// The job whose workers are shown first; the oldest open one by default.
+    /// The job whose workers are shown first; by default the oldest one that has not ended.
     #[arg(value_parser = job_id)]
     pub(crate) job: Option<JobId>,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }
 
-/// The limit of a single coordinator response.
+/// The maximum number of events in a single coordinator response.
 const MAX_TAIL_EVENTS: i64 = 1_000;
 
 #[derive(Debug, Args)]

@@ -16,7 +16,8 @@ pub(crate) enum KubernetesCommand {
     Coordinator(Box<CoordinatorPod>),
     /// Get a certificate, and start an agent.
     Agent(AgentPod),
-    /// After a rotation, store this pod's authority and a new token for nodes in the Secret.
+    /// After `convoy cluster rotate-authority`, store this pod's certificate authority and a new
+    /// join token for nodes in the Secret.
     UpdateSecret {
         /// Folder on the pod's volume.
         #[arg(long, value_name = "FOLDER", default_value = "/var/lib/convoy")]

@@ -37,7 +37,7 @@ pub(crate) struct DoctorArguments {
     /// weights, try the sandbox, and time a step against DDP.
     #[arg(long, group = "trial", conflicts_with_all = NOT_WITH_TRIAL)]
     pub(crate) gpus: bool,
-    /// The same test on CPUs.
+    /// Run the same test as --gpus, but on CPUs.
     #[arg(long, group = "trial", conflicts_with_all = NOT_WITH_TRIAL)]
     pub(crate) train: bool,
     /// Where --gpus and --train write their report, which you can attach to a bug report.

@@ -37,15 +37,15 @@ pub(crate) struct NewArguments {
     /// Leave out the samples whose files are missing or can't be decoded.
     #[arg(long)]
     pub(crate) skip_broken: bool,
-    /// Fetch the images at a URL during training; by default only if they would not fit this
-    /// machine.
+    /// Stream the images at a URL during training; by default they are streamed only if they would
+    /// not fit on this machine.
     #[arg(long)]
     pub(crate) stream: bool,
     /// Download the data at a URL, regardless of its size.
     #[arg(long, conflicts_with = "stream")]
     pub(crate) no_stream: bool,
-    /// Choose data shards, batch and learning rate for this many workers, or for a range; the job
-    /// can't have more.
+    /// Choose the data shards, batch size and learning rate for this many workers, or for a range;
+    /// the job can't use more workers than that.
     #[arg(long, value_name = "N|MIN:MAX", value_parser = parse_worker_range)]
     pub(crate) workers: Option<WorkerRange>,
     #[command(flatten)]
@@ -56,8 +56,8 @@ pub(crate) struct NewArguments {
     /// For a script without dataset(): feed it this dataset through Convoy's readers.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data: Option<PathBuf>,
-    /// For a script: write this key, as in training.epochs=30, training.global_batch=8 or
-    /// python.parameters.root=/data. May be repeated.
+    /// For a script: set this key in the spec, such as training.epochs=30, training.global_batch=8
+    /// or python.parameters.root=/data. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<Setting>,
     /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.
@@ -105,7 +105,7 @@ pub(crate) struct NetworkArguments {
     /// Seed for the random weights.
     #[arg(long, default_value_t = 0)]
     pub(crate) seed: u32,
-    /// A Python with PyTorch 2.11.0; by default that of the active environment.
+    /// A Python with PyTorch 2.11.0; by default the active environment's.
     #[arg(long, value_name = "FILE")]
     pub(crate) python: Option<PathBuf>,
 }
@@ -178,7 +178,7 @@ pub(crate) struct ExportModelArguments {
     /// The dataset or job spec whose training split calibrates --int8; by default that of the run.
     #[arg(long, value_name = "FOLDER|FILE", requires = "int8")]
     pub(crate) data: Option<PathBuf>,
-    /// A Python with PyTorch 2.11.0; by default that of the active environment.
+    /// A Python with PyTorch 2.11.0; by default the active environment's.
     #[arg(long, value_name = "FILE")]
     pub(crate) python: Option<PathBuf>,
 }

@@ -28,7 +28,7 @@ pub(crate) struct PriorityArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Lower-priority jobs shrink or pause to free slots for this one.
+    /// The new priority. Lower-priority jobs shrink or pause to free slots for this one.
     #[arg(value_name = "high|normal|low")]
     pub(crate) priority: Priority,
     #[command(flatten)]
@@ -64,14 +64,14 @@ pub(crate) enum QuotaCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct SchedulingFlags {
-    /// Lower-priority jobs shrink or pause to free slots for this one.
+    /// The job's priority. Lower-priority jobs shrink or pause to free slots for this one.
     #[arg(long, value_name = "high|normal|low", default_value_t)]
     pub(crate) priority: Priority,
     /// Use only nodes with this label, such as gpu=h100; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) require: Vec<(String, String)>,
-    /// How long the job may hold slots, such as 90m or 2h. Then a training job is saved and paused,
-    /// and a command is stopped.
+    /// How long the job may hold slots, such as 90m or 2h. After that, a training job is saved and
+    /// paused, and a command is stopped.
     #[arg(long, value_name = "DURATION", value_parser = positive_seconds)]
     time_limit: Option<u64>,
 }

@@ -15,8 +15,8 @@ pub(crate) struct ReplayArguments {
     /// Job id, as `convoy ps` or `convoy runs` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// The step, counted from 1. By default the first that was not finite, or else the worst spike
-    /// of the loss. With --pdb, a step that raised an exception comes first.
+    /// The step to replay, counted from 1. By default the first step with NaN or infinite values,
+    /// or else the worst loss spike. With --pdb, a step that raised an exception takes precedence.
     #[arg(long)]
     pub(crate) step: Option<u64>,
     /// Also write an HTML page with the step's images, their losses and the sizes of all layers.
@@ -56,8 +56,8 @@ pub(crate) struct VerifyArguments {
     /// results bit for bit.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) code: Option<PathBuf>,
-    /// With --code, the steps to train from the job's start and from its second-to-last checkpoint,
-    /// or from the checkpoint before --step.
+    /// With --code, how many steps to train. They are trained from the job's start and from its
+    /// second-to-last checkpoint, or from the checkpoint before --step.
     #[arg(long, value_name = "N", default_value_t = 50, requires = "code", conflicts_with = "all", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) steps: u64,
     /// Output format.

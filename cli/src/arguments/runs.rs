@@ -25,7 +25,8 @@ pub(crate) struct RunArguments {
     pub(crate) spec: SpecSource,
     #[command(flatten)]
     pub(crate) trust: TrustFlag,
-    /// Send the job to this tracker, by running `convoy track` in the background.
+    /// Log the job's metrics to this experiment tracker, by running `convoy track` in the
+    /// background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,
     #[command(flatten)]
@@ -44,8 +45,8 @@ pub(crate) struct RunsArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct ForkArguments {
-    /// A cluster job or a local run; the fork trains on the same cluster or machine. A fork of
-    /// s3://BUCKET/FOLDER/JOB trains here, unless a cluster is named.
+    /// The cluster job or local run to fork; the fork trains on the same cluster or machine. A fork
+    /// of s3://BUCKET/FOLDER/JOB trains on this machine, unless you select a cluster.
     pub(crate) job: JobSource,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,

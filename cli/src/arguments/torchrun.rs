@@ -1,4 +1,5 @@
-//! Arguments of `convoy torchrun`: those of `torch/distributed/run.py`, and those of any command.
+//! Arguments of `convoy torchrun`: those of PyTorch's torchrun (`torch/distributed/run.py`), plus
+//! the flags shared with `convoy exec`.
 
 use std::str::FromStr;
 
@@ -9,7 +10,8 @@ use convoy_common::scheduling::WorkerRange;
 
 use super::CommandFlags;
 
-/// torchrun's options whose work Convoy does in its own way, in both spellings.
+/// The torchrun options that are accepted but ignored, because Convoy handles these things itself.
+/// Each is listed in both spellings.
 const REPLACED_OPTIONS: [(&str, &str); 18] = [
     ("duplicate-stderr-filters", "duplicate_stderr_filters"),
     ("duplicate-stdout-filters", "duplicate_stdout_filters"),

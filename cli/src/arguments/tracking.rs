@@ -34,7 +34,8 @@ pub(crate) struct TrackArguments {
     /// The tracker, configured by its own variables, such as MLFLOW_TRACKING_URI or WANDB_PROJECT.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) to: Tracker,
-    /// Send the job to a new run, for example if its run was deleted. Repeat NUMBER to resume it.
+    /// Log to a new run in the tracker, for example if the old run was deleted. Pass the same
+    /// NUMBER again to continue that run.
     #[arg(long, value_name = "NUMBER")]
     pub(crate) new_run: Option<u64>,
     /// The Python with the tracker's library; by default CONVOY_PYTHON, or else the active one.

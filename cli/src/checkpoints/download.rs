@@ -10,8 +10,8 @@ use convoy_common::limits::MAX_LOG_PART_BYTES;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// More than one to hide round trips, but small because an agent serves few requests at once and
-/// has other clients.
+/// The number of parts requested at once. Two hide the round-trip time; more would crowd out other
+/// clients, because an agent serves few requests at a time.
 const MAX_PARTS_IN_FLIGHT: usize = 2;
 
 const PROGRESS_TEMPLATE: &str = "{bytes} of {total_bytes}  {wide_bar}  {bytes_per_sec}";

@@ -20,14 +20,16 @@ use super::sources::source_nodes;
 use super::{Checkpoint, CheckpointChoice};
 use crate::job_locator::LocatedJob;
 
-/// A training job may delete its newest checkpoint during the download, once it has a newer one.
+/// Several attempts are needed because a training job may delete the checkpoint during the
+/// download, once it has written a newer one.
 const MAX_ATTEMPTS: u32 = 5;
 const BEST: CheckpointChoice = CheckpointChoice {
     step: None,
     best: true,
 };
 
-/// Reads the chosen checkpoint. `check` gets its step first, and can abort before the download.
+/// Reads the chosen checkpoint. `check` is called with its step first, and can abort before the
+/// download.
 pub(crate) async fn read(
     job: &LocatedJob,
     choice: CheckpointChoice,
@@ -56,7 +58,8 @@ pub(crate) async fn read(
     }
 }
 
-/// Falls back to the job's bucket, with this machine's credentials.
+/// Reads the checkpoint from the disks that hold it. If that fails, tries the job's bucket, with
+/// this machine's credentials.
 async fn read_committed(
     job: &LocatedJob,
     view: &v1::JobView,

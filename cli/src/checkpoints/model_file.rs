@@ -19,7 +19,7 @@ use crate::trust::{Author, TrustFlag};
 /// Selects a trained model.
 #[derive(Debug, Args)]
 pub(crate) struct ModelArgument {
-    /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
+    /// A job, the folder of its checkpoints, or a .safetensors file written by `convoy export`.
     pub(crate) model: PathBuf,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,

@@ -19,7 +19,7 @@ use super::users::current_coordinator;
 use crate::arguments::{DashboardArguments, TokenArguments};
 use crate::job_locator::is_unreachable;
 
-/// A working day.
+/// The lifetime of a dashboard token: long enough for a working day.
 const DASHBOARD_TOKEN_HOURS: u32 = 12;
 
 /// Prints a token.
@@ -30,7 +30,7 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
     };
     let token = issue_token(&arguments.coordinators.caller()?, request)?;
     print_line(token.ok_or_else(|| {
-        let reason = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
+        let reason = "to get a token, run `convoy login` first, or pass the cluster's key with --cluster-key; a cluster without a key needs no token";
         UsageError(reason.to_owned())
     })?);
     Ok(ExitCode::SUCCESS)

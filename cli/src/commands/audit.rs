@@ -1,5 +1,5 @@
-//! `convoy audit`: checks a job's *ledger*, the record of which steps each generation of workers
-//! contributed to the weights.
+//! `convoy audit`: checks a job's *ledger*, the record of which steps each *generation* (a fixed
+//! set of workers that train together) contributed to the weights.
 
 use std::process::ExitCode;
 

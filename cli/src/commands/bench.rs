@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::block_on;
 use crate::arguments::DEFAULT_WORK_DIR;
 
-/// How often the other nodes check whether the founder has finished.
+/// How often the other nodes check whether the node that runs the benchmark has finished.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
@@ -33,7 +33,7 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
         port: 0,
         work_dir: Path::new(DEFAULT_WORK_DIR),
     };
-    // A cluster that a flag names takes precedence over an allocation.
+    // A cluster selected by `--cluster` or `--coordinator` takes precedence over an allocation.
     let launch = LaunchConfig::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
     block_on(async {
         let mut interrupts = Interrupts::listen()?;

@@ -32,7 +32,7 @@ const MAX_STREAMED_SAMPLES: u64 = 1_000;
 /// broken samples would empty a split.
 pub(super) fn check_images(source: &Files, spec: &JobSpec) -> anyhow::Result<Splits> {
     let mut data = convoy_cli::spec_file::data_table(spec)?.clone();
-    // The spec's policy. Formats other than images have none, and always fail.
+    // The spec's `on_broken` policy. Formats other than images have none, and always fail.
     let mut on_broken = OnBroken::Fail;
     if let DataFiles::Images(images) = &mut data.files {
         // Open with `Fail` whatever the spec's policy, so that broken samples are reported.
@@ -179,7 +179,8 @@ impl BrokenSamples {
     }
 }
 
-/// All samples, or those in up to a tenth of the blocks of a streamed split.
+/// The indexes of the samples to check: all of them or, for a streamed split, some from up to a
+/// tenth of its blocks (the units in which it is fetched).
 fn samples_to_read(split: &dyn Dataset) -> Vec<usize> {
     let Some(blocks) = split.as_streamed().and_then(|split| split.blocks()) else {
         return (0..split.len()).collect();

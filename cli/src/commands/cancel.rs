@@ -17,7 +17,7 @@ use crate::arguments::CancelArguments;
 use crate::job_locator::with_run;
 use crate::not_found::explain_job_error;
 
-/// A job that has already ended is reported and left unchanged.
+/// Cancels the jobs. A job that has already ended is reported and left unchanged.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         let cancel = async |job: &JobId| cancel_job(arguments, job).await;
@@ -59,8 +59,8 @@ pub(super) async fn open_jobs(
     Ok(open)
 }
 
-/// Queued jobs from last to first, then running ones, so that no cancellation lets another of these
-/// jobs start.
+/// Orders the jobs so that cancelling one never lets another of them start: first the queued jobs,
+/// from the back of the queue, and then the running ones.
 fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, InvalidId> {
     jobs.sort_by_key(|job| {
         let position = job.scheduling.as_ref().and_then(|queue| queue.position);

@@ -38,7 +38,7 @@ const COLUMNS: [Column<CheckpointRow>; 7] = [
     Column::always("WHERE", |row| Cell::new(format_locations(&row.checkpoint))),
 ];
 
-/// Uses the same fields as the status API.
+/// The output of `ls -o json`, with the same fields as the status API.
 #[derive(Serialize)]
 struct CheckpointsJson {
     checkpoints: Vec<Checkpoint>,
@@ -139,7 +139,8 @@ pub(super) fn export_summary(report: &ExportReport) -> String {
     )
 }
 
-/// Prints a checkpoint's manifest, and fails unless all its slices match their hashes.
+/// Prints a checkpoint's manifest, and fails unless all its slices (one file per rank) match their
+/// hashes.
 pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
     let (source, choice) = (&arguments.checkpoint, arguments.choice);
     if checkpoints::as_job_id(source).is_some() {

@@ -178,7 +178,8 @@ const COLUMNS: [Column<Coordinator>; 6] = [
     }),
 ];
 
-/// Also works for a removed or never-registered node, which may still have a certificate.
+/// Revokes a node's certificate. This also works for a node that was removed or never registered,
+/// since it may still have one.
 async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
     AccountsClient::new(caller.clone())
         .change("revoke the node", Change::RevokeNode(node.to_string()))

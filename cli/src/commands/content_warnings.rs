@@ -92,7 +92,8 @@ fn clipping_hint(files: &DataFiles) -> &'static str {
             && matches!(images.layout, None | Some(DataLayout::Coco | DataLayout::Table | DataLayout::Parquet)));
     match may_be_corners {
         true => {
-            "look at them with `convoy data show`; if a table or COCO's bbox holds corners, not width and height, set data.labels.box_format = \"xyxy\""
+            "look at them with `convoy data show`; if the table or COCO bbox values are corner \
+             coordinates rather than width and height, set data.labels.box_format = \"xyxy\""
         }
         false => {
             "look at them with `convoy data show`, and check their units and the size of the images"

@@ -99,7 +99,7 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
     Ok((images, Some(task)))
 }
 
-/// Fails if some shard is left without an index.
+/// Writes an index beside each tar shard. Fails if some shard is left without one.
 pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode> {
     let bar = TransferBar::start(false);
     let existing = if arguments.force {

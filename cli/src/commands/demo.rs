@@ -11,7 +11,7 @@ use convoy_setup::{data_folder, dataset};
 use crate::arguments::{DemoArguments, RunArguments};
 
 const EXAMPLE_SPEC: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
-/// Rewritten on each run, next to the logs and checkpoints.
+/// Where the demo's spec is written on each run, next to the logs and checkpoints.
 const SPEC_PATH: &str = ".convoy/fashion-mnist.toml";
 
 /// Downloads the dataset if necessary, and runs the example spec.
@@ -39,7 +39,7 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
 
 /// The example spec, with its repository paths replaced by `SPEC_PATH` and `data`.
 fn demo_spec(data: &Path) -> anyhow::Result<String> {
-    // The example has its own quotes, so only the escaped text between these is used.
+    // The example spec already has quotes around its paths, so the quotes of `quoted` are cut off.
     let quoted = super::new::quote_path(data)?;
     Ok(EXAMPLE_SPEC
         .replace("deploy/examples/fashion-mnist.toml", SPEC_PATH)

@@ -93,12 +93,12 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
 fn print_job(mut job: Job, notes: &[String], arguments: &DescribeArguments) {
     let is_wide = arguments.output == ListFormat::Wide;
     print_line(table(&rows(&job, now_unix_ms())));
-    // In the table, file names and the command would be broken across lines.
+    // Print the notes outside the table, which would wrap their file names and commands.
     notes.iter().for_each(print_line);
     if let Some(stall) = job.stall.as_ref().filter(|stall| !stall.stacks.is_empty()) {
         print_line(printable_lines(&stall.stacks));
     }
-    // Scripts read a row for each worker.
+    // Summarise only on a terminal, because scripts expect one row per worker.
     if !arguments.all && stdout().is_terminal() {
         summarise_workers(&mut job).iter().for_each(print_line);
     }
@@ -279,7 +279,7 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
             .or(job.ended_unix_ms)
             .unwrap_or(now_unix_ms);
         let trained = duration_ms(until.saturating_sub(started).saturating_sub(job.idle_ms));
-        // Writing to a String can't fail.
+        // A command job runs an arbitrary program, so it is not said to train.
         let verb = if job.command.is_some() {
             "ran"
         } else {
@@ -307,7 +307,8 @@ pub(super) fn format_locations(checkpoint: &Checkpoint) -> String {
     }
 }
 
-/// `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3%, 2,104 images/s`
+/// Formats a line such as `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3%, 2,104
+/// images/s`.
 pub(crate) fn format_progress(progress: &Progress) -> String {
     let mut line = format!(
         "step {} of {}, epoch {} of {}",

@@ -58,7 +58,8 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Ignores errors, since the request that follows reports them.
+/// Why the node has taken slots out of service, if it has. Errors are ignored, since the drain
+/// request that follows reports them.
 async fn withheld_reason(caller: Caller, id: &NodeId) -> Option<String> {
     let view = NodesClient::new(caller).describe(id).await.ok()?;
     view.withheld.map(|withheld| withheld.reason)

@@ -26,7 +26,7 @@ pub(crate) fn events(arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
     let locator = &arguments.locator;
     let may_be_run = |job: &&JobId| locator.work_dir.is_some() || locator.dir_of_run(job).is_some();
     let shown = block_on(async {
-        // A cluster keeps the events of jobs that it has forgotten, so it needn't know the job.
+        // A cluster keeps the events of jobs that it no longer lists, so don't look the job up.
         let Some(job) = arguments.job.as_ref().filter(may_be_run) else {
             let jobs = JobsClient::new(locator.coordinators.caller()?);
             return show(&jobs, arguments, || false).await;
@@ -103,7 +103,7 @@ async fn next_page(
 
 fn print(page: EventBatch, output: OutputFormat) -> anyhow::Result<()> {
     let mut events: Vec<Event> = page.events.into_iter().map(Event::from).collect();
-    // Scripts read a line for each event.
+    // Fold events only on a terminal, because scripts expect one line per event.
     if output == OutputFormat::Table && stdout().is_terminal() {
         events = fold_routine(&events);
     }
@@ -149,8 +149,8 @@ fn fold_routine(events: &[Event]) -> Vec<Event> {
     folded
 }
 
-/// `  1042  2026-11-24T16:49:54Z  worker-lost          tiny-1            worker 2 on node gpu-01
-/// ended: ...`
+/// Formats one line with the event's number, time, kind, job and text. `width` is that of the job
+/// column.
 fn format_event(event: &Event, width: usize) -> String {
     /// Keeps events aligned when they arrive one at a time, provided that job names are short.
     const MIN_WIDTH: usize = 16;

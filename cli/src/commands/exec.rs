@@ -20,12 +20,12 @@ use super::{block_on, logs};
 use crate::arguments::{CommandFlags, ExecArguments};
 use crate::job_locator::LocatedJob;
 
-/// Keeps a derived name readable in lists.
+/// The length limit of a job name that is derived from the command, to keep job lists readable.
 const MAX_NAME_BYTES: usize = 40;
 
 pub(super) struct CommandSubmission<'a> {
     pub(super) spec: JobSpec,
-    /// Where the spec's relative paths start.
+    /// The folder against which the spec's relative paths are resolved.
     pub(super) folder: &'a Path,
     pub(super) workers: WorkerRange,
     pub(super) request: JobRequest,

@@ -94,9 +94,10 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
         .context("internal error: Python's stderr was not captured")?;
     thread::scope(|scope| {
         scope.spawn(move || {
-            // They may quote the network, which can be another user's.
+            // Sanitise the messages: they may quote the network, which another user may have
+            // written.
             let _ = io::copy(&mut messages, &mut TerminalWriter::new(io::stderr()));
-            // If nobody reads them any more, the export must still finish.
+            // If our stderr is closed, keep draining the pipe so that the export can finish.
             let _ = io::copy(&mut messages, &mut io::sink());
         });
         let output = exporter.wait_with_output();

@@ -13,7 +13,7 @@ use super::block_on;
 use crate::arguments::ForgetArguments;
 use crate::not_found::explain_node_error;
 
-/// A node that is refused does not keep the others from being removed.
+/// Removes the nodes. If one of them is refused, the others are still removed.
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let nodes = BTreeSet::from_iter(&arguments.nodes);
@@ -46,7 +46,8 @@ async fn forget_node(caller: &Caller, node: &NodeId, force: bool) -> anyhow::Res
     Ok(())
 }
 
-/// False if the coordinators can't be reached, which would cost a timeout for each further node.
+/// Whether the error concerns only one node, so that the others can still be tried. If the
+/// coordinators are unreachable, each further node would just cost another timeout.
 fn is_about_one_node(error: &anyhow::Error) -> bool {
     let client_error = error.downcast_ref::<ClientError>();
     client_error.is_none_or(|error| matches!(error, ClientError::Rejected { .. }))

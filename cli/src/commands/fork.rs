@@ -1,7 +1,8 @@
 //! `convoy fork`: starts a new job from the full training state of a checkpoint.
 //!
-//! The state is written to a file that becomes `model.init`, so it is uploaded and pinned like any
-//! starting weights. The parent's checkpoint may be deleted afterwards.
+//! The state is written to a file that becomes `model.init`, so it is uploaded and stored like any
+//! starting weights. The checkpoint of the *parent* (the job that is forked) may be deleted
+//! afterwards.
 
 mod author;
 mod changes;
@@ -124,8 +125,8 @@ async fn prepare_run(
     Ok(NextAction::Run(run.into()))
 }
 
-/// A run resumes only with the spec that it began with, and older releases wrote no
-/// `fork.earlier_code`.
+/// Copies `fork.earlier_code` from the spec that the fork was started with. A run resumes only with
+/// an identical spec, and older releases did not write that key.
 fn keep_recorded_code(file: &Path, spec: &mut JobSpec) {
     let bytes = std::fs::read(file).unwrap_or_default();
     let recorded = parse_spec(&bytes, "job.toml", &[]).ok();
@@ -153,7 +154,8 @@ async fn submit(
         .await
         .with_context(|| format!("job {id} can only be forked by users who can resubmit it"))?;
     if let JobSource::Bucket(_) = arguments.job {
-        // This cluster lacks the parent's uploads, so inputs are looked for from here.
+        // This cluster lacks the parent's uploads, so look for the inputs relative to the current
+        // folder.
         let outputs = (spec.checkpoints.clone(), spec.logging.clone());
         spec.inputs.clear();
         spec.resolve_paths(&std::env::current_dir()?);
@@ -197,8 +199,9 @@ async fn submit(
     submit_job(jobs, fork.to_json()?, workers, request, wait, None, None).await
 }
 
-/// Validates the overrides, checks and audits the parent, records the fork point and the code in
-/// `spec`, and returns the checkpoint. With `has_new_code`, a script's folder is pinned anew.
+/// Validates the overrides, checks and audits the parent, records the fork point and the code
+/// history in `spec`, and returns the checkpoint. `has_new_code` says that the fork takes a fresh
+/// copy of the script's folder.
 async fn prepare_fork(
     arguments: &ForkArguments,
     parent: &LocatedJob,
@@ -225,7 +228,8 @@ async fn prepare_fork(
         changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit)
             .map_err(|problem| UsageError(format!("{checkpoint} {problem}")))?;
     }
-    // Clusters of older releases don't know the key, so it is written only if it says something.
+    // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
+    // changed.
     let has_changed_before = spec.fork.iter().any(|fork| !fork.earlier_code.is_empty());
     let mut earlier_code = Vec::new();
     if spec.python.is_some() && (has_new_code || has_changed_before) {

@@ -203,7 +203,8 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
         ))),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
             Err(UsageError(format!(
-                "{file} belongs to a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
+                "{file} belongs to a cluster with `insecure = true`: give that cluster a \
+                 cluster_key first, or remove that setting to let this command replace the file"
             )))
         }
         ServiceStart::Systemd | ServiceStart::Foreground => Ok(()),

@@ -1,8 +1,10 @@
-//! Describes a job of which only its record in a bucket is known.
+//! Adapts the output of `convoy describe` for a job that is known only from the record that it
+//! uploaded to a bucket, and not from a cluster.
 
 use convoy_status::{Job, JobState};
 
-/// Removes what only the job's cluster could know, and says how to continue it.
+/// Removes the details that only the job's cluster could know. For an unfinished job, replaces the
+/// reason with a hint on how to continue it.
 pub(super) fn adapt(job: &mut Job, address: &str) {
     job.inputs.clear();
     job.unsaved = None;
@@ -10,7 +12,7 @@ pub(super) fn adapt(job: &mut Job, address: &str) {
         job.reason = format!(
             "unfinished at its last upload; if it is no longer running, resume with `convoy run {address} --resume --workers N`, adding --trust for a script"
         );
-        // The last report may be of another step than the checkpoint.
+        // Omit these values, since they may come from a different step than the checkpoint.
         if let Some(progress) = &mut job.progress {
             progress.loss = None;
             progress.accuracy = None;

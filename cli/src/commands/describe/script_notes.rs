@@ -1,5 +1,6 @@
-//! What `convoy describe` adds for a script: which code trained which steps, and how to continue
-//! after a failure. For a command, it adds the command line.
+//! The extra lines of `convoy describe`. For a job with a Python script, they say which version of
+//! the code trained which steps, and how to continue after a failure. For a job that runs a
+//! command, they show the command line.
 
 use convoy_cli::formatting::printable;
 use convoy_cli::script_failure;
@@ -9,7 +10,8 @@ use convoy_setup::commands::shell_quote;
 use crate::job_code;
 use crate::job_locator::LocatedJob;
 
-/// Empty if the spec can't be read, since the rest of the description does not need it.
+/// Returns the lines, or none if the spec can't be read: the rest of the description does not need
+/// it.
 pub(super) async fn read(job: &LocatedJob) -> Vec<String> {
     let submitted = job.jobs.spec(&job.id).await.ok();
     let spec = submitted.and_then(|reply| JobSpec::from_masked_json(&reply.spec_json).ok());

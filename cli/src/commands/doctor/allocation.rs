@@ -15,11 +15,12 @@ const HUB_TIMEOUT: Duration = Duration::from_secs(10);
 const LIBRARIES_TIMEOUT: Duration = Duration::from_secs(40);
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// Any public file would do; only its headers are requested.
+/// The file with which Hub access is tested. Any public file would do; only its headers are
+/// requested.
 const HUB_FILE: &str = "timm/resnet18.a1_in1k/resolve/main/model.safetensors";
 const HUB_HINT: &str = "to use weights offline, cache them on the login node with `convoy new` or `convoy validate`, and set HF_HUB_OFFLINE=1; to download them here, set HTTPS_PROXY or HF_ENDPOINT";
 
-/// The findings of all tasks, or none if another task prints them.
+/// Checks this node. Returns the findings of all tasks, or `None` if another task prints them.
 pub(super) fn check(
     mut launch: LaunchConfig,
     work_dir: &Path,

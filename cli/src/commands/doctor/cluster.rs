@@ -11,7 +11,8 @@ use futures::future::join_all;
 
 use super::DoctorReport;
 
-/// Below 100 Mbit/s, the gradients of a ResNet-18 take four seconds a step.
+/// A link below 100 Mbit/s is reported as slow: the gradients of a ResNet-18 would take four
+/// seconds per step.
 const SLOW_BYTES_PER_S: f64 = 12.5e6;
 /// With more clock skew than this, events from different hosts are hard to correlate.
 const MAX_SKEW_MS: u64 = 5_000;
@@ -100,7 +101,7 @@ async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, 
         .max(node_time.saturating_sub(now_unix_ms())))
 }
 
-/// What returns the slots that a node withholds.
+/// A hint on how to restore the slots that a node has taken out of service.
 fn withheld_hint(node: &v1::NodeView) -> String {
     if node.load.as_ref().is_some_and(|load| load.fault.is_some()) {
         let name = &node.node_id;
@@ -184,7 +185,9 @@ fn check_sandbox(report: &DoctorReport, node: &v1::NodeView) {
         .as_ref()
         .and_then(|load| load.sandbox_error.as_ref())
     {
-        let message = format!("{name} has no sandbox, so it cannot run members' scripts: {error}");
+        let message = format!(
+            "{name} has no sandbox, so it cannot run scripts of users with the member role: {error}"
+        );
         report.note("sandbox", &message, convoy_sandbox::REQUIREMENTS);
     }
 }

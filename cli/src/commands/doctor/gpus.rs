@@ -3,7 +3,7 @@
 //!
 //! One worker trains a small job (`convoy run`). Then several workers train it while one of them is
 //! killed (`convoy chaos`). Both runs must produce the same weights, which verifies the all-reduce.
-//! The checks of a Python script follow.
+//! If they pass, a Python script is trained and checked as well.
 
 mod report_file;
 mod script;

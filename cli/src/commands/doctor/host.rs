@@ -15,7 +15,8 @@ use convoy_setup::commands;
 use super::DoctorReport;
 use crate::arguments::{DEFAULT_PORT, DoctorArguments};
 
-/// Every coordinator commit waits for one fsync. etcd recommends the same limit.
+/// A slower fsync is reported, because every coordinator commit waits for one. etcd recommends the
+/// same limit.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// The disk benchmark stops after this many writes or `SYNC_TIME_LIMIT`.
 const MAX_SYNCS: u64 = 100;
@@ -100,7 +101,8 @@ fn check_ports(report: &DoctorReport, key: &str, program: &str, [first, last]: [
                 "ports",
                 &format!("{port} is in use ({key})"),
                 &format!(
-                    "fine if {program} runs here; otherwise change {key}, or stop the process that uses the port (see `ss -ltnp`)"
+                    "this is expected if {program} runs here; otherwise change {key}, or stop \
+                     the process that uses the port (see `ss -ltnp`)"
                 ),
             );
         }

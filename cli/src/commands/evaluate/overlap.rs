@@ -20,7 +20,8 @@ use crate::job_locator::LocatedJob;
 /// have to be hashed. Copies are then detected only if their name matches too.
 const MAX_FILES_FOR_RENAMED_COPIES: usize = 50_000;
 
-/// Fails if the job or its data can't be found from this machine.
+/// Counts the evaluated samples that the model was trained on. Fails if the job or its data can't
+/// be found from this machine.
 pub(super) fn count_training_samples(
     arguments: &EvaluateArguments,
     model: &Path,

@@ -28,7 +28,8 @@ const MODEL_FILE: &str = "model.safetensors";
 /// Limit on the notes about single files, and separately on their errors.
 const MAX_MESSAGES: u64 = 10;
 
-/// Saves all that can be read, and then fails if anything on a reachable node could not.
+/// Saves every file that can be read. Fails afterwards if a file on a reachable node could not be
+/// read.
 pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
     let default_folder = || PathBuf::from(format!("{}-files", job.id));
     let out = arguments.out.clone().unwrap_or_else(default_folder);
@@ -45,7 +46,8 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         let paths = targets.map(|target| target.path.as_path());
         check_nothing_is_replaced(&out, paths.chain(model))?;
     }
-    // A wrong --step must fail before a long download, but a lost model must not withhold files.
+    // Read the checkpoint first, so that a wrong --step fails before a long download. If the user
+    // chose no checkpoint, a missing model must not prevent fetching the files.
     let checkpoint = match from_job::read(job, arguments.choice, |_| Ok(())).await {
         Err(error) if is_chosen => return Err(error),
         result => result,
@@ -71,7 +73,8 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     folder.finish(&listing)
 }
 
-/// Gives a command's files the paths that it used for them, unless it also wrote above its folder.
+/// Strips the working folder from the paths of a command's files, so that they are the paths that
+/// the command used. Does nothing if it also wrote files outside that folder.
 fn enter_working_folder(listing: &mut Listing) {
     let is_inside = |path: &PathBuf| {
         path.parent()
@@ -105,7 +108,7 @@ struct Destination {
     may_replace: bool,
     saved_files: u64,
     saved_bytes: u64,
-    /// Files that did not get the path at which the script wrote them.
+    /// The number of files saved under `from-NODE/`, because their original path was taken.
     moved_files: u64,
     failures: u64,
 }
@@ -145,7 +148,7 @@ impl Destination {
         Ok(())
     }
 
-    /// Saves each distinct content once.
+    /// Saves the versions of one file that different nodes have. Identical versions are saved once.
     async fn save_versions(
         &mut self,
         job: &LocatedJob,
@@ -201,7 +204,8 @@ impl Destination {
         Ok(())
     }
 
-    /// Replacing a link would otherwise write to its target, which may be outside the folder.
+    /// Removes a symlink that is about to be replaced. Otherwise the write would go to its target,
+    /// which may be outside the folder.
     fn remove_link(&self, path: &Path) -> io::Result<()> {
         self.folder.with_entry(path, true, |entry| {
             if self.may_replace && entry.is_symlink() {

@@ -1,7 +1,8 @@
 //! Chooses where each version of a job's files goes in the folder of `convoy fetch --files`.
 //!
-//! The newest version gets the path at which the script wrote it. If a path is taken, the file goes
-//! below `from-NODE/`, so that nothing is lost.
+//! Several nodes may have written a file at the same path; each such copy is a *version*. The
+//! newest version gets that path. If a path is taken, the file goes below `from-NODE/`, so that
+//! nothing is lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,11 +22,11 @@ pub(super) struct Target<'a> {
     pub(super) path: PathBuf,
 }
 
-/// No file gets the path `reserved`.
+/// Assigns a distinct path to every version of every file. No file gets the path `reserved`.
 pub(super) fn plan<'a>(listing: &'a Listing, reserved: Option<&Path>) -> Vec<PlannedFile<'a>> {
     let mut taken = TakenPaths::default();
     taken.files.extend(reserved.map(Path::to_owned));
-    // Original paths come first, since a script may have its own folder `from-NODE`.
+    // Assign the original paths first, since the script may itself have a folder named `from-NODE`.
     let paths = listing.files.keys();
     let keeps_path: Vec<bool> = paths.map(|path| taken.take(path)).collect();
     let mut planned = Vec::new();
@@ -44,7 +45,8 @@ pub(super) fn plan<'a>(listing: &'a Listing, reserved: Option<&Path>) -> Vec<Pla
     planned
 }
 
-/// A path may be a file on one node and a folder on another.
+/// The paths assigned so far. Folders are tracked too, because a path may be a file on one node and
+/// a folder on another.
 #[derive(Default)]
 struct TakenPaths {
     files: BTreeSet<PathBuf>,
@@ -52,7 +54,7 @@ struct TakenPaths {
 }
 
 impl TakenPaths {
-    /// Returns whether `path` was free.
+    /// Claims `path` for a file, and returns whether it was free.
     fn take(&mut self, path: &Path) -> bool {
         let is_blocked = path.ancestors().any(|path| self.files.contains(path));
         if is_blocked || self.folders.contains(path) {

@@ -1,4 +1,5 @@
-//! Decides whether a fork needs `--trust` for what it takes over from its parent.
+//! Decides whether a fork (a job that continues from another job's checkpoint) needs `--trust`,
+//! because it would run a script or network that another user may have written.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use crate::checkpoints::Checkpoint;
 use crate::job_locator::{JobSource, LocatedJob};
 use crate::trust::Author;
 
-/// `spec` is the parent's. Its paths are absolute, unless it is a job of a cluster.
+/// Fails if the fork needs `--trust` and lacks it. `spec` is the parent job's; its paths are
+/// absolute unless that job belongs to a cluster.
 pub(super) async fn check(
     arguments: &ForkArguments,
     parent: &LocatedJob,
@@ -31,7 +33,8 @@ pub(super) async fn check(
         return Ok(());
     }
     match (&arguments.job, &spec.python) {
-        // A fork takes no code or `[env]` from a bucket, but runs the local script it names.
+        // A fork takes no code or `[env]` from a bucket. It runs the local script that the spec
+        // names, which is safe if that script is the user's own.
         (JobSource::Bucket(_), Some(python)) if is_users_code(python)? => {}
         _ => author.check_spec(spec)?,
     }

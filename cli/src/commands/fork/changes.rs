@@ -46,7 +46,8 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     // With early stopping, the best evaluation score is part of the state.
     let is_ranking =
         |key: &str| parent.training.patience.is_some() && key.starts_with("training.best_");
-    // Each rank has a state of its own.
+    // In a script that uses `torch.distributed` ranks, each rank has its own state, so their number
+    // can't change.
     let is_world_size = |key: &str| {
         let may_set_shards = ["training.data_shards", "elastic.max_workers"].contains(&key);
         may_set_shards && parent.has_ranks() && parent.data_shards() != fork.data_shards()
@@ -88,7 +89,8 @@ pub(super) fn check_finished_parent(
 ) -> Result<(), String> {
     let has_patience = parent.training.patience.is_some();
     if !step.is_multiple_of(audit.steps_per_epoch) && (has_patience || parent.has_ranks()) {
-        // Its last evaluation has counted towards the patience, or its script has ended the epoch.
+        // The epoch can't be continued: its evaluation has already counted towards the patience, or
+        // the script has already ended it.
         return Err("ends within an epoch: fork an earlier checkpoint with --step".to_owned());
     }
     if !has_patience {

@@ -161,7 +161,8 @@ async fn migrate_cluster(
     create_initial_tokens(&accounts, fingerprint, arguments).await
 }
 
-/// Creates the admin last, because a cluster with an admin counts as set up.
+/// Creates the join tokens and the admin. The admin comes last, because a cluster with an admin
+/// counts as set up.
 async fn create_initial_tokens(
     accounts: &AccountsClient,
     fingerprint: Fingerprint,

@@ -67,7 +67,7 @@ pub(super) fn collect_logs(root: &Path, logs: &mut Logs) {
             } else if path.extension().is_some_and(|extension| extension == "log")
                 && let (Ok(name), Ok(text)) = (path.strip_prefix(root), excerpt(&path))
                 && (logs.len() < MAX_LOGS || logs.contains_key(name))
-                // Coordinators keep binary files with this extension.
+                // Skip the coordinators' binary files, which also end in `.log`.
                 && !text.contains('\0')
             {
                 logs.insert(name.to_owned(), text);

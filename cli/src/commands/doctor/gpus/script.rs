@@ -1,5 +1,5 @@
-//! The checks of `convoy doctor` that train a Python script: its speed beside DDP, and its weights
-//! after a kill and in a sandbox.
+//! The checks of `convoy doctor` that train a Python script. They compare its speed with PyTorch
+//! DDP, and verify that its weights are the same after a worker is killed and in a sandbox.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -31,7 +31,7 @@ struct Size {
     width: u32,
 }
 
-/// 9 million parameters, and some tens of milliseconds for each step.
+/// A network of 9 million parameters, whose steps take some tens of milliseconds on a GPU.
 const GPU_SIZE: Size = Size {
     shard_samples: 64,
     side_px: 224,
@@ -78,7 +78,8 @@ async fn python_with_torch() -> Option<PathBuf> {
     output.status.success().then_some(python)
 }
 
-/// Runs the job `name` with these variables, and returns the SHA-256 of its weights.
+/// Runs the job `name` with each environment variable in `variables` set to 1, and returns the
+/// SHA-256 of its weights.
 async fn train(trial: &mut Trial, name: &str, variables: &[&str]) -> anyhow::Result<String> {
     trial.write(SCRIPT, SOURCE)?;
     trial.write("script.toml", &spec(trial, name, 1))?;
@@ -119,7 +120,7 @@ async fn compare_speed(report: &mut DoctorReport, trial: &mut Trial, python: &Pa
     }
 }
 
-/// Returns the time of a step.
+/// Trains the same script with DDP, and returns the median step time in milliseconds.
 async fn train_with_ddp(trial: &mut Trial, python: &Path) -> anyhow::Result<f64> {
     let (size, batch) = size_and_batch(trial);
     let mut command = Command::new(python);

@@ -1,6 +1,6 @@
-"""The script of `convoy doctor`. Run by itself, it takes the same steps with DDP.
+"""The training script that `convoy doctor` tests. Run directly, it trains the same steps with DDP.
 
-Both ways write the median time of a step to `step-ms.txt` in `CONVOY_OUTPUT_DIR`.
+In both cases it writes the median step time to `step-ms.txt` in `CONVOY_OUTPUT_DIR`.
 """
 
 import argparse
@@ -22,7 +22,7 @@ LOADERS = 2
 
 
 class Images(data.Dataset):
-    """Few distinct images, so that loading them is no bottleneck."""
+    """Repeats a few random images, so that data loading is not a bottleneck."""
 
     def __init__(self, samples: int, side: int) -> None:
         generator = torch.Generator().manual_seed(0)
@@ -106,7 +106,7 @@ def train_with_ddp(rank: int, options: argparse.Namespace, rendezvous: str) -> N
         value = loss(network, [tensor.to(device, non_blocking=True) for tensor in batch], None)
         value.backward()
         sgd.step()
-        # As Convoy does, wait for the GPU once in a step.
+        # Wait for the GPU once per step, as Convoy does.
         value.item()
         STOPWATCH.end_step(step + 1 == len(loader))
     torch.distributed.destroy_process_group()

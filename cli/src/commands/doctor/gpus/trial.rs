@@ -19,11 +19,12 @@ use tokio::time::{interval, sleep_until, timeout};
 
 use super::report_file::{Logs, collect_logs};
 
-/// Every worker has to load the CUDA libraries within the time limit.
+/// The number of workers is limited, because all of them must load the CUDA libraries within the
+/// time limit.
 const MAX_WORKERS: u32 = 8;
 
-/// Long enough to outlast the 50 ms that `convoy chaos` needs to see the first step and kill a
-/// worker.
+/// Enough epochs that the job outlasts the 50 ms which `convoy chaos` needs to see the first step
+/// and kill a worker.
 const EPOCHS: u32 = 6;
 const STEPS_PER_EPOCH: u32 = 20;
 const SAMPLES_PER_WORKER: u32 = 4;
@@ -90,7 +91,7 @@ impl Trial {
         self.on_gpus() && self.gpus < self.workers()
     }
 
-    /// The most workers that don't share a GPU.
+    /// The largest number of workers that can run without sharing a GPU.
     pub(super) fn unshared_workers(&self) -> u32 {
         if self.shares_gpu() { 1 } else { self.workers() }
     }
@@ -103,7 +104,7 @@ impl Trial {
         self.folder.path()
     }
 
-    /// Starts a new deadline.
+    /// Resets the deadline, to give the script's jobs their own time limit.
     pub(super) fn start_script_jobs(&mut self) {
         self.deadline = Instant::now() + convoy_process::STARTUP_TIMEOUT.get() + SCRIPT_TIMEOUT;
     }
@@ -247,7 +248,8 @@ std = [0.25]
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
-        // Ctrl-C reaches only this process, which reads the logs before they are removed.
+        // Use a separate process group, so that Ctrl-C reaches only this process. It can then
+        // collect the logs before they are removed.
         command.process_group(0).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start a test job")?;
         let wait_result = self.wait(&mut child, activity).await;

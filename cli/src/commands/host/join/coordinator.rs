@@ -20,11 +20,12 @@ use super::{WRONG_ROLE_MESSAGE, coordinator_addresses, exchange_token};
 use crate::arguments::JoinArguments;
 use crate::commands::host::{ExistingSetup, Host, is_empty};
 
-/// A restarting coordinator must not wait for a leader, whose election may need its vote.
+/// The timeout of status queries. It is short because a restarting coordinator must not wait for a
+/// leader, whose election may need its vote.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Completed steps are skipped, so the same command continues an interrupted join or restarts the
-/// coordinator.
+/// Joins this host as a coordinator. Completed steps are skipped, so the same command also
+/// continues an interrupted join or restarts the coordinator.
 pub(super) async fn join(
     host: &mut Host,
     arguments: &JoinArguments,
@@ -81,8 +82,8 @@ pub(super) async fn join(
     Ok(())
 }
 
-/// Saves the address from the command line if a coordinator has moved there. An alias of a
-/// coordinator's address is not saved.
+/// If a coordinator has moved to the address on the command line, saves that as its new address. An
+/// address that is only an alias for a coordinator is not saved.
 async fn update_peer(
     host: &mut Host,
     config: &CoordinatorConfig,
