@@ -1,7 +1,9 @@
-//! The frame and style of HTML reports: single files that look like the dashboard.
+//! The page layout and shared elements of the CLI's HTML reports. Each report is a self-contained
+//! file, styled like the dashboard.
 //!
-//! **Invariant:** all text that comes from data passes through [`escape`]. A page loads nothing,
-//! runs no script but that of [`sorting`], and is complete without it.
+//! **Invariant:** all text that comes from data passes through [`escape`]. A page loads no external
+//! resources. Its only script is that of [`sorting`], and it shows all its content without that
+//! script.
 
 mod file_caption;
 pub(crate) mod gallery;
@@ -21,7 +23,7 @@ const STYLE: &str = concat!(
     include_str!("html.css")
 );
 
-/// `title` is text, and also becomes the heading; `body` is HTML.
+/// Builds a page. `title` is plain text, and is also the heading; `body` is HTML.
 pub(crate) fn page(title: &str, body: &str) -> String {
     document(title, body, CONTENT_SECURITY_POLICY)
 }
@@ -55,7 +57,7 @@ pub(crate) fn panel(heading: &str, remark: &str, content: &str) -> String {
     )
 }
 
-/// A row of large numbers, each under its name. Both are text.
+/// A row of large numbers, each under its name. Names and values are plain text.
 pub(crate) fn key_figures(figures: &[(&str, String)]) -> String {
     let figure = |(name, value): &(&str, String)| {
         format!("<div><dt>{}<dd>{}</div>", escape(name), escape(value))

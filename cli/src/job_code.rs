@@ -1,4 +1,6 @@
-//! Which code trained which steps of a job, and `--code`, which gives a job's spec other code.
+//! Support for changing a job's code. The `--code` flag replaces the folder that a job's script
+//! comes from. A fork (a job that continues from another job's checkpoint) may thus run different
+//! code than its parent, so this module also lists which code trained which steps.
 
 use std::path::Path;
 
@@ -9,7 +11,7 @@ use convoy_common::inputs::InputKind;
 use convoy_common::spec::{EarlierCode, ForkSpec, JobSpec, MAX_EARLIER_CODE};
 use convoy_proto::v1;
 
-/// Points the script of `spec` into `folder`, which becomes the job's code.
+/// Makes `spec` use the script in `folder`, and that folder as the job's code.
 pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
     let no_script = || UsageError("--code requires a job with a Python script".to_owned());
     let python = spec.python.as_mut().ok_or_else(no_script)?;
@@ -27,7 +29,8 @@ pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The code of a job's ancestors and then its own, oldest first. `fork` is from its spec.
+/// Returns the code versions of a job's ancestors and then its own, oldest first. `fork` comes from
+/// the job's spec.
 pub(crate) fn history(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<EarlierCode> {
     let mut entries = fork.map_or_else(Vec::new, |fork| fork.earlier_code.clone());
     let mut inputs = view.inputs.iter().cloned().map(convoy_status::Input::from);
@@ -40,7 +43,8 @@ pub(crate) fn history(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<Earlie
     entries.split_off(entries.len().saturating_sub(MAX_EARLIER_CODE))
 }
 
-/// A line for each code in the history of a fork that may have changed it.
+/// Returns one line per code version in a fork's history, or nothing if the spec records no earlier
+/// code.
 pub(crate) fn history_lines(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<String> {
     if fork.is_none_or(|fork| fork.earlier_code.is_empty()) {
         return Vec::new();

@@ -1,4 +1,6 @@
-//! Which steps a job has computed, on which nodes, and after which of them it keeps checkpoints.
+//! Summarises a job's history for the commands that replay it: which steps it computed, on which
+//! nodes, and after which steps it has checkpoints. The source is the job's ledger, in which the
+//! coordinators record what each generation (a fixed group of workers) trained.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,8 @@ use convoy_proto::v1;
 use crate::job_locator::LocatedJob;
 
 pub(crate) struct JobHistory {
-    /// The completed steps with which the job began: 0, unless it is a fork.
+    /// The number of steps that were complete when the job began. It is 0 unless the job was forked
+    /// from another job's checkpoint.
     pub(crate) start: u64,
     /// The steps of the checkpoints after `start`, including those that are lost or damaged.
     pub(crate) checkpoints: BTreeSet<u64>,

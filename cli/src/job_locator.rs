@@ -1,4 +1,6 @@
-//! Finds a job by id, either in a cluster or among the runs of `convoy run`, running or ended.
+//! Finds a job by id, either in a cluster or among the local runs of `convoy run`. A local run that
+//! is still running is queried through its own coordinator, and one that has ended through its
+//! archive, which is the state that it left in its work folder.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +26,7 @@ pub(crate) struct JobLocator {
     /// By default, the runs in .convoy are used if no cluster is reachable or it lacks the job.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["lists", "cluster-name"])]
     pub(crate) work_dir: Option<PathBuf>,
-    /// For clients that know their job to be in a cluster: a run may have the same id.
+    /// Look only in the cluster, since a local run may have the same id.
     #[arg(long, hide = true, conflicts_with = "work_dir")]
     cluster_only: bool,
     #[command(flatten)]
@@ -32,9 +34,10 @@ pub(crate) struct JobLocator {
 }
 
 const CONTROL_HELP: &str =
-    "Change a job that `convoy run` is training in this --work-dir, not one of a cluster";
+    "Change a job that `convoy run` is training in this --work-dir, instead of a cluster job";
 
-// For commands that change a job. They never fall back to a run that only has the same id.
+// The flags of commands that change a job. Unlike read-only commands, these never fall back to a
+// local run that happens to have the same id.
 #[derive(Debug, Args)]
 #[command(mut_arg("work_dir", |flag| flag.help(CONTROL_HELP).long_help(None)))]
 pub(crate) struct JobControl {
@@ -43,7 +46,8 @@ pub(crate) struct JobControl {
 }
 
 impl JobControl {
-    /// Calls `action` with a client of the cluster, or of the running run `id`.
+    /// Calls `action` with a client of the cluster or, with `--work-dir`, of the local run `id`,
+    /// which must be running.
     pub(crate) async fn with_client<T>(
         &self,
         id: &JobId,
@@ -98,7 +102,8 @@ impl JobLocator {
         }
     }
 
-    /// For a command that trains with this `--work-dir`.
+    /// Returns the locator for a command that trains with this `--work-dir`. The default folder
+    /// counts as not given, so the cluster is searched too.
     pub(crate) fn for_work_dir(work_dir: &Path) -> Self {
         let work_dir = (work_dir != Path::new(DEFAULT_WORK_DIR)).then(|| work_dir.to_owned());
         Self {
@@ -114,13 +119,13 @@ impl JobLocator {
         self.work_dir.as_deref().or(default_dir)
     }
 
-    /// [`Self::runs_dir`], if it has this run.
+    /// Returns [`Self::runs_dir`] if it contains the run `id`.
     pub(crate) fn dir_of_run(&self, id: &JobId) -> Option<&Path> {
         self.runs_dir()
             .filter(|work_dir| live::is_running(work_dir, id) || archive::contains(work_dir, id))
     }
 
-    /// Like [`Self::with_job`], also for a job of which only a bucket knows.
+    /// Like [`Self::with_job`], but also accepts the address of a job in a bucket.
     pub(crate) async fn with_source<T>(
         &self,
         source: &JobSource,
@@ -131,7 +136,8 @@ impl JobLocator {
             JobSource::Bucket(address) => {
                 let listed = convoy_launch::bucket::ListedJob::resolve(address)?;
                 let job = listed.read()?;
-                // The damaged record of another job must not hide this one.
+                // Ignore errors here: another job's damaged record must not prevent reading this
+                // job.
                 if let Ok(furthest) = listed.read_furthest()
                     && furthest.address != job.address
                     && !job.record.is_finished
@@ -197,7 +203,7 @@ impl JobLocator {
 }
 
 impl LocatedJob {
-    /// Fails if the job is a command.
+    /// Fails if the job is a command (an arbitrary program), whose training steps Convoy can't see.
     pub(crate) fn require_steps(&self) -> anyhow::Result<()> {
         let id = &self.id;
         anyhow::ensure!(
@@ -207,8 +213,8 @@ impl LocatedJob {
         Ok(())
     }
 
-    /// Whether this is a local run whose process has ended or is about to. Its job then changes no
-    /// more, and a command that follows it should read what is left and end.
+    /// Whether this is a local run whose process has ended or is about to. The job won't change any
+    /// more, so a command that follows it should read the remaining output and exit.
     pub(crate) fn has_stopped(&self) -> bool {
         let work_dir = self.work_dir.as_ref();
         work_dir.is_some_and(|work_dir| !live::is_running(work_dir, &self.id))
@@ -275,7 +281,7 @@ async fn with_client<T>(
     .await
 }
 
-/// Makes `action` refuse a command.
+/// Wraps `action` so that it fails for a command job, which has no training steps.
 pub(crate) fn needs_steps<T>(
     action: impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T>,
 ) -> impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T> {

@@ -1,4 +1,6 @@
-//! Polls a job through changes of leader, and a local run into its archive.
+//! Polls a job once a second, for commands that follow it. Polling survives lost connections, such
+//! as when the cluster's leader changes. When a local run stops, polling continues with the state
+//! saved in its work folder.
 
 use std::time::Duration;
 
@@ -11,14 +13,16 @@ use crate::job_locator::{JobLocator, LocatedJob};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Calls `poll` with a fresh view of the job until it returns true. Its second argument is whether
-/// the job has ended or, for a local run, whether `convoy run` has, if only for a pause.
+/// Calls `poll` with a fresh view of the job until it returns true. The second argument of `poll`
+/// says whether the job has ended. For a local run it says whether the `convoy run` process has
+/// exited, even if the job is only paused.
 pub(crate) async fn poll_job(
     locator: &JobLocator,
     id: &JobId,
     mut poll: impl AsyncFnMut(&LocatedJob, bool) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    // Returns the work folder of a run that has to be found again.
+    // Returns `None` when polling is done. Returns the work folder if a local run has stopped,
+    // restarted or lost its connection, and must be looked up again.
     let mut follow = async |job: &LocatedJob| {
         let (mut job, had_stopped, mut has_warned) = (job.clone(), job.has_stopped(), false);
         while job.has_stopped() == had_stopped {
@@ -31,7 +35,8 @@ pub(crate) async fn poll_job(
                 Ok(true) => return Ok(None),
                 Ok(false) => has_warned = false,
                 Err(error) if !is_connection_loss(&error) => return Err(error),
-                // A run that was resumed meanwhile has another address.
+                // A local run that was resumed in the meantime listens on a new address, so look it
+                // up again.
                 Err(_) if job.work_dir.is_some() => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     break;

@@ -1,5 +1,5 @@
-//! Reads the loss files of a job's workers, from this machine or from the job's nodes. They grow
-//! with every step, so they are decoded part by part.
+//! Reads the loss files of a job, from this machine or from the job's nodes. Each worker appends a
+//! record to its loss file for every step, so the files can be large and are decoded incrementally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -22,12 +22,13 @@ use convoy_replay::losses::{self, MAGIC, StepLosses};
 
 use crate::job_locator::LocatedJob;
 
-/// Enough for a step of millions of samples. More bytes without a record mean a damaged file.
+/// Enough for a step with millions of samples. If this many bytes contain no complete record, the
+/// file is damaged.
 const MAX_RECORD_BYTES: usize = 64 << 20;
 const STAGE: &str = "reading the recorded losses";
 
 /// Visits all records of all workers, file by file, including those of steps that were repeated.
-/// Nodes that are away and damaged files cause warnings.
+/// Offline nodes and damaged files only cause warnings.
 pub(crate) async fn for_each_record(
     job: &LocatedJob,
     visit: impl FnMut(StepLosses),
@@ -51,7 +52,7 @@ impl LossReader {
         job: &LocatedJob,
         mut visit: impl FnMut(StepLosses),
     ) -> anyhow::Result<()> {
-        // Later calls have little to read.
+        // Show a progress bar only for the first read, since later ones have little new data.
         let bar = self.decoders.is_empty().then(|| TransferBar::start(false));
         let progress = bar.as_ref().map(|bar| Arc::clone(bar.progress()));
         let progress = progress.unwrap_or_default();
@@ -126,12 +127,14 @@ impl LossReader {
         let present = job.view.workers.iter().map(|worker| worker.node_id.clone());
         let holders = job.view.file_holders.iter();
         let holders = holders.map(|holder| holder.node_id.clone());
-        // In a shared folder and after a drain, several nodes have the same file.
+        // Maps each file name to its largest size and the nodes that have it. Several nodes have
+        // the same file if they share a folder, or if it was copied from a drained node.
         let mut files = BTreeMap::<String, (u64, Vec<NodeId>)>::new();
         for name in BTreeSet::from_iter(past.chain(present).chain(holders)) {
             let is_copied = job.view.copied_node_ids.contains(&name);
             let node = NodeId::try_from(name)?;
             let mut listed = job.jobs.list_loss_files(&job.id, &node).await;
+            // A node whose files were copied elsewhere is not needed, so it may be offline.
             if is_copied && matches!(listed, Err(ClientError::Rejected { .. })) {
                 listed = Ok(Vec::new());
             }
@@ -186,7 +189,8 @@ impl LossReader {
     }
 }
 
-/// The run's folder below `root`, which moves with the project, or else where it was written.
+/// Returns the run's folder under the checkpoint folder `root`, which is found even if the project
+/// was moved. Falls back to the folder in which the newest checkpoint was written.
 fn local_folder(job: &LocatedJob, work_dir: &Path, root: &Path) -> anyhow::Result<Option<PathBuf>> {
     let claim = owner_of(&work_dir.join(job.id.as_str()))?.map(|token| FolderClaim {
         root,
@@ -201,7 +205,7 @@ fn local_folder(job: &LocatedJob, work_dir: &Path, root: &Path) -> anyhow::Resul
     Ok(claimed.or_else(|| original.map(Path::to_owned)))
 }
 
-/// Decodes one file, from parts that may end anywhere.
+/// Decodes one loss file from chunks, which may end in the middle of a record.
 struct Decoder {
     name: String,
     /// The number of bytes that were pushed.
@@ -230,7 +234,7 @@ impl Decoder {
         let start = MAGIC.len().min(self.pending.len());
         let mut rest = &self.pending[start..];
         for record in records {
-            // The record was just decoded from these bytes.
+            // Skip past the record. This can't fail, since it was just decoded from these bytes.
             let length = prost::decode_length_delimiter(&mut rest).unwrap_or_default();
             rest = &rest[length..];
             visit(record);

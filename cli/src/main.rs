@@ -34,7 +34,8 @@ fn main() -> ExitCode {
     let mut arguments = match Arguments::from_command_line() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Also reached for --help and --version, with code 0. A closed terminal is ignored.
+            // Also reached for --help and --version, with code 0. Printing fails only if the output
+            // is closed, which is ignored.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE));
         }

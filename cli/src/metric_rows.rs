@@ -1,4 +1,6 @@
-//! Joins a job's loss files and evaluations into rows of metrics: each step once, and in order.
+//! Merges a job's per-step loss records and its evaluations into rows of metrics, for `convoy
+//! metrics` and `convoy track`. Each step is returned at most once, in order. In a long job, only
+//! evenly spaced steps (the *points* of the curves) and evaluations get a row.
 
 mod logged_values;
 
@@ -12,14 +14,14 @@ use crate::job_locator::LocatedJob;
 use crate::loss_files::LossReader;
 use logged_values::LoggedValues;
 
-/// Points of a training curve for a whole job, as in the files for TensorBoard.
+/// The maximum number of points in a job's training curve, the same as in the TensorBoard files.
 const MAX_POINTS: u64 = 10_000;
 /// With `--follow`, a step counts as lost after this many reads without its record.
 const MAX_READS: u32 = 10;
-/// The same if a node is away, which at one read a second outlasts a reboot.
+/// Replaces `MAX_READS` while a node is offline. At one read per second, this outlasts a reboot.
 const MAX_READS_WITHOUT_NODE: u32 = 900;
 
-/// By the name of the TensorBoard curve. In JSON, values that are not finite are null.
+/// Metric values, by the name of their TensorBoard curve. In JSON, non-finite values are null.
 type Values = BTreeMap<String, f64>;
 
 #[derive(Serialize)]
@@ -37,10 +39,12 @@ pub(crate) struct RowReader {
     has_records: bool,
     /// Rows up to this step are not returned again, even after a rollback.
     last_step: u64,
-    /// Later steps, each with the generation that computed it.
+    /// The values of steps after `last_step`, each with the generation (the numbered group of
+    /// workers) that computed it. If a step was repeated, the latest generation counts.
     pending: BTreeMap<u64, (u64, Values)>,
     logged: LoggedValues,
-    /// A step that the job had reached, and the number of reads since then.
+    /// A step that the job had reached at an earlier read, and the number of reads since then. Used
+    /// to decide when missing records count as lost.
     awaited: (u64, u32),
     /// Whether the latest read left steps for later, because an earlier record may still come.
     pub(crate) is_waiting: bool,
@@ -54,8 +58,9 @@ impl RowReader {
         }
     }
 
-    /// The rows that follow those of earlier calls, up to the step in `job.view`. With `may_wait`,
-    /// they end before a missing step, until it counts as lost.
+    /// Returns the rows that follow those of earlier calls, up to the job's current step. With
+    /// `may_wait`, stops before a step whose record is missing, until the record arrives or counts
+    /// as lost.
     pub(crate) async fn read(
         &mut self,
         job: &LocatedJob,
@@ -71,7 +76,8 @@ impl RowReader {
         let interval = total.div_ceil(MAX_POINTS).max(1);
         let first_step = ledger.fork.map_or(0, |fork| fork.step);
         self.last_step = self.last_step.max(first_step).min(total);
-        // The last step of an epoch waits for its evaluation.
+        // Hold back the last step of an epoch until it has been evaluated, so that its row includes
+        // the evaluation.
         let evaluated = job.view.evaluations.last().map_or(0, |last| last.step);
         let next_evaluation = (evaluated.max(self.last_step) / epoch_steps + 1) * epoch_steps;
         let next_evaluation = if evaluated < total {
@@ -92,6 +98,7 @@ impl RowReader {
         if !self.has_records && lost_until > self.last_step {
             self.read_curve(job).await?;
         }
+        // Advance over consecutive points that have a record, and stop at the first gap.
         let next_point = |step: u64| (step / interval + 1).saturating_mul(interval);
         let mut known = self.last_step.max(lost_until);
         while known < end && self.pending.contains_key(&next_point(known).min(total)) {
@@ -102,7 +109,8 @@ impl RowReader {
         Ok(self.take_rows(job, until, epoch_steps))
     }
 
-    /// `point_of` returns the first point of the curves at or after a step.
+    /// Reads new loss records into `pending`. `point_of` returns the first point at or after a
+    /// step.
     async fn read_records(
         &mut self,
         job: &LocatedJob,
@@ -126,7 +134,8 @@ impl RowReader {
         reading.await
     }
 
-    /// For a job without loss files, the coordinators have a few hundred points.
+    /// Reads the coordinators' loss curve, which has only a few hundred points. This is the
+    /// fallback for a job without loss files.
     async fn read_curve(&mut self, job: &LocatedJob) -> anyhow::Result<()> {
         let points = Curve::from(job.jobs.curve(&job.id).await?).points;
         for point in points.iter().filter(|point| point.step > self.last_step) {

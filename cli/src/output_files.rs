@@ -17,11 +17,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::job_locator::LocatedJob;
 
-/// Per node. The list is held in memory, and a faulty agent might never end it.
+/// The limit per node. The list is held in memory, and a faulty agent could send pages forever.
 const MAX_FILES: usize = 1_000_000;
 /// More than one to hide round trips, but small because an agent serves few requests at once.
 const MAX_PARTS_IN_FLIGHT: usize = 2;
-/// A script that is running may write a file while it is read.
+/// A download is retried if the file changes while it is read, as when the script is still running.
 const MAX_ATTEMPTS: u32 = 3;
 
 /// The output files of a job.
@@ -30,7 +30,7 @@ pub(crate) struct Listing {
     /// By the path at which the script wrote them. The newest version of each comes first.
     pub(crate) files: BTreeMap<PathBuf, Vec<Version>>,
     pub(crate) absent_nodes: Vec<String>,
-    /// Why nodes that are not away could not list their files.
+    /// The errors of nodes that are online but could not list their files.
     pub(crate) errors: Vec<String>,
     /// Whether any node has listed its files.
     pub(crate) has_response: bool,
@@ -42,7 +42,8 @@ pub(crate) struct Version {
     pub(crate) origin: String,
     pub(crate) bytes: u64,
     modified_unix_s: u64,
-    /// There are several in a shared folder, and after a drain.
+    /// The nodes that can serve this version. There are several if they share a folder, or if the
+    /// file was copied from a drained node.
     sources: Vec<Source>,
 }
 
@@ -52,10 +53,11 @@ struct Source {
 }
 
 impl Listing {
-    /// With `images`, lists only the images of these steps.
+    /// Lists the files on all nodes. If `images` is set, lists only the images of those steps.
     ///
     /// # Errors
-    /// If the coordinators can't be asked. Nodes that can't be asked are part of the result.
+    /// Fails if the coordinators can't be reached. Failures of single nodes are recorded in the
+    /// result instead.
     pub(crate) async fn read(
         job: &LocatedJob,
         images: Option<v1::StepRange>,
@@ -81,7 +83,8 @@ impl Listing {
             let versions = self.files.entry(path).or_default();
             let is_same_file = |version: &Version| {
                 let is_shared = version.sources.iter().any(|source| source.file == file);
-                // A drain keeps the size and the time of what it copies.
+                // Draining a node copies its files elsewhere, and preserves their size and
+                // modification time.
                 let is_copy = version.origin == origin
                     && version.bytes == file.bytes
                     && version.modified_unix_s == file.modified_unix_s;
@@ -148,7 +151,8 @@ async fn list_node(
     bail!("node {node} has more than {MAX_FILES} output files for this job: archive or delete some")
 }
 
-/// Describes an error that concerns one node or file. Fails if no other request can work either.
+/// Returns the message of an error that affects only one node or file. Propagates errors that would
+/// make all other requests fail too.
 pub(crate) fn node_failure(error: anyhow::Error) -> anyhow::Result<String> {
     match error.downcast_ref() {
         Some(ClientError::Rejected { message, .. }) => Ok(message.clone()),

@@ -1,5 +1,7 @@
-//! Whether the highest or the lowest value of a script's own metric is best. Only its author knows,
-//! and a wrong default keeps the worst epoch.
+//! Helps users to set `training.best_is`, which says whether the highest or the lowest value of a
+//! script's custom metric is best. Only the script's author knows this, and a wrong default would
+//! keep the worst epoch. So this module warns if the key is missing, and guesses a value from the
+//! metric's name.
 
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{Setting, has_key};
@@ -13,8 +15,8 @@ const HIGHEST_WORDS: &str =
     "acc accuracy ap auc auroc bleu dice f1 iou map miou precision psnr recall ssim";
 const NEGATING_WORDS: &str = "inv inverse minus neg negative";
 
-/// The metric that ranks the epochs, if it is a script's own. `metrics` is empty if the script was
-/// not checked.
+/// Returns the metric that ranks the epochs, if the script defines it rather than Convoy. `metrics`
+/// holds the script's metric names, and is empty if the script was not checked.
 pub(crate) fn own_metric<'a>(spec: &'a JobSpec, metrics: &'a [String]) -> Option<&'a str> {
     let name = spec.training.best_by.as_ref().or(metrics.first())?;
     (spec.python.is_some() && !is_reserved(name)).then_some(name)
@@ -22,18 +24,20 @@ pub(crate) fn own_metric<'a>(spec: &'a JobSpec, metrics: &'a [String]) -> Option
 
 /// The warning for a spec without `training.best_is`.
 pub(crate) fn warning(spec: &JobSpec, metrics: &[String]) -> Option<String> {
-    // A fork ranks as its parent did, and its spec leaves out defaults.
+    // Don't warn about a fork: it ranks epochs as its parent job did, and its spec omits keys that
+    // have their default value.
     let name = own_metric(spec, metrics).filter(|_| spec.fork.is_none())?;
     let warning = direction_warning(&spec.training, name, metrics);
     Some(format!("warning: {}", printable(&warning)))
 }
 
-/// Whether the text of a spec, with `settings`, has `training.best_is`.
+/// Whether `training.best_is` is set, in the spec's `text` or in the `--set` flags in `settings`.
 pub(crate) fn has_direction(text: &str, settings: &[Setting]) -> bool {
     has_key(text, settings, "training", "best_is")
 }
 
-/// Says which way a script's own metric ranks the epochs, or asks for it.
+/// Prints whether the highest or the lowest value of a script's metric is best, or a warning if the
+/// spec does not say.
 pub(crate) fn print(spec: &JobSpec, text: &str, metrics: &[String]) {
     if !has_direction(text, &[]) {
         warning(spec, metrics).iter().for_each(eprint_line);
@@ -61,7 +65,7 @@ pub(crate) fn guess(name: &str) -> Option<BestIs> {
             .split(' ')
             .any(|word| words.iter().any(|own| own == word))
     };
-    // A loss is often named after a score, as `dice_loss` is.
+    // A loss is often named after a score, as in `dice_loss`, but lower is still better.
     let is_loss = has_any("loss");
     let is_lowest = has_any(LOWEST_WORDS);
     let is_highest = has_any(HIGHEST_WORDS) && !is_loss;
@@ -75,7 +79,7 @@ pub(crate) fn guess(name: &str) -> Option<BestIs> {
     })
 }
 
-/// The words of `val_loss` or `MeanSquaredError`, in lower case.
+/// Splits a name such as `val_loss` or `MeanSquaredError` into lowercase words.
 fn words(name: &str) -> Vec<String> {
     let mut spaced = String::new();
     let mut previous = ' ';

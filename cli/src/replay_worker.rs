@@ -1,4 +1,6 @@
-//! Runs a worker in `replay` mode on this machine, with the spec and the inputs of an existing job.
+//! Runs a worker in `replay` mode on this machine, with the spec and the inputs (code, weights and
+//! data) of an existing job. `convoy replay`, `verify` and `samples` use it to recompute steps and
+//! to look at samples.
 
 mod inputs;
 mod process;
@@ -61,9 +63,11 @@ pub(crate) struct ReplayFlags {
 /// A worker that has loaded a job, and has the state with which the job began.
 pub(crate) struct ReplayWorker {
     pub(crate) loaded: LoadedJob,
-    /// The completed steps of that state: 0, unless the job is a fork.
+    /// The number of steps that were complete in that initial state. It is 0 unless the job is a
+    /// fork.
     pub(crate) start_step: u64,
-    /// Why this worker can't be expected to compute the job's bits, if it can't.
+    /// If set, this worker can't be expected to reproduce the job's results exactly, for this
+    /// reason.
     pub(crate) inexact_reason: Option<String>,
     /// Possible causes of a mismatch, apart from a faulty node.
     other_causes: Vec<String>,
@@ -73,12 +77,12 @@ pub(crate) struct ReplayWorker {
 }
 
 impl ReplayWorker {
-    /// Fails if the data differ from those of the job.
+    /// Starts a worker and loads the job. Fails if the local data differs from the job's.
     pub(crate) async fn start(job: &LocatedJob, flags: &ReplayFlags) -> anyhow::Result<Self> {
         Self::start_with_code(job, flags, None).await
     }
 
-    /// The script in the folder `code`, if it is given, takes the place of the job's.
+    /// Like `start`. If `code` is given, the script in that folder replaces the job's script.
     pub(crate) async fn start_with_code(
         job: &LocatedJob,
         flags: &ReplayFlags,
@@ -132,7 +136,8 @@ impl ReplayWorker {
         })
     }
 
-    /// Otherwise a script is taken from its folder as it is now.
+    /// Whether the worker runs the exact code that the job stored. If not, it runs the script as it
+    /// is now in its folder.
     pub(crate) fn has_pinned_code(&self) -> bool {
         self.inputs.pinned_code.is_some()
     }
@@ -166,7 +171,7 @@ impl ReplayWorker {
         self.train_showing(until, &mut StepProgress::start(completed, until))
     }
 
-    /// Like [`Self::train`], as a part of longer work.
+    /// Like [`Self::train`], but reports to an existing `progress` that spans several calls.
     pub(crate) fn train_showing(
         &mut self,
         until: u64,
@@ -197,7 +202,7 @@ impl ReplayWorker {
         Ok(*inspection)
     }
 
-    /// Returns whether the worker's state has all the bits of `checkpoint`, and the details.
+    /// Returns whether the worker's state is bit-identical to `checkpoint`, and the details.
     pub(crate) fn compare(
         &mut self,
         checkpoint: &Checkpoint,
@@ -211,7 +216,7 @@ impl ReplayWorker {
         Ok((is_equal, comparison))
     }
 
-    /// Runs the evaluation if one is due, and digests each part of a script's state.
+    /// Runs the evaluation if one is due, and returns a hash of each part of a script's state.
     pub(crate) fn digest(&mut self) -> anyhow::Result<Vec<PartDigest>> {
         let Reply::Digested(parts) = self.process.call(&Request::Digest)? else {
             bail!(UNEXPECTED_REPLY);
@@ -247,7 +252,7 @@ impl ReplayWorker {
         Ok(operators)
     }
 
-    /// What could explain a mismatch although [`Self::inexact_reason`] is `None`.
+    /// Lists the possible causes of a mismatch that [`Self::inexact_reason`] does not explain.
     pub(crate) fn explain_mismatch(&self, nodes: &[String]) -> String {
         let fault = match nodes {
             [] => "a hardware fault on this machine or on one of the job's nodes".to_owned(),
@@ -268,7 +273,8 @@ impl ReplayWorker {
         let file = self.folder.path().join("state.safetensors");
         write_state(checkpoint, &file)?;
         let reply = self.process.call(&request(file.clone()));
-        // An interrupted command would leave the large file behind.
+        // Delete the large file now, since an interrupted command would not clean up its temporary
+        // folder.
         let _ = std::fs::remove_file(file);
         reply
     }
@@ -306,7 +312,8 @@ fn worker_command(
             convoy_files::ensure_folder(&output)?;
             command.current_dir(script_folder);
             command.env(OUTPUT_VARIABLE, output);
-            // A `breakpoint()` would wait for the worker's requests.
+            // Disable `breakpoint()`: the debugger would read from standard input, which carries
+            // the worker's requests.
             if !spec.env.contains_key(BREAKPOINT_VARIABLE) {
                 command.env(BREAKPOINT_VARIABLE, "0");
             }
@@ -346,6 +353,8 @@ fn inexact_reason(spec: &JobSpec, loaded: &LoadedJob, ledger: &v1::LedgerReply) 
         return Some(format!("the job's {}", comparability_note(StepIndex(step))));
     }
     let class = ledger.numerics.as_ref()?;
+    // The canary is a fixed test computation. A different result means that this machine rounds
+    // differently from the job's nodes.
     (class.canary_digest != loaded.canary).then(|| {
         let (here, there) = (&loaded.numerics, &class.declared);
         format!("this machine ({here}) gives different floating-point results from the job's nodes ({there})")

@@ -22,7 +22,8 @@ pub(crate) fn check(
     check_or_choose(spec, python, on_gpus, &[])
 }
 
-/// Like [`check`], but ends early if the script needs a value for any of `keys`.
+/// Like [`check`], but stops early if the script needs a value for any of the spec keys in `keys`.
+/// The report then lists those values in `needed_keys`.
 pub(crate) fn check_or_choose(
     spec: &JobSpec,
     python: Option<&Path>,
@@ -97,7 +98,8 @@ pub(crate) fn describe_splits(spec: &JobSpec, report: &ScriptReport) -> String {
     }
 }
 
-/// The script's prints and the check's error go to our standard error as they come.
+/// Runs the check and reads its report. The script's output and any error go straight to this
+/// process's standard error.
 fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let [spec_file, report_file] =

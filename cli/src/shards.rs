@@ -17,9 +17,10 @@ const MIN_GPU_SHARD: u32 = 16;
 const GPU_SHARD: u32 = 64;
 /// Larger shards make a GPU no faster, and need a tuned learning rate.
 const MAX_SCRIPT_SHARD: u64 = 256;
-/// A gradient, two buffers for the sums, and AdamW's two moments.
+/// Training state per trainable parameter: five f32 values, for the gradient, two buffers that sum
+/// gradients, and AdamW's two moments.
 const BYTES_PER_TRAINED_VALUE: u64 = 20;
-/// For CUDA's context, cuDNN's workspaces and NCCL's buffers.
+/// GPU memory set aside for CUDA's context, cuDNN's workspaces and NCCL's buffers.
 const GPU_RESERVE_BYTES: u64 = 2 << 30;
 /// The reference batch size for learning rates, and the smallest that is chosen.
 pub(crate) const BASE_BATCH: u32 = 32;
@@ -28,7 +29,8 @@ pub(crate) const BASE_BATCH: u32 = 32;
 pub(crate) const DENSE_BATCH: u32 = 8;
 /// For a small dataset, shards shrink so that an epoch has this many steps.
 const MIN_STEPS: u64 = 8;
-/// From here on a job spans several nodes, so losses are common, and a spare adds little cost.
+/// From this many workers on, spares (standby workers) are suggested. Such a job spans several
+/// nodes, so it often loses a worker, and one spare adds little to its cost.
 const MIN_WORKERS_FOR_SPARES: u32 = 9;
 
 /// Classifies networks by the work that one sample takes.
@@ -120,7 +122,7 @@ pub(crate) fn script_batch(report: &ScriptReport, data_shards: u32, gpu_bytes: O
     shards << max_shard.clamp(MIN_SHARD_SAMPLES, MAX_SCRIPT_SHARD).ilog2()
 }
 
-/// Warns if the batch that a script states had to be raised, or leaves small data shards.
+/// Warns if the batch size that a script sets had to be raised, or gives small data shards.
 pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Option<String> {
     let stated = report.stated_batch?;
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
@@ -147,7 +149,7 @@ pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Opt
 fn samples_that_fit(report: &ScriptReport, gpu_bytes: u64) -> Option<u64> {
     let state_bytes = report.weight_bytes + report.trained_values * BYTES_PER_TRAINED_VALUE;
     let free_bytes = gpu_bytes.saturating_sub(GPU_RESERVE_BYTES + state_bytes);
-    // The backward pass and fragmentation need half as much again as the saved activations.
+    // Allow 1.5 times the saved activations, for the backward pass and for fragmentation.
     free_bytes.checked_div(report.bytes_per_sample? * 3 / 2)
 }
 
@@ -168,7 +170,7 @@ pub(crate) fn min_shard(on_gpus: bool, cost: SampleCost) -> u32 {
 /// What the shard size warning needs to know beyond the spec.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardContext {
-    /// The size of the training split; `None` if the data were not opened.
+    /// The size of the training split; `None` if the data was not opened.
     pub(crate) samples: Option<u64>,
     pub(crate) uses_batch_statistics: bool,
 }
@@ -231,7 +233,8 @@ pub(crate) fn warning(
     ))
 }
 
-/// Says what a lost worker costs a large job without spares, if it costs anything.
+/// Returns a note on how much a large job without spares slows down when it loses a worker, or
+/// `None` if it would not.
 pub(crate) fn loss_note(spec: &JobSpec, workers: u32) -> Option<String> {
     if workers < MIN_WORKERS_FOR_SPARES || spec.elastic.spares > 0 {
         return None;
@@ -245,8 +248,8 @@ pub(crate) fn loss_note(spec: &JobSpec, workers: u32) -> Option<String> {
     })
 }
 
-/// Suggests settings that give large enough shards to as many workers as the data allow. Returns
-/// `None` if all data are in one shard already.
+/// Suggests settings that give large enough shards to as many workers as the data allows. Returns
+/// `None` if all data is already in one shard.
 fn suggest_settings(spec: &JobSpec, samples: Option<u64>, target: TargetWorkers) -> Option<String> {
     let cost = SampleCost::from_spec(spec);
     let full_shards = samples.map(|samples| samples / u64::from(min_shard(target.on_gpus, cost)));

@@ -20,7 +20,8 @@ pub(crate) fn flatten_spec(spec: &JobSpec) -> anyhow::Result<FlatSpec> {
             let key = format!("{}{name}", script_arguments::KEY_PREFIX);
             keys.insert(key, value.into());
         }
-        // These defaults are written only along with other keys of `[model]`, as in a fork.
+        // A script's spec has these default keys only if it has other `[model]` keys, as after a
+        // fork. They would show up as spurious differences.
         keys.remove("model.stem");
         keys.remove("model.dropout");
     }

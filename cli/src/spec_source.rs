@@ -58,7 +58,7 @@ impl SpecSource {
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 
-    /// Like [`Self::read_any`], but refuses a command.
+    /// Like [`Self::read_any`], but rejects a spec with a `[command]` section.
     pub(crate) fn read(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
         let spec = self.read_any(locator)?;
         if spec.command.is_some() {
@@ -70,7 +70,8 @@ impl SpecSource {
         Ok(spec)
     }
 
-    /// Warns if the spec that was read ranks by a script's own metric, but does not say which way.
+    /// Warns if the spec that was read ranks epochs by a script's own metric, but does not say
+    /// whether its highest or lowest value is best.
     /// `metrics` is empty if the script was not checked.
     pub(crate) fn ranking_warning(&self, metrics: &[String]) -> Option<String> {
         let spec = self

@@ -1,7 +1,10 @@
-//! The check before a command runs a job's script, `[env]` or operators outside any sandbox.
+//! Protects users from running someone else's code by accident. Some commands run a job's script,
+//! `[env]` variables or network operators on this machine, outside any sandbox, and call these
+//! checks first.
 //!
-//! **Invariant:** those of another user take effect only with `--trust`. A network needs none if a
-//! member could run it on a node without a sandbox.
+//! **Invariant:** another user's script, `[env]` and operators are used only with `--trust`. The
+//! exception is a network whose operators are all on the list that non-admin users may run on a
+//! node without a sandbox.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -19,7 +22,7 @@ use crate::job_locator::{JobSource, LocatedJob};
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct TrustFlag {
-    /// Run the script, the operators and the [env] of another user's job with your rights.
+    /// Run the script, network operators and [env] of another user's job with your permissions.
     #[arg(long)]
     trust: bool,
 }
@@ -29,7 +32,7 @@ pub(crate) struct TrustFlag {
 pub(crate) enum Author {
     /// This user, or another one with `--trust`.
     Trusted,
-    /// Has a clause that says whose it is, such as "job tiny-1 belongs to ada".
+    /// Holds a clause that says why it is not trusted, such as "job tiny-1 belongs to ada".
     Other(String),
 }
 
@@ -92,7 +95,8 @@ impl Author {
         Ok(())
     }
 
-    /// `path` is a network file or a trained model, which has no operators if it is built in.
+    /// Checks the operators of the network file or trained model at `path`. A trained built-in
+    /// network stores no operators, so it always passes.
     pub(crate) fn check_network(&self, path: &Path) -> anyhow::Result<()> {
         if self.is_trusted() || WeightsFile::open(path)?.metadata(NETWORK_KEY).is_none() {
             return Ok(());
@@ -105,7 +109,7 @@ impl Author {
         }
     }
 
-    /// Fails for another user. `subject` is what would take effect, such as "script".
+    /// Fails unless the author is trusted. `subject` names what would be run, such as "script".
     fn require_trust(&self, subject: &str) -> anyhow::Result<()> {
         match self {
             Self::Trusted => Ok(()),

@@ -42,7 +42,8 @@ fn start(
     prepare: impl Future<Output = anyhow::Result<PathBuf>>,
 ) -> anyhow::Result<ExitCode> {
     let prepared = block_on(async {
-        // The first process of a container gets only the signals that it handles.
+        // The kernel delivers a signal to a container's first process only if that process handles
+        // it. Without these handlers, the pod could not be stopped while it waits.
         let mut interrupts = Interrupts::listen()?;
         tokio::select! {
             prepared = prepare => prepared.map(Ok),

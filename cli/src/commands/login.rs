@@ -34,13 +34,15 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
             .identify()
             .await?)
     })?;
-    // The call has updated a token from before a rotation of the authority.
+    // If the certificate authority was replaced after the token was issued, the call above has
+    // updated the token in `credentials`. Save the updated token.
     let token = credentials.token().unwrap_or(token);
     let members = identity.coordinators.into_iter();
     let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
     let saved = profile::save(&Login {
         name: arguments.name.as_deref().unwrap_or(&identity.cluster),
-        // A non-member address may be a proxy or a forwarded port, and the only reachable one.
+        // An address that is not a coordinator's own may be a proxy or a forwarded port. It may be
+        // the only way to reach the cluster, so it is saved instead of the coordinators' addresses.
         coordinators: if members.contains(address) {
             members
         } else {

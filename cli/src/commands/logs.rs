@@ -35,6 +35,8 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     let show = async |located: &LocatedJob| {
         let reader = JobLogReader::new(located, arguments);
+        // A local run that has stopped has no agent to serve its logs, so they are read from its
+        // files.
         let Some(work_dir) = located.work_dir.as_ref().filter(|_| located.has_stopped()) else {
             return reader.read(arguments.follow).await;
         };
@@ -48,7 +50,8 @@ pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     ignore_broken_pipe(block_on(arguments.locator.with_job(&arguments.job, show)))
 }
 
-/// Prints a command's output until it has ended, and says what it waits for meanwhile.
+/// Prints the output of a command job (a job that runs an arbitrary program) until the job ends.
+/// While the job is waiting, prints the reason.
 pub(super) async fn follow_command(located: &LocatedJob) -> anyhow::Result<()> {
     let reader = JobLogReader {
         located,
@@ -70,7 +73,8 @@ struct JobLogReader<'a> {
     logs: Vec<WorkerLog>,
 }
 
-/// The read position in the log of one worker incarnation.
+/// The read position in the log of one worker process. Each restart of a worker is a new
+/// incarnation, with a log of its own.
 struct WorkerLog {
     worker: WorkerRef,
     next: LogFrom,
@@ -156,7 +160,7 @@ impl<'a> JobLogReader<'a> {
         let mut printer: Option<Printer> = None;
         let is_command = view.command.is_some();
         let mut status = command_status::CommandStatus::default();
-        // A command may restart, or end, within seconds.
+        // A command job may restart or end within seconds, so its state is checked more often.
         let refresh_interval = if is_command {
             LOG_POLL_INTERVAL
         } else {
@@ -179,7 +183,7 @@ impl<'a> JobLogReader<'a> {
                     }
                 }
             }
-            // The first workers seen decide for good whether lines get a worker prefix.
+            // Whether lines get a worker prefix is decided once, when the first workers appear.
             let follows_all = is_command && self.selector == WorkerSelector::All;
             let prefix_lines = self.logs.len() > 1 || (follows_all && view.workers.len() > 1);
             let has_grown = match (&mut printer, self.logs.is_empty()) {
@@ -273,6 +277,8 @@ impl WorkerLog {
         }
     }
 
+    /// Marks the log as failed, and prints `reason` unless the previous read failed in the same
+    /// way.
     fn fail(&mut self, reason: String) {
         let is_reported = matches!(&self.state, ReadState::Failed(previous) if *previous == reason);
         if !is_reported {

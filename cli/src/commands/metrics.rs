@@ -17,13 +17,15 @@ use crate::metric_rows::{Row, RowReader};
 pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> {
     let mut reader = RowReader::after(arguments.after);
     let (mut rows, mut columns) = (Vec::new(), BTreeSet::new());
-    // A job's record in a bucket is read once.
+    // `--follow` does not apply to a job in a bucket, whose results are read only once.
     let follows = arguments.follow && matches!(arguments.job, JobSource::Id(_));
+    // Reads and prints the new rows. Returns whether this was the last poll.
     let mut poll = async |job: &LocatedJob, is_over: bool| {
         job.require_steps()?;
         rows.extend(reader.read(job, follows).await?);
         let is_last = !follows || (is_over && !reader.is_waiting);
-        // CSV has one header, which needs the names of an evaluation.
+        // CSV has only one header, so rows are held back until the first evaluation has supplied
+        // the names of the test metrics.
         let has_evaluation = |row: &Row| row.values.keys().any(|name| name.starts_with("test/"));
         let can_print = arguments.output != ResultFormat::Csv || !columns.is_empty();
         if can_print || is_last || rows.iter().any(has_evaluation) {
@@ -41,7 +43,8 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
     ignore_broken_pipe(printed.map(|()| ExitCode::SUCCESS))
 }
 
-/// `columns` are those of the latest header.
+/// Prints `rows`. `columns` holds the metric names in the header that was printed last. A table
+/// prints a new header when new metrics appear, whereas CSV keeps its first header.
 fn print(rows: &[Row], columns: &mut BTreeSet<String>, format: ResultFormat) -> anyhow::Result<()> {
     let mut out = TerminalWriter::new(stdout().lock());
     if format == ResultFormat::Json {

@@ -32,14 +32,16 @@ use super::spec::found_classes;
 use crate::arguments::NewArguments;
 use crate::shards::{SampleCost, TargetWorkers, loss_note, min_shard};
 
-/// With fewer images there is no test split or no full batch.
+/// With fewer images than this, the test split would be empty or the training split would not fill
+/// a batch.
 const MIN_IMAGES: usize = 40;
 /// How deep to search for archives. A dataset repository may have a preview image at its root and
 /// its shards in `config/train`.
 const ARCHIVE_DEPTH: u32 = 2;
 /// Used when the recipe needs a worker count and `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
-/// A pause of 6 s is 1 % of this interval, and is enough to copy several GB from each worker.
+/// A checkpoint may pause training for 6 s, which is enough to copy several GB from each worker.
+/// That is 1% of this interval.
 const CHECKPOINT_INTERVAL: &str = "every_minutes = 10   # also in the middle of an epoch";
 /// Job names derived from longer folder names are truncated.
 const MAX_NAME_BYTES: usize = 40;
@@ -57,7 +59,8 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let data = path_in_spec(folder, &out)?;
     let source = streaming::choose_source(&data, arguments)?;
     let (mut dataset, network) = detect_layout(&source, &data, exported, arguments)?;
-    // Sizing needs the number of samples, so first open the data with an unsized draft.
+    // The batch size and epochs depend on the number of samples, so first open the data with a
+    // draft spec that has default values for them.
     let text = render_spec(&name, &dataset.images, &network, None)?;
     let (draft, workload) =
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
@@ -92,7 +95,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ));
     if let Err(error) = starting_weights::prefetch(&spec) {
         eprint_line(format_args!(
-            "warning: model.init is not downloaded yet: {error}"
+            "warning: model.init is not downloaded yet, because fetching it failed: {error}"
         ));
     }
     print_line(next_steps(&out, &spec, workers, arguments));
@@ -111,7 +114,8 @@ fn is_in_cwd(file: &Path) -> bool {
     file.parent() == Some(Path::new(""))
 }
 
-/// How the spec `out` refers to `path`: its relative paths start from its own folder.
+/// Returns `path` as it must be written in the spec file `out`, whose relative paths are resolved
+/// against the spec's own folder.
 fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     match is_in_cwd(out) {
         true => Ok(path.to_owned()),
@@ -119,7 +123,8 @@ fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     }
 }
 
-/// Recognises the data for the `exported` network, or else chooses a built-in one for them.
+/// Detects the dataset's layout. Uses the `exported` network if there is one, and otherwise chooses
+/// a built-in network that suits the data.
 fn detect_layout(
     source: &Files,
     data: &Path,
@@ -206,7 +211,8 @@ fn check_enough_classes(
 ) -> anyhow::Result<()> {
     let TaskStats { task, classes, .. } = *data;
     let min_classes = if task == TaskName::Segmentation { 2 } else { 1 };
-    // Grey levels are not class indexes, and their list already excludes the ignored value.
+    // The ignored value reduces the number of classes only if the masks hold class indexes. A list
+    // of grey levels already excludes it.
     let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
     let usable_classes = classes - u32::from(ignore_index.is_some_and(is_class));
     let hint = match ignore_index {

@@ -59,10 +59,11 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     let mut nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
     if nodes.is_empty() && stdout().is_terminal() {
         eprint_line(
-            "no nodes yet: `convoy cluster token node` prints the command to run on each host that trains",
+            "no nodes yet: `convoy cluster token node` prints the command to run on each \
+             training host",
         );
     }
-    // Scripts read a row for each node.
+    // Summarise a long list only on a terminal, since scripts expect one row per node.
     if !arguments.all && arguments.output != ListFormat::Json && stdout().is_terminal() {
         let summary = summarise(&mut nodes, "node", "alive", Node::category);
         summary.iter().for_each(print_line);

@@ -68,7 +68,8 @@ struct ClassOutput {
 }
 
 pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> {
-    // Report missing paths before fetching the model.
+    // Report missing paths before fetching the model. `image_files` is called only for its error
+    // message.
     for missing in arguments.images.iter().filter(|path| !path.exists()) {
         convoy_data::image_files(missing)?;
     }

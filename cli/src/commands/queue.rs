@@ -1,5 +1,5 @@
-//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`, and the loop of
-//! commands that take several jobs.
+//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`. Also provides
+//! `for_each_job`, which is shared by the commands that accept several job ids.
 
 use std::process::ExitCode;
 

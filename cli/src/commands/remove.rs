@@ -20,10 +20,11 @@ use crate::job_locator::JobSource;
 /// The jobs to remove.
 #[derive(Clone, Copy)]
 enum Selection<'a> {
-    /// If one of them can't be removed, none is.
+    /// Jobs given by id. If any of them can't be removed, none is removed.
     Named {
         jobs: &'a [JobId],
-        /// Whether the files of their scripts go too. Only those of named jobs ever do.
+        /// Whether to also delete the output files that the jobs' scripts wrote. Selecting jobs by
+        /// age never deletes these files.
         with_outputs: bool,
     },
     OlderThan(Duration),

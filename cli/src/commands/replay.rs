@@ -1,4 +1,5 @@
-//! `convoy replay`: computes one step of a job again, from the nearest checkpoint before it.
+//! `convoy replay`: recomputes one step of a job on this machine, starting from the nearest earlier
+//! checkpoint, and compares the result with what the job recorded.
 
 mod profile;
 pub(super) mod recorded;
@@ -27,14 +28,15 @@ use profile::Profile;
 use recorded::{RecordedLoss, RecordedLosses};
 use report::StepReport;
 
+/// How the replayed step compares with the original run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     Equal,
-    /// Other bits, where equal ones can't be expected.
+    /// The results differ, but an exact match was not expected, for example on other hardware.
     Close,
     Different,
-    /// Neither loss is finite, so there are no bits to compare.
+    /// Both the recorded and the replayed loss are NaN or infinite, so they can't be compared.
     NotFiniteAgain,
     NotRecorded,
 }
@@ -45,9 +47,9 @@ struct ReadyStep {
     losses: RecordedLosses,
     worker: ReplayWorker,
     step: u64,
-    /// The completed steps with which the worker began.
+    /// The number of steps that were already complete in the state that the worker started from.
     from_step: u64,
-    /// Why the step was chosen, unless the user has named it.
+    /// Why this step was chosen. `None` if the user named the step.
     choice: Option<String>,
 }
 
@@ -91,6 +93,7 @@ pub(crate) fn replay(arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(if has_failed { EXIT_FAILURE } else { 0 }))
 }
 
+/// Returns the job's spec. Fails if the job has no Python script, which `flag` requires.
 async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
     let spec = JobSpec::from_masked_json(&job.jobs.spec(&job.id).await?.spec_json)?;
     ensure!(
@@ -100,6 +103,8 @@ async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
     Ok(spec)
 }
 
+/// Runs one data shard of a step under the Python debugger. The step and shard default to those at
+/// which the job failed.
 async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     let shards = script_spec(job, "--pdb").await?.data_shards();
     let failed = FailedStep::from_reason(&job.view.reason);
@@ -124,7 +129,8 @@ async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Re
     Ok(ExitCode::SUCCESS)
 }
 
-/// Trains up to `step`, or else up to the most suspect one.
+/// Starts a worker and trains it until it is about to compute `step`. Without a `step`, chooses the
+/// one whose recorded loss looks most suspicious.
 async fn reach_step(
     job: &LocatedJob,
     arguments: &ReplayArguments,
@@ -187,7 +193,7 @@ async fn replay_step(
         from_step,
         choice,
     } = reach_step(job, arguments, arguments.step).await?;
-    // This also warms the worker up for a profile.
+    // Inspecting the step also warms up the worker, in case the step is then profiled.
     let inspection = worker.inspect(arguments.report.is_some())?;
     let default_trace = || PathBuf::from(format!("{}-step-{step}.trace.json", job.id));
     let trace = arguments.profile.clone();
@@ -233,24 +239,25 @@ fn check_step(
     step: u64,
 ) -> anyhow::Result<()> {
     let ledger = &history.ledger;
-    // The last records of a failed job may be missing.
+    // A failed job may not have recorded its last steps, so also use the step at which it failed.
     let failed = FailedStep::from_reason(&job.view.reason);
     let before_failure = failed.map_or(0, |failed| failed.step.0.saturating_sub(1));
     let reached = ledger.reached.0.max(losses.last_step()).max(before_failure);
     let planned = history.audit.total_steps;
-    // The step in which a job failed was never completed.
+    // An unfinished job may have failed in the step after `reached`, so allow that step too.
     let last = planned.min(reached + u64::from(!ledger.is_finished));
     let (id, first) = (&job.id, history.start + 1);
     ensure!(
         (first..=last).contains(&step),
         UsageError(format!(
-            "--step {step}: job {id} has steps {first} to {last}"
+            "--step {step}: job {id} can only replay steps {first} to {last}"
         ))
     );
     Ok(())
 }
 
-/// Warns if it can't be read, since the replay is possible without it.
+/// Reads the checkpoint after `step`. A failure is only a warning, since the replay can go on
+/// without that checkpoint.
 async fn read_checkpoint(job: &LocatedJob, step: u64) -> Option<Checkpoint> {
     let read = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
     let warn = |error| {
@@ -262,7 +269,8 @@ async fn read_checkpoint(job: &LocatedJob, step: u64) -> Option<Checkpoint> {
     read.map_err(warn).ok()
 }
 
-/// A step with a gradient that is not finite may still have the recorded loss.
+/// Reports a difference if only one of the job and the replay skipped the step for non-finite
+/// values. Comparing losses would miss this: a gradient can be non-finite while the loss matches.
 fn compare_skipping(was_skipped: Option<bool>, is_skipped: bool) -> Option<(Outcome, String)> {
     let details = match (was_skipped?, is_skipped) {
         (true, false) => "the step had NaN or infinite values in the job, but not in this replay",
@@ -274,7 +282,9 @@ fn compare_skipping(was_skipped: Option<bool>, is_skipped: bool) -> Option<(Outc
     Some((Outcome::Different, details.to_owned()))
 }
 
-/// `state` is the comparison with the checkpoint of this step. Also returns what was compared.
+/// Compares the replayed loss with the recorded one. If a checkpoint exists for this step, `state`
+/// holds whether the replayed state equals it, and the details. Returns the outcome and a
+/// description of the findings.
 fn compare(
     loss: f64,
     recorded: Option<RecordedLoss>,

@@ -61,9 +61,9 @@ pub(super) fn original_request(
 }
 
 /// Fails if the caller may not reuse the job's spec, for one of two reasons:
-/// - Secrets in it were hidden from the caller; `masked_spec` is set if that is possible.
-/// - The caller is an admin and the job is another user's, so it would gain admin rights.
-///   `as_admin` allows that.
+/// - Secrets in it were hidden from the caller. `masked_spec` is `Some` if that may be the case.
+/// - The caller is an admin and the job is another user's, so that user's code would run with admin
+///   rights. `as_admin` allows this.
 pub(super) async fn check_permission(
     jobs: &JobsClient,
     original: &JobId,

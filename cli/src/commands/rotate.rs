@@ -1,5 +1,6 @@
-//! `convoy cluster rotate-authority`: has the leader take the steps of a rotation, and shows what
-//! they wait for.
+//! `convoy cluster rotate-authority`: replaces the cluster's certificate authority. The leading
+//! coordinator does this in steps, each of which the hosts must confirm. This command polls it to
+//! advance the rotation, and prints which hosts it is waiting for.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -18,7 +19,7 @@ use crate::arguments::RotateArguments;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Hosts that are up complete a step within this time, and are not worth naming.
+/// Healthy hosts confirm a step within this time, so pending hosts are listed only after it.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 pub(super) async fn rotate_authority(
@@ -38,7 +39,8 @@ pub(super) async fn rotate_authority(
     };
     let (mut step, mut step_began, mut printed) = (String::new(), Instant::now(), BTreeSet::new());
     loop {
-        // Read the credentials anew: those of `--credentials` change with each step.
+        // Reread the credentials for each request: the files given by `--credentials` change with
+        // each step.
         let reply = AccountsClient::new(flags.caller()?)
             .rotate_authority(request)
             .await?;
@@ -76,7 +78,7 @@ pub(super) async fn rotate_authority(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Joins `listed`, which are the first of `count` items.
+/// Joins `listed`, which holds the first items of a list of `count`, and says how many are omitted.
 fn summarize(listed: &[String], count: u64, separator: &str) -> String {
     let omitted = count.saturating_sub(listed.len() as u64);
     let rest = (omitted > 0).then(|| format!("and {omitted} more"));

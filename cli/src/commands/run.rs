@@ -1,4 +1,5 @@
-//! `convoy run`: reads the spec and hands it to [`convoy_launch`].
+//! `convoy run`: reads the spec and hands it to [`convoy_launch`], which runs the job. With
+//! `--track`, also starts the export of metrics to an experiment tracker.
 
 mod from_bucket;
 
@@ -36,7 +37,9 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
         return launch(spec, *trust, options, None);
     };
     let exporter = Exporter::for_run(tracker, options);
-    // A file of its own is never stale, and on several nodes only the founder gets one.
+    // The exporter needs the job's id, which the launcher writes to an id file. A new temporary
+    // file is used because the user's `--id-file` may still hold an old id. In a multi-node run,
+    // only the node that creates the job writes the file, so only that node exports.
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let id_file = folder.path().join("job");
     let users_file = options.id_file.replace(id_file.clone());
@@ -44,6 +47,8 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
         .iter()
         .try_for_each(|file| result_file::check("--id-file", file))?;
     let result = std::thread::scope(|scope| {
+        // Nothing is sent on this channel. The sender is dropped when `launch` returns, which ends
+        // the thread's wait for the id file.
         let (_is_running, running) = mpsc::channel::<()>();
         let (exporter, id_file) = (&exporter, &id_file);
         scope.spawn(move || {

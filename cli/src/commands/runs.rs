@@ -87,8 +87,9 @@ async fn load_runs(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
     Ok(runs)
 }
 
-/// Sets `changes` for sweep trials, which all have distinct names. Lists every key that varies
-/// among a spec's trials and its first run outside a sweep.
+/// Sets `changes` for the trials of `convoy sweep`, which can't be compared by name because each
+/// has its own. Lists every key that varies among a spec's trials and that spec's first run outside
+/// a sweep.
 fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
     let schema = serde_json::to_value(json_schema())?;
     let mut sweeps = BTreeMap::<String, Vec<usize>>::new();

@@ -30,7 +30,8 @@ use output::{MAX_PAGE_SAMPLES, Suspect, SuspectList};
 use ranking::{SampleHistory, rank};
 use step_order::StepSorter;
 
-/// A kill costs a worker's last record, which is not worth a warning.
+/// No warning is printed if at least this fraction of the losses was found. A killed worker loses
+/// its last record, and such a small gap is harmless.
 const MIN_QUIET_SHARE: f64 = 0.99;
 
 pub(crate) fn samples(arguments: &SamplesArguments) -> anyhow::Result<ExitCode> {
@@ -149,7 +150,8 @@ async fn read_histories(
             "the loss of job {id} has no per-sample values. Make {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, reduction=\"none\")` does, and train again; Convoy takes the mean"
         );
     }
-    // With a sampler, the job knows only its number of draws, and the dataset may be larger.
+    // If the script has its own sampler, `train_samples` is only the number of samples drawn per
+    // epoch, and the dataset may be larger.
     let train_samples = if spec.has_sampler() {
         highest_index.saturating_add(1)
     } else {

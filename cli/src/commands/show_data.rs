@@ -105,6 +105,7 @@ fn training_samples(
     let maker = |transform, ordering| BatchMaker::new(Arc::clone(dataset), transform, ordering);
     let train =
         maker(transform, SampleOrdering::Shuffled { seed })?.with_balancing(balanced.transpose()?);
+    // The pipeline needs a batch maker for evaluation too, but no request here uses it.
     let unused = maker(unaugmented, SampleOrdering::Sequential)?;
     let plan = SamplePlan::from_spec(spec, dataset.len() as u64)?.pass;
     let requests = (0..plan.steps()).flat_map(move |step| {

@@ -155,7 +155,8 @@ pub(super) fn describe_length(spec: &JobSpec, plan: &SamplePlan) -> String {
     }
 }
 
-/// `sizes` has the steps and a description of the splits, if the data were opened.
+/// Prints that the spec is valid. `sizes` holds the plan of steps and a description of the splits,
+/// if the data was opened.
 fn print_verdict(
     arguments: &ValidateArguments,
     spec: &JobSpec,

@@ -1,5 +1,5 @@
-//! Resolves `--data` to the split that a model is evaluated or calibrated on. Workers do not guess
-//! layouts, so they get the result in a file.
+//! Resolves `--data` to the dataset split on which a model is evaluated or calibrated. Workers do
+//! not detect dataset layouts, so the CLI does that and passes the result to the worker in a file.
 
 use std::path::Path;
 
@@ -24,12 +24,14 @@ pub(super) fn write_split(
     let trained = WeightsFile::open(model)?.trained_model()?;
     let task = model_task(&trained, model)?;
     let selected = select_split(data, requested, &task, &trained).or_else(|error| {
-        // A classifier's images may still be in folders that are named after its classes.
+        // Layout detection failed, but a classifier's images may still be readable as one folder
+        // per class.
         let implied = SelectedSplit::whole(ImagesSpec::new(data.into(), None));
         let read = || labelled_images(&implied.spec, implied.split, &trained.classes);
         match task.is_classifier && read().is_ok() {
             true => Ok(implied),
-            // Drop the error's type, so that an invalid spec exits like other unusable data.
+            // Keep only the error's text, so that an invalid spec gives the same exit code as any
+            // other unusable data.
             false => Err(anyhow!("{error:#}")),
         }
     })?;
@@ -41,11 +43,11 @@ pub(super) fn write_split(
         );
     }
     let warnings = match spec.stream {
-        // Finding unused files would take an index of all splits.
+        // Finding unused files would require indexing all splits, which streaming avoids.
         true => Vec::new(),
         false => convoy_datasets::warnings(&Files::default(), spec, &task, *split),
     };
-    // The spec may have signed URLs.
+    // The file is private because the spec may contain signed URLs.
     let json = selected.into_json()?;
     convoy_files::replace_private(file, |writer| writer.write_all(json.as_bytes()))?;
     Ok(warnings)
@@ -89,7 +91,8 @@ fn select_split(
     };
     let mut dataset = convoy_datasets::recognise(&Files::default(), path, task, &choices)?;
     dataset.keep_classes(&model.classes);
-    // Without a label map, a palette may number the classes differently from the model.
+    // Keep the detected mask settings only if the dataset names the class of each colour. Otherwise
+    // its palette may number the classes differently from the model.
     let has_label_map =
         dataset.images.labels.class_names.is_some() && !dataset.images.masks.palette.is_empty();
     if !has_label_map

@@ -1,4 +1,4 @@
-//! `convoy stack`: prints the stacks of a job's workers and loaders.
+//! `convoy stack`: prints the stack traces of a job's workers and their data loaders.
 
 use std::process::ExitCode;
 
@@ -37,7 +37,7 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
         }
     }
     if stacks.omitted_groups > 0 {
-        let omitted = count(stacks.omitted_groups, "further stack");
+        let omitted = count(stacks.omitted_groups, "more stack trace");
         eprint_line(format_args!("note: {omitted} omitted"));
     }
     Ok(ExitCode::SUCCESS)

@@ -121,8 +121,9 @@ fn submit_with(
     })
 }
 
-/// Whether all of the spec's data are local files. With `accepts_any_folder`, a folder only has to
-/// exist. Otherwise one that exists everywhere, such as `.`, must also contain data.
+/// Whether all of the spec's data is in files on this machine. With `accepts_any_folder`, the data
+/// folder only has to exist. Otherwise a folder that exists on every machine, such as `.`, must
+/// also contain data.
 pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, accepts_any_folder: bool) -> bool {
     let Some(source) = DataSource::new(spec, folder) else {
         return false;
@@ -134,7 +135,7 @@ pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, accepts_any_folder: 
     missing.is_none() && spec_file::download_store(spec).is_none()
 }
 
-/// Inspects the data, if this machine has them, and prints any notes. An error is fatal only for
+/// Inspects the data, if this machine has it, and prints any notes. An error is fatal only for
 /// uploaded data; otherwise the nodes may have different files.
 fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyhow::Result<()> {
     if !(has_local_data(&spec, folder, is_uploaded)

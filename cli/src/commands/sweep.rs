@@ -98,12 +98,13 @@ impl<'a> Sweep<'a> {
             queue: None,
         };
         match arguments.spec.read(&sweep.job_locator())?.data_files() {
-            // The validation set of the script ranks the trials.
+            // The script loads its own data, so its own validation set ranks the trials.
             None => {}
             Some(DataFiles::Images(images)) if images.validation_split().is_some() => {}
             Some(DataFiles::Images(_)) => {
                 eprint_line(format_args!(
-                    "note: the spec has no validation split to rank by, so all trials get {VALIDATION_SETTING}"
+                    "note: the spec has no validation split to rank by, so all trials use \
+                     {VALIDATION_SETTING}"
                 ));
                 sweep
                     .shared_settings

@@ -42,7 +42,8 @@ pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let job = arguments.job.as_ref().map(ToString::to_string);
     let interrupt = block_on(async {
-        // Handle signals first, so that none ends the process before the terminal is restored.
+        // Install the signal handlers first, so that no signal can end the process before the
+        // terminal is restored.
         let interrupts = Interrupts::listen()?;
         let mut terminal_guard = TerminalGuard::open().context("cannot use the terminal")?;
         event_loop(&mut terminal_guard.0, caller, job, interrupts).await

@@ -1,4 +1,5 @@
-//! `convoy torchrun`: turns a command line of torchrun into a command.
+//! `convoy torchrun`: accepts the command line of PyTorch's `torchrun`, and submits it to the
+//! cluster as a command job (a job that runs an arbitrary program on each node).
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -96,7 +97,8 @@ fn command_line(arguments: &TorchrunArguments) -> Vec<String> {
     words.chain(arguments.script.iter().cloned()).collect()
 }
 
-/// The most slots that each of `wanted` eligible nodes has.
+/// Returns the largest number of processes per node that `wanted` eligible nodes can all run. A
+/// node has one slot per process.
 async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyhow::Result<u32> {
     let mut nodes = jobs.list_nodes().await?;
     nodes.retain(|node| node.lost.is_none() && request.matches(&node.labels));

@@ -1,5 +1,6 @@
-//! `convoy track`: follows a job, and passes it on to `convoy/tracking.py` in the user's Python.
-//! That file describes the messages, which are lines of JSON.
+//! `convoy track`: follows a job and sends its metrics to an experiment tracker. The upload is done
+//! by `convoy/tracking.py`, which runs in the user's Python and reads JSON lines from this process.
+//! That file documents the messages.
 
 pub(super) mod background;
 mod images;
@@ -27,13 +28,14 @@ use crate::job_locator::LocatedJob;
 use crate::job_polling::poll_job;
 use crate::metric_rows::RowReader;
 
-/// Embedded, since the user's Python need not have the package `convoy`.
+/// The script is embedded, since the user's Python may not have the `convoy` package installed.
 const SOURCE: &str = include_str!("../../../deploy/python/convoy/tracking.py");
-/// The kinds of events that become tags.
+/// The kinds of job events that are sent to the tracker as tags.
 const RECOVERIES: [&str; 4] = ["worker-lost", "job-restored", "job-paused", "job-resumed"];
-/// A job that loses workers for weeks must not flood its run's page.
+/// Keeps a job that loses workers for weeks from flooding its page in the tracker.
 const MAX_TAGS: usize = 500;
-/// One attempt per second: enough for a restart of the agent that has the model.
+/// Attempts to fetch the final model. At one per second, this outlasts a restart of the agent that
+/// has the model.
 const MAX_MODEL_ATTEMPTS: u32 = 60;
 
 pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
@@ -50,9 +52,11 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let (mut reader, mut tags, mut last_event) = (RowReader::default(), BTreeMap::new(), 0);
     let (mut has_header, mut model_attempts) = (false, 0);
-    // Only scripts have images.
+    // The image merger is created only for jobs with a script, since no other jobs log images.
     let mut merger = None;
+    // Sends whatever is new, and returns whether everything has been sent.
     let poll = async |job: &LocatedJob, is_over: bool| {
+        // Generation 0 means that the job's workers have not started training yet.
         if job.view.generation == 0 && !is_over {
             return Ok(false);
         }
@@ -96,7 +100,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     };
     let followed = block_on(poll_job(&arguments.locator, &arguments.job, poll));
     drop(input);
-    // Python's own message explains more than a broken pipe.
+    // Report Python's failure first: it explains more than the broken pipe that it caused here.
     wait_for_success(&mut python, arguments.to)?;
     followed.map(|()| ExitCode::SUCCESS)
 }
@@ -111,7 +115,8 @@ fn wait_for_success(python: &mut Child, tracker: Tracker) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// With an empty input, the command only checks the tracker's library and its configuration.
+/// Returns the command that runs the tracking script. If its standard input is empty, the script
+/// only checks the tracker's library and configuration.
 fn python_command(python: Option<&Path>, tracker: Tracker) -> anyhow::Result<Command> {
     let mut command = Command::new(convoy_process::python::find_python(python)?);
     let bootstrap = "import os; exec(os.environ.pop('CONVOY_TRACKING'))";
@@ -120,13 +125,16 @@ fn python_command(python: Option<&Path>, tracker: Tracker) -> anyhow::Result<Com
     Ok(command)
 }
 
+/// Builds the first message. Its `identity` is stable for a job, so that a restarted upload
+/// continues the same run in the tracker.
 async fn header(job: &LocatedJob, new_run: Option<u64>) -> anyhow::Result<Value> {
     let submitted_ms = job
         .view
         .times
         .and_then(|times| times.submitted_unix_ms)
         .unwrap_or_default();
-    // A script may start runs with one id in several work folders within a millisecond.
+    // The id and submission time may not be unique: a script can start runs with the same id in
+    // several work folders within a millisecond. So the folder's owner token is included too.
     let folder = job
         .work_dir
         .as_ref()
@@ -151,7 +159,7 @@ async fn update_tags(
 ) -> anyhow::Result<()> {
     let (view, state) = (&job.view, JobState::from(job.view.state()));
     let recovery_seconds = view.goodput.map_or(0.0, |goodput| goodput.recovery_seconds);
-    // The later lines of a reason are from a worker's log.
+    // Use only the first line of the reason; later lines quote a worker's log.
     let reason = view
         .reason
         .lines()

@@ -201,11 +201,12 @@ pub(super) fn current_coordinator(caller: &Caller) -> CoordinatorAddress {
         .unwrap_or_else(|| endpoints.addresses()[0].clone())
 }
 
-/// The fingerprint for new tokens.
+/// Returns the fingerprint of the cluster's certificate authority, which new tokens must contain.
 async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
     let credentials = caller.endpoints().credentials();
     if credentials.token().is_some() {
-        // Any call updates a token from before a rotation of the authority.
+        // If the authority was replaced after the caller's token was issued, any request updates
+        // the token, and with it the fingerprint.
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {

@@ -1,4 +1,5 @@
-//! `convoy verify`: trains the steps between checkpoints again, and compares the states.
+//! `convoy verify`: retrains the steps between two checkpoints of a job on this machine, and checks
+//! that the result is bit-identical to the later checkpoint.
 
 mod edited_code;
 mod job_results;
@@ -25,7 +26,7 @@ use crate::replay_worker::ReplayWorker;
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     Equal,
-    /// Other bits, where equal ones can't be expected.
+    /// The states differ, but an exact match was not expected, for example on other hardware.
     Close,
     Different,
     /// One of the two checkpoints is changed, damaged or gone.
@@ -33,7 +34,8 @@ enum Outcome {
     Unreadable,
 }
 
-/// The steps from `from_step + 1` to `to_step`.
+/// The steps between two consecutive checkpoints, from `from_step + 1` to `to_step`, and the result
+/// of replaying them.
 #[derive(Debug, Default, Serialize)]
 struct Interval {
     from_step: u64,
@@ -44,7 +46,8 @@ struct Interval {
     recorded_sha256: Option<Digest>,
     replayed_sha256: Option<Digest>,
     different_tensors: Vec<String>,
-    /// The norm of the difference of the weights, relative to that of the checkpoint's.
+    /// The norm of the difference between the replayed and the saved weights, divided by the norm
+    /// of the saved weights.
     distance: Option<f64>,
 }
 
@@ -63,7 +66,8 @@ pub(crate) fn verify(arguments: &VerifyArguments) -> anyhow::Result<ExitCode> {
 async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Result<ExitCode> {
     let history = JobHistory::read(job).await?;
     let mut intervals = select_intervals(job, &history, arguments)?;
-    // A running job may delete these checkpoints while the worker loads.
+    // Read the first interval's checkpoints now, since a running job may delete them while the
+    // worker loads.
     let mut first_bounds = Some(read_bounds(job, &history, &intervals[0]).await);
     let mut worker = ReplayWorker::start(job, &arguments.worker).await?;
     let mut checked = 0;
@@ -131,8 +135,8 @@ fn select_intervals(
     Ok(chosen.map(interval).collect())
 }
 
-/// The checkpoints before and after an interval, or why they can't be read. There is none before
-/// the start of the job.
+/// The checkpoints before and after an interval, or the reason why they can't be read. The job's
+/// first interval has no checkpoint before it.
 type Bounds = Result<(Option<Checkpoint>, Checkpoint), String>;
 
 async fn read_bounds(job: &LocatedJob, history: &JobHistory, interval: &Interval) -> Bounds {
@@ -150,7 +154,7 @@ async fn read_bounds(job: &LocatedJob, history: &JobHistory, interval: &Interval
     Ok((first, read(interval.to_step).await?))
 }
 
-/// Whether a running job has released a checkpoint of the interval, as opposed to losing it.
+/// Whether the job deliberately deleted one of the interval's checkpoints, as opposed to losing it.
 async fn was_pruned(job: &LocatedJob, interval: &Interval) -> anyhow::Result<bool> {
     let view = job.jobs.describe(&job.id).await?;
     let is_known = |step: &u64| {
@@ -160,7 +164,8 @@ async fn was_pruned(job: &LocatedJob, interval: &Interval) -> anyhow::Result<boo
     Ok(![interval.from_step, interval.to_step].iter().all(is_known))
 }
 
-/// Fills in the result. For the job's first interval, the worker must not have trained.
+/// Replays the interval and stores the result in it. For the job's first interval, the worker must
+/// still be in its initial state, since there is no checkpoint to restore.
 fn check_interval(
     worker: &mut ReplayWorker,
     bounds: Bounds,

@@ -1,4 +1,4 @@
-//! How a report names a sample's file.
+//! Renders the file name of a sample, and a link to the file, for the HTML reports.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,8 @@ use url::Url;
 
 use super::escape;
 
-/// The file's name and its folder, which often is its class. It unfolds to the whole path.
+/// Shows the file's name and its parent folder, which is often the sample's class. Clicking it
+/// expands the whole path.
 pub(super) fn short_name(file: &str) -> String {
     let parts = Vec::from_iter(Path::new(file).iter());
     let short = PathBuf::from_iter(&parts[parts.len().saturating_sub(2)..]);
@@ -17,7 +18,8 @@ pub(super) fn short_name(file: &str) -> String {
     )
 }
 
-/// `None` unless the file is on this machine; members of archives and streamed objects are not.
+/// Returns a link to the file, or `None` if it is not a file on this machine, such as a member of
+/// an archive or a streamed object.
 pub(super) fn link_to_original(file: &str) -> Option<String> {
     let path = std::fs::canonicalize(file).ok()?;
     if !path.is_file() {

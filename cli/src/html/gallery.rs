@@ -1,4 +1,5 @@
-//! A grid of samples that can be sorted and filtered.
+//! A grid of training samples for the HTML reports, which the reader can sort and filter. Each
+//! sample is a card with a picture and a caption.
 
 use convoy_replay::picture::Picture;
 use serde_json::Value;
@@ -6,18 +7,18 @@ use serde_json::Value;
 use super::sorting::{self, Direction};
 use super::{alert, escape, file_caption, picture};
 
-/// The names of the keys that follow a card's measures in [`Card::keys`].
+/// The names of the sort keys that every card has. They follow the measures in [`Card::keys`].
 const COMMON_KEYS: [&str; 4] = ["Label", "Prediction", "File", "Index"];
 
 pub(crate) struct Gallery<'a> {
-    /// The names of [`Card::measures`]. The cards are sorted by the first, the highest first.
+    /// The names of [`Card::measures`]. The cards must be sorted by the first measure, descending.
     pub(crate) measures: &'a [&'a str],
-    /// The names for boxes and masks, in label order.
+    /// The class names for boxes and masks, in label order.
     pub(crate) class_names: &'a [String],
     pub(crate) cards: Vec<Card<'a>>,
 }
 
-/// A sample. All strings are text.
+/// One sample in the gallery. All strings are plain text, not HTML.
 #[derive(Default)]
 pub(crate) struct Card<'a> {
     /// The index in the training split.
@@ -43,7 +44,7 @@ pub(crate) fn is_wrong(label: Option<u32>, prediction: Option<u32>) -> bool {
 }
 
 impl Gallery<'_> {
-    /// Needs a [`sortable_page`](super::sortable_page).
+    /// Renders the gallery. Sorting works only inside a [`sortable_page`](super::sortable_page).
     pub(crate) fn render(&self) -> String {
         let mut controls = self.sort_buttons();
         if self.cards.iter().any(|card| card.is_wrong) {
@@ -62,7 +63,7 @@ impl Gallery<'_> {
         )
     }
 
-    /// Offers only the keys that some sample has.
+    /// Renders a button for each sort key that at least one sample has a value for.
     fn sort_buttons(&self) -> String {
         let keys = Vec::from_iter(self.cards.iter().map(Card::keys));
         let measures = self.measures.iter();

@@ -1,4 +1,5 @@
-//! A sample's picture under its masks and boxes, in the colours of `convoy data show`.
+//! Renders a sample's picture for the HTML reports, overlaid with its masks and bounding boxes.
+//! Classes have the same colours as in `convoy data show`.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +8,11 @@ use convoy_replay::picture::{LabelledBox, Picture};
 
 use super::escape;
 
-/// More names would hide the picture. The legend and the tooltips still have them.
+/// With more boxes than this, their class names are not drawn, since they would hide the picture.
+/// The legend and the tooltips still show them.
 const MAX_NAMED_BOXES: usize = 8;
-/// A depth map of integers may pass for a mask with thousands of classes.
+/// Limits the legend, since an integer depth map may be mistaken for a mask with thousands of
+/// classes.
 const MAX_LEGEND_CLASSES: usize = 100;
 
 pub(super) fn has_targets(picture: &Picture) -> bool {

@@ -1,4 +1,5 @@
-// Sorts the lists of a report. sorting.rs writes the markup, and says what it means.
+// Makes the tables and galleries of an HTML report sortable. sorting.rs generates the markup and
+// documents it.
 
 /** @typedef {number | string | null} Key */
 /** @typedef {{ element: HTMLElement, keys: Key[] }} Item */
@@ -49,7 +50,7 @@ function makeSortable(list) {
     const key = Number(button.dataset.key);
     const direction = nextDirection(button);
     const sign = direction === 'ascending' ? 1 : -1;
-    // Each sort begins with the page's order, so that ties keep it.
+    // Always sort from the page's original order, so that ties stay in that order.
     const sorted = [...items].sort((one, other) => compare(one.keys[key], other.keys[key], sign));
     for (const { element } of sorted) element.parentElement?.append(element);
     for (const other of buttons) showDirection(other, other === button ? direction : undefined);

@@ -1,7 +1,8 @@
-//! The markup that `sorting.js` makes sortable.
+//! Generates the markup with which `sorting.js` sorts the tables and galleries of an HTML report.
 //!
-//! An element with `data-sortable` contains [`button`]s, and items that have a [`keys_attribute`]
-//! and a common parent. The items are written in the order of the first key.
+//! An element with `data-sortable` contains sort [`button`]s and the items to sort. Each item has a
+//! [`keys_attribute`], and all items have the same parent. The items must be written already sorted
+//! by the first key.
 
 use serde_json::Value;
 

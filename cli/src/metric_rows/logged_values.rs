@@ -1,4 +1,5 @@
-//! Assigns the values that a script has logged to the rows of metrics.
+//! Assigns the custom values that a job's script has logged to the rows that `convoy metrics` and
+//! `convoy track` output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,24 +8,27 @@ use convoy_replay::losses::{StepLosses, StepValue};
 
 use super::Values;
 
-/// A long job has a row only for some steps, and a script may log a value only in others. So a row
-/// has the latest value of each name since the previous row.
+/// A long job has rows only for some steps, and a script may log a value in the steps between them.
+/// Each row therefore gets the latest value of each name that was logged since the previous row.
 #[derive(Default)]
 pub(super) struct LoggedValues {
-    /// By the step of their row, in the order in which they were logged.
+    /// The values by the step of their row. Within a row, they are in the order in which they were
+    /// logged.
     pending: BTreeMap<u64, Vec<Pending>>,
-    /// The names of the rows so far. Each group of workers may have added some.
+    /// The names that have appeared in rows so far. Their number is limited here too, because each
+    /// new group of workers may log additional names.
     names: BTreeSet<String>,
 }
 
 struct Pending {
-    /// The step and the generation that logged it.
+    /// The step in which the value was logged, and the generation (the numbered group of workers)
+    /// that computed it. The value with the highest pair wins.
     origin: (u64, u64),
     logged: StepValue,
 }
 
 impl LoggedValues {
-    /// Records may come in any order.
+    /// Adds the values in `record` to the row at `row_step`. Records may arrive in any order.
     pub(super) fn add(&mut self, row_step: u64, record: &StepLosses) {
         let origin = (record.step, record.generation);
         for logged in &record.values {
@@ -42,7 +46,7 @@ impl LoggedValues {
         }
     }
 
-    /// Call for each row, in the order of their steps.
+    /// Removes and returns the values of a row. Must be called for each row, in step order.
     pub(super) fn take(&mut self, row_step: u64) -> Values {
         let mut values = Values::new();
         for Pending { logged, .. } in self.pending.remove(&row_step).unwrap_or_default() {

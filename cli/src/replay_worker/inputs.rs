@@ -1,5 +1,7 @@
-//! Gets a job's inputs onto this machine. The files that the job pinned come from a store of this
-//! machine or from the nodes. Only if neither provides them are the spec's paths used as they are.
+//! Gets a job's inputs (its code or network, starting weights and data) onto this machine for a
+//! replay. A job *pins* each input by recording the hashes of its files. The pinned files are taken
+//! from an input store (a file cache) on this machine, or fetched from the nodes. Only if neither
+//! has them are the files at the spec's paths used.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf, absolute};
@@ -25,14 +27,14 @@ use crate::checkpoints::{CheckpointChoice, from_job};
 use crate::job_code;
 use crate::job_locator::LocatedJob;
 
-/// The inputs stay in place until this is dropped.
+/// A job's inputs on this machine. They are protected from deletion until this value is dropped.
 #[derive(Default)]
 pub(super) struct LocalInputs {
     /// The variables that point a worker to the code and the data.
     pub(super) environment: Vec<(&'static str, OsString)>,
     /// The working directory, if the job has a script.
     pub(super) script_folder: Option<PathBuf>,
-    /// A phrase for each input that is not known to be what the job pinned.
+    /// A warning for each input that may differ from what the job pinned.
     pub(super) unpinned: Vec<String>,
     pub(super) pinned_code: Option<Arc<PinnedFiles>>,
     /// Present if the job has a script.
@@ -46,14 +48,14 @@ pub(super) struct LocalInputs {
 struct PinnedInput {
     claim: Arc<Claim>,
     files: Arc<PinnedFiles>,
-    /// The folder against which the paths of its list are resolved.
+    /// The folder against which the paths in the input's file list are resolved.
     base: PathBuf,
 }
 
 struct Stager<'a> {
     job: &'a LocatedJob,
     flags: &'a ReplayFlags,
-    /// With unresolved paths.
+    /// The spec as it was submitted, with its relative paths unresolved.
     submitted: JobSpec,
     /// The spec's folder, if the job or a flag names it.
     spec_folder: Option<PathBuf>,
@@ -64,8 +66,8 @@ struct Stager<'a> {
 }
 
 impl LocalInputs {
-    /// Points the unresolved paths of `spec` to the inputs, and its script into `code` if that is
-    /// given.
+    /// Fetches the inputs, and rewrites the relative paths in `spec` to point to them. If `code` is
+    /// given, the script comes from that folder instead.
     pub(super) async fn stage(
         job: &LocatedJob,
         flags: &ReplayFlags,
@@ -127,20 +129,20 @@ impl Stager<'_> {
                 InputKind::Weights => "the file with --init",
                 InputKind::Network | InputKind::Data => "the spec's folder with --spec-folder",
             };
-            format!("no pinned copy is available ({reason}); specify {flag}")
+            format!("the job's saved copy is not available ({reason}); specify {flag}")
         })?;
         if !is_pinned {
             let noun = kind.noun(spec);
             let doubt = format!("the {noun} on this machine may not be what the job used");
             eprint_line(format_args!(
-                "note: {doubt}, as no pinned copy is available ({reason})"
+                "note: {doubt}, because the job's saved copy is not available ({reason})"
             ));
             self.staged.unpinned.push(doubt);
         }
         Ok(())
     }
 
-    /// The input's id, and the nodes that hold it.
+    /// Returns the id of the job's pinned input of this kind, and the nodes that hold it.
     fn pin(&self, kind: InputKind) -> Option<(Digest, Vec<String>)> {
         let views = self.job.view.inputs.iter().cloned();
         let mut inputs = views.map(convoy_status::Input::from);
@@ -148,7 +150,8 @@ impl Stager<'_> {
         Some((input.id.parse().ok()?, input.nodes))
     }
 
-    /// The inner error says why the pinned copy is not available.
+    /// Finds or downloads the pinned copy of an input. The inner error says why no copy is
+    /// available, in which case the caller can fall back to local files.
     async fn fetch(&self, kind: InputKind) -> anyhow::Result<Result<PinnedInput, String>> {
         let Some((id, holders)) = self.pin(kind) else {
             return Ok(Err("the job did not store a copy".to_owned()));
@@ -169,7 +172,7 @@ impl Stager<'_> {
         let Some(list) = list else {
             return Ok(Err(reason));
         };
-        // On a shared file system, the data are where the nodes found them.
+        // On a shared file system, the data is at the same path where the nodes found it.
         let origin = Some(list.origin().base.clone()).filter(|base| base.is_dir());
         let base = self.spec_folder.clone().or(origin);
         let base = base.unwrap_or_else(|| self.base.clone());
@@ -202,7 +205,8 @@ impl Stager<'_> {
         Ok(Err(reason))
     }
 
-    /// The stores of those `holders` that can be reached. `reason` gets the error of any other.
+    /// Connects to the input stores of the nodes in `holders`. If a node can't be reached, its
+    /// error is written to `reason`.
     async fn connect(
         &self,
         holders: &[String],
@@ -328,7 +332,8 @@ impl Stager<'_> {
         }
     }
 
-    /// Writes the checkpoint with which a fork began, and returns the file.
+    /// Writes the parent job's checkpoint, from which a fork started, to a temporary file. Returns
+    /// its path.
     async fn parent_state(&mut self, parent: &str, step: u64) -> anyhow::Result<PathBuf> {
         let id = parent.to_owned().try_into()?;
         let parent = LocatedJob {
@@ -344,7 +349,8 @@ impl Stager<'_> {
         Ok(file)
     }
 
-    /// Lists the data as a node does for a new job, which downloads or indexes remote ones.
+    /// Builds the data's file list as a node does for a new job. This downloads or indexes remote
+    /// data.
     fn list_data(&mut self, spec: &JobSpec) -> anyhow::Result<PinnedInput> {
         let (data, store) = (self.data_source(&self.base)?, Store::for_user());
         let task = convoy_network::model_task(&spec.model)?;

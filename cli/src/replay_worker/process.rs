@@ -1,4 +1,5 @@
-//! The process of a worker in `replay` mode, and the pipes to it.
+//! Spawns a worker in `replay` mode, and exchanges requests and replies with it as JSON lines over
+//! its standard input and output.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,7 +11,7 @@ use convoy_replay::protocol::{Reply, Request};
 /// Enough for the pictures of a batch of 10,000 samples.
 const MAX_REPLY_BYTES: u64 = 1 << 30;
 
-/// Killed when it is dropped.
+/// A running worker. Dropping this value kills the process.
 pub(super) struct WorkerProcess {
     child: Child,
     replies: BufReader<ChildStdout>,
@@ -27,7 +28,7 @@ impl WorkerProcess {
     /// Returns the first reply to `request`.
     pub(super) fn call(&mut self, request: &Request) -> anyhow::Result<Reply> {
         let line = serde_json::to_string(request)? + "\n";
-        // If the worker has ended, `receive` says how.
+        // A write error means that the worker has exited, which `receive` will report.
         if let Some(requests) = &mut self.child.stdin {
             let _ = requests.write_all(line.as_bytes());
         }
@@ -44,7 +45,8 @@ impl WorkerProcess {
             match serde_json::from_slice(&line) {
                 Ok(Reply::Failed(reason)) => bail!("{}", printable_lines(&reason)),
                 Ok(reply) => return Ok(reply),
-                // Libraries may print to the standard output too.
+                // Skip lines that are not replies, since libraries may print to standard output
+                // too.
                 Err(_) => {}
             }
         }

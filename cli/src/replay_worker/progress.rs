@@ -1,4 +1,4 @@
-//! Shows how far a replay is: a bar on a terminal, and otherwise occasional lines.
+//! Shows the progress of a replay: as a bar on a terminal, and otherwise as occasional lines.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressFinish};
 
 const FIRST_LINE_PERIOD: Duration = Duration::from_secs(2);
-/// A long replay must not fill a log: the pause between lines doubles up to this.
+/// The pause between lines doubles up to this limit, so that a long replay does not flood a log.
 const MAX_LINE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(crate) struct StepProgress {

@@ -11,7 +11,8 @@ use crate::coordinators::LocalCoordinators;
 use crate::hosts::Host;
 use crate::steps::LOG_FILTER;
 
-/// Ten minutes, as for agents with a configuration file, so that an agent survives a cut link.
+/// How long an agent keeps running without a coordinator. This is ten minutes, as for agents with a
+/// configuration file, so that an agent survives when a test cuts its network link.
 const COORDINATOR_TIMEOUT_MS: &str = "600000";
 
 /// Lets several nodes on one machine share its GPUs. NCCL rejects a GPU that is used twice on a

@@ -1,5 +1,5 @@
-//! `convoy bench`: the benchmarks for operators, and what those in the crate `convoy-bench` share
-//! with them.
+//! `convoy bench`: the benchmarks for cluster operators. Also has the code that they share with the
+//! developer benchmarks in the crate `convoy-bench`.
 //!
 //! The competitors of a benchmark take turns, so that noise on the machine affects them equally. In
 //! comparisons with PyTorch, each competitor is a [`group`] of processes that run either a hidden
@@ -26,7 +26,8 @@ use self::arguments::developer::DeveloperBenchmark;
 use self::arguments::{BenchCommand, ClusterArguments};
 use crate::child_process;
 
-/// Runs a benchmark on this machine. The crate of `run_for_developers` depends on this one.
+/// Runs a benchmark on this machine. `run_for_developers` is passed in because its crate depends on
+/// this one.
 pub fn bench(
     command: &BenchCommand,
     run_for_developers: fn(&DeveloperBenchmark) -> anyhow::Result<ExitCode>,
@@ -62,7 +63,8 @@ pub async fn bench_on_cluster(
         } else if let BenchCommand::Allreduce(arguments) = command {
             anyhow::ensure!(
                 arguments.delay_ms.is_none(),
-                "--delay-ms works only between processes on this machine: leave it out, or name no cluster"
+                "--delay-ms only works between processes on this machine: omit it, or omit the \
+                 cluster flags"
             );
             allreduce::nodes::run(arguments, &mut runner).await?;
         }

@@ -22,7 +22,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Log lines to report after an unexpected exit.
 const LOG_TAIL_LINES: usize = 8;
 
-/// Children die with the thread that forked them, so the whole process shares one spawner.
+/// A child is killed when the thread that forked it exits. So all children are forked by one
+/// spawner thread, which lives as long as this process.
 static SPAWNER: LazyLock<Result<Spawner, SpawnError>> = LazyLock::new(Spawner::start);
 
 pub(crate) fn spawner() -> anyhow::Result<&'static Spawner> {
@@ -171,12 +172,14 @@ pub(crate) fn exec_child(command: &[OsString]) -> anyhow::Error {
 /// Returns (parent PID, program, arguments).
 fn parse_command(command: &[OsString]) -> anyhow::Result<(u32, &Path, &[OsString])> {
     let [program, arguments @ .., flag, parent] = command else {
-        bail!("this is for convoy's own use: a program, its arguments, {PARENT_PID_FLAG} PID");
+        bail!(
+            "this command is for internal use only; expected a program, its arguments, {PARENT_PID_FLAG} PID"
+        );
     };
     let parent = parent.to_str().and_then(|text| text.parse().ok());
     match parent {
         Some(parent) if flag == PARENT_PID_FLAG => Ok((parent, Path::new(program), arguments)),
-        Some(_) | None => bail!("the command ends without {PARENT_PID_FLAG} PID"),
+        Some(_) | None => bail!("the command must end with {PARENT_PID_FLAG} PID"),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The configuration file, log file and command line of a coordinator process, for the testbed and
-//! the test harness. Each of them supervises its processes in its own way.
+//! The configuration file, log file and command line of a coordinator process. The testbed and the
+//! test harness share this code, but each supervises its processes in its own way.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

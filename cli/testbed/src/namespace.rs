@@ -1,5 +1,6 @@
 //! Builds virtual networks out of Linux namespaces, with `nsenter` and `ip`. The testbed and the
-//! test harness each lay out their own network with it, and keep its namespaces alive.
+//! test harness use it to set up their own networks. Callers are responsible for keeping the
+//! namespaces alive.
 
 use std::fmt::Display;
 use std::process::Command;
@@ -21,14 +22,14 @@ impl Namespace {
         self
     }
 
-    /// The arguments that make the program after them run in here, without forking.
+    /// The `nsenter` prefix that makes a program run in these namespaces, without forking.
     pub(crate) fn command_prefix(&self) -> impl Iterator<Item = &str> {
         let nsenter = (!self.nsenter_options.is_empty()).then_some("nsenter");
         let options = self.nsenter_options.iter().map(String::as_str);
         nsenter.into_iter().chain(options)
     }
 
-    /// A command that runs `program` in here.
+    /// A command that runs `program` in these namespaces.
     pub fn command(&self, program: &str) -> Command {
         let mut argv = self.command_prefix().chain([program]);
         let mut command = Command::new(argv.next().unwrap_or(program));
@@ -36,7 +37,7 @@ impl Namespace {
         command
     }
 
-    /// Runs `program` in here, and fails with its stderr if it does not succeed.
+    /// Runs `program` in these namespaces, and fails with its stderr if it does not succeed.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
         let mut command = self.command(program);
         let output = command.args(arguments).output();
@@ -55,7 +56,7 @@ impl Namespace {
         self.ip(&format!("link add name {name} type bridge"))
     }
 
-    /// Creates a veth pair: `name` in here, and `peer` in the namespace of the process `peer_pid`.
+    /// Creates a veth pair: `name` in this namespace, and `peer` in that of the process `peer_pid`.
     pub fn add_veth(&self, name: &str, peer: &str, peer_pid: u32) -> anyhow::Result<()> {
         self.ip(&format!(
             "link add name {name} type veth peer name {peer} netns {peer_pid}"

@@ -141,7 +141,8 @@ impl FileCursor {
         completions: &mut Vec<StepCompletion>,
     ) -> anyhow::Result<()> {
         let mut file = match File::open(path) {
-            // The node's disk was replaced.
+            // The file is gone because the node's disk was replaced, so read any new file from its
+            // start.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 *self = Self::from_start(self.process);
                 return Ok(());

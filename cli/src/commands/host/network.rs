@@ -86,7 +86,8 @@ impl Host {
                 "coordinator {id} can't change its address from {old} while migrating to certificates: omit --advertise and --listen, or edit {file}"
             ))
         );
-        // Under systemd the coordinator is still running and holds its port.
+        // Under systemd the coordinator is still running and holds its port, so test only the IP
+        // address, by binding to port 0.
         let is_own_port =
             listen.port() == config.listen.port() && self.start_mode != ServiceStart::Foreground;
         check_listen(if is_own_port {
@@ -99,7 +100,8 @@ impl Host {
         self.save_address(&config, id, &new)?;
         if new != old {
             eprint_line(format_args!(
-                "coordinator {id} moves from {old} to {new}: run `convoy join {new}` on each other coordinator, or if there is none, on each node"
+                "coordinator {id} moves from {old} to {new}: run `convoy join {new}` on every \
+                 other coordinator (or on every node, if this is the only coordinator)"
             ));
             let ca_fingerprint = fingerprint_in(&self.credentials);
             if let Some(Err(error)) =
@@ -151,8 +153,8 @@ fn updated_addresses(
         .filter(|ip| is_new(ip) && !is_covered_by_wildcard(ip));
     let implied = SocketAddr::new(new_ip.unwrap_or(old_listen.ip()), old_listen.port());
     let listen = options.listen.unwrap_or(implied);
-    // The advertised port may differ from the listen port, as behind NAT; it changes only if that
-    // does.
+    // The advertised port may differ from the listen port, as behind NAT, so it is kept unless the
+    // listen port changes.
     let port = match listen.port() == old_listen.port() {
         true => old.port(),
         false => listen.port(),
@@ -167,7 +169,8 @@ fn updated_addresses(
     Ok((listen, address))
 }
 
-/// Tests the bind early, so that a coordinator that can't start is not added to the cluster.
+/// Checks that `listen` can be bound, so that a coordinator that can't start is not added to the
+/// cluster.
 fn check_listen(listen: SocketAddr) -> anyhow::Result<()> {
     TcpListener::bind(listen).map(drop).with_context(|| {
         format!("cannot listen on {listen}: stop the process that uses it, or choose another address or port with --listen")

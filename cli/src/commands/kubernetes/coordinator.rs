@@ -43,20 +43,21 @@ const DATA_DIR: &str = "data";
 const CREDENTIALS_DIR: &str = "credentials";
 const MEMBERSHIP_FILE: &str = "membership.json";
 
-/// Ten years, because agents need the token at every start.
+/// The lifetime of the nodes' join token: ten years, because agents need it at every start.
 const NODE_TOKEN_HOURS: u32 = (convoy_common::limits::MAX_LIFETIME_S / 3_600) as u32;
 
 /// The coordinator's identity, stored on the volume beside its data.
 #[derive(Serialize, Deserialize)]
 struct Membership {
     id: u64,
-    /// Includes this coordinator. Empty if it created the cluster.
+    /// The coordinators' addresses by id, including this one's. Empty if it created the cluster.
     peers: BTreeMap<u64, CoordinatorAddress>,
     /// Overrides the configured name of the cluster after a recovery.
     recovered_name: Option<String>,
 }
 
 impl Membership {
+    /// The membership of the coordinator that creates the cluster.
     fn founder(recovered_name: Option<String>) -> Self {
         Self {
             id: 1,
@@ -78,7 +79,7 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
                 .with_context(|| format!("{} is damaged", path.display()))?,
         ),
     };
-    // A membership file is valid only together with the data that it was written for.
+    // Ignore the membership file if the data that it was written for is gone.
     let membership = match stored.filter(|_| !is_empty(&config.data_dir)) {
         Some(membership) => membership,
         None => retry(async || create_or_join(pod, &config).await).await,
@@ -161,7 +162,8 @@ async fn create(
             pod.secret
         );
     }
-    // Any data is from an attempt that failed before updating the Secret, so it was never served.
+    // Any existing data is left over from an attempt that failed before it updated the Secret. No
+    // client has seen that data, so it is safe to delete.
     if !is_empty(&config.data_dir) {
         fs::remove_dir_all(&config.data_dir)?;
     }
@@ -192,7 +194,8 @@ async fn create(
     Ok(membership)
 }
 
-/// Writes the authority in the folder `credentials` and the nodes' token to the Secret.
+/// Writes the CA in the folder `credentials` and the nodes' join token to the Secret, and deletes
+/// the keys in `removed`.
 fn store_credentials(
     secret: Secret,
     credentials: &Path,
@@ -232,15 +235,15 @@ pub(super) async fn update_secret(folder: &Path, name: &str) -> anyhow::Result<(
     Ok(())
 }
 
-/// Calls the cluster as one of its coordinators.
+/// Returns a caller that authenticates as one of the cluster's coordinators.
 fn caller(coordinators: Endpoints, authority: Authority) -> anyhow::Result<Caller> {
     let identity = CertificateSettings::default().identity(authority)?;
     let credentials = Credentials::default().with_identity(identity);
     Ok(Caller::new(coordinators.with_credentials(credentials)))
 }
 
-/// Joins under a new id, replacing any member with this address: its Raft votes were lost with its
-/// data.
+/// Joins the cluster under a new id. Any member with this pod's address is removed first: its Raft
+/// votes were lost with its data, so its id can't be reused safely.
 async fn join(
     pod: &CoordinatorPod,
     authority: Authority,

@@ -1,10 +1,11 @@
-//! Says why a command that is being followed has no output, and when it restarts.
+//! Status lines for following the logs of a command job (a job that runs an arbitrary program).
+//! They explain why there is no output yet, and report warnings such as restarts.
 
 use convoy_cli::formatting::one_line;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 
-/// What was printed last.
+/// The job's status reason and warnings at the previous check, so that only changes are printed.
 #[derive(Default)]
 pub(super) struct CommandStatus {
     reason: String,
@@ -22,6 +23,7 @@ impl CommandStatus {
         }
         self.warnings.clone_from(&view.warnings);
         let is_idle = matches!(view.state(), v1::JobState::Waiting | v1::JobState::Paused);
+        // Nodes are still fetching the job's files, so some workers have no process yet.
         let is_staging =
             view.staging.is_some() && view.workers.iter().any(|worker| worker.pid == 0);
         if (is_idle || is_staging) && view.reason != self.reason {

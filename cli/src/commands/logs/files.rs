@@ -1,4 +1,5 @@
-//! Prints the logs of a local run that has ended from its work folder, since it has no agent left.
+//! Prints worker logs directly from the work folder of a local run. This is used after the run has
+//! ended, when there is no agent to serve the logs.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
@@ -9,7 +10,8 @@ use convoy_proto::v1;
 
 use super::printer::{LineBuffer, Printer};
 
-/// Only the names of the logs are used, since `folder` may have been moved.
+/// Prints the logs of `workers` from `folder`. Only the file name of each recorded log path is
+/// used, since the folder may have been moved.
 pub(super) fn print(
     folder: &Path,
     workers: &[&v1::WorkerView],
@@ -35,6 +37,7 @@ fn print_file(
 ) -> io::Result<()> {
     let mut file = BufReader::new(File::open(path)?);
     if let Some(tail) = tail {
+        // Count the lines in a first pass, then skip all but the last `tail` of them.
         let mut lines = 0_u64;
         while file.skip_until(b'\n')? > 0 {
             lines += 1;

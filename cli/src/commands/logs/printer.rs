@@ -1,5 +1,5 @@
-//! Prints worker logs. Several are interleaved line by line, each line prefixed with its worker id.
-//! A pipe gets a single log unchanged.
+//! Prints worker logs. The logs of several workers are interleaved line by line, and each line is
+//! prefixed with its worker id. A single log that is written to a pipe is passed through unchanged.
 
 use std::io::{self, Stdout, Write, stdout};
 
@@ -42,7 +42,8 @@ impl<W: Write> Printer<W> {
             return self.out.flush();
         }
         for piece in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
-            // A progress bar returns to the start of its line, and ends it only when it is full.
+            // A progress bar redraws its line with `\r`, and writes `\n` only when it is full.
+            // Print each redraw without waiting for the newline.
             if line.0.ends_with(b"\r") && piece != b"\n" {
                 write!(self.out, "worker {worker}: ")?;
                 self.out.write_all(&line.0)?;

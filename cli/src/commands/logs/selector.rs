@@ -24,7 +24,7 @@ impl WorkerSelector {
         let job = &view.job_id;
         if view.workers.is_empty() {
             let reason = one_line(&view.reason);
-            return Err(format!("no worker of job {job} has a slot yet: {reason}"));
+            return Err(format!("job {job} has no workers yet: {reason}"));
         }
         let workers = view.workers.iter();
         let (selected, name): (Vec<_>, String) = match self {

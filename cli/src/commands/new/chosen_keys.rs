@@ -1,4 +1,6 @@
-//! The keys of a script's spec whose values the check of `convoy new` finds out.
+//! Spec keys whose values come from the user's script. `convoy new` test-runs the script, which
+//! reports the keys that it needs, such as the epochs of its Trainer. This module collects those
+//! keys and renders them as TOML.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ const EVALUATION_INTERVAL: &str = "training.evaluate_every_steps";
 
 const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
-/// Each key, with the comment of its line. Those without one have a line in every spec.
+/// Each key that a script can choose, with the comment for its line in the spec. Keys without a
+/// comment are already part of the spec template, so `lines` skips them.
 const KEYS: [(&str, Option<&str>); 17] = [
     (
         MAIN,
@@ -71,20 +74,22 @@ impl ChosenKeys {
         self.0.insert(key, value);
     }
 
-    /// The keys that neither the script nor `settings` have decided.
+    /// Returns the keys that the script may still choose: those set neither by the script nor by
+    /// the user's `--set` flags in `settings`.
     pub(super) fn open_keys(&self, settings: &[Setting]) -> Vec<&'static str> {
         let is_given = |key: &str| settings.iter().any(|setting| setting.key() == key);
         let is_open = |key: &&str| {
-            // Steps would override the user's epochs.
+            // If the user set the epochs, the script's step counts must not override them.
             let conflicts = is_given(EPOCHS) && [STEPS, EVALUATION_INTERVAL].contains(key);
-            // The best direction of another metric says nothing about the user's.
+            // If the user chose the ranking metric, the script's `best_is` may refer to a different
+            // metric.
             let is_void = is_given(BEST_BY) && *key == "training.best_is";
             !(self.has(key) || is_given(key) || conflicts || is_void)
         };
         KEYS.iter().map(|(key, _)| *key).filter(is_open).collect()
     }
 
-    /// The lines for a table such as `python`.
+    /// Renders the chosen keys of one TOML table, such as `python`, one per line.
     pub(super) fn lines(&self, table: &str) -> String {
         let line = |(key, comment): &(&str, Option<&str>)| {
             let name = key.strip_prefix(table)?.strip_prefix('.')?;

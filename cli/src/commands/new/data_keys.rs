@@ -7,7 +7,7 @@ use anyhow::Context;
 use convoy_common::spec::{DataSpec, ImagesSpec};
 use serde_json::Value;
 
-/// In output order.
+/// The keys directly under `[data]`, in the order in which they are written.
 const KEYS: [&str; 14] = [
     "layout",
     "root",

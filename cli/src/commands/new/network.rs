@@ -29,6 +29,7 @@ const MIN_BOX_PX: f64 = 16.0;
 /// The input size of the pretrained weights.
 const MULTI_LABEL_SIDE_PX: f64 = 224.0;
 
+/// The parts of a generated spec that depend on the choice of network.
 pub(super) struct NetworkTemplate {
     /// TOML lines for `[model]`.
     pub(super) model: String,
@@ -37,7 +38,7 @@ pub(super) struct NetworkTemplate {
     /// TOML lines for `[data]`.
     pub(super) data: String,
     pub(super) recipe: Recipe,
-    /// Set only for an exported network.
+    /// The network's inputs and targets. Set only for an exported network.
     pub(super) task: Option<Task>,
 }
 
@@ -67,7 +68,8 @@ impl NetworkTemplate {
             write!(targets, "\nignore_index = {value}")?;
         }
         if task == TaskName::Detection {
-            // A mosaic of small tiles can contain more boxes than a single image.
+            // Leave room for twice as many boxes, since mosaic augmentation combines several images
+            // into one.
             let max_boxes = (2 * data.max_boxes)
                 .next_multiple_of(8)
                 .clamp(8, MAX_BOXES as usize);
@@ -132,7 +134,8 @@ impl NetworkTemplate {
             add_key("mean", format!("{mean:?}"));
             add_key("std", format!("{std:?}"));
         } else if channels == 1 {
-            // A single mean and std select greyscale. These are ImageNet's values.
+            // A mean and std with one value each make images load as greyscale. These values are
+            // ImageNet's.
             add_key("mean", "[0.449]".to_owned());
             add_key("std", "[0.226]".to_owned());
         }

@@ -1,4 +1,5 @@
-//! Proposes `[packages]` for a script whose project lists its packages.
+//! Suggests a `[packages]` table for the spec that `convoy new` generates, if the script's project
+//! has a file that lists its Python dependencies.
 
 use convoy_cli::formatting::printable;
 use convoy_cli::packages::find_packages_file;
@@ -7,7 +8,8 @@ use convoy_output::eprint_line;
 
 use super::quote_path;
 
-/// Prints a note, and returns the table as comments. It is empty if there is nothing to propose.
+/// Prints a note about the dependency file, and returns the table as commented-out TOML. Returns an
+/// empty string if there is no such file, or if the spec already has `[packages]`.
 pub(super) fn propose(draft: &JobSpec) -> anyhow::Result<String> {
     let python = draft.python.as_ref().filter(|_| draft.packages.is_none());
     let Some(file) =

@@ -1,4 +1,5 @@
-//! Writes the parameters of a script's functions into its new spec.
+//! Lists the parameters of a script's functions, with their default values, in the spec that
+//! `convoy new` generates.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use serde_json::Value;
 
 use super::data_keys::to_toml;
 
-/// As keys, the defaults would silently override later edits of the script.
+/// Renders each parameter as a commented-out TOML line. If the defaults were written as real keys,
+/// they would silently override later changes to the defaults in the script.
 pub(super) fn commented_parameters(defaults: &BTreeMap<String, Value>) -> String {
     let line = |(name, default): (&String, &Value)| {
         let value = if default.is_null() {

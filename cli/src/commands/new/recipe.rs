@@ -3,7 +3,7 @@
 
 use crate::shards::{BASE_BATCH, DENSE_BATCH, SampleCost, TargetWorkers};
 
-/// For a classifier, an exported network or a script.
+/// The default number of epochs for a classifier, an exported network or a script.
 pub(super) const EPOCHS: u64 = 10;
 /// Initial epochs in which only the last layer trains (Kumar et al., "Fine-Tuning can Distort
 /// Pretrained Features", 2022).
@@ -64,12 +64,14 @@ impl Recipe {
         }
     }
 
-    /// Whether training is poor or slow with the default of many small data shards.
+    /// Whether the batch size and data shards must be fitted to a worker count, because the recipe
+    /// trains poorly or slowly with the default of many small shards.
     pub(super) fn needs_sizing(self) -> bool {
         self.adamw_rates().is_some() || self == Self::AllLayers
     }
 
-    /// Renders the `augment` key. Float images get no colour changes, which don't support them.
+    /// Renders the `augment` key. Images with floating-point pixels get no colour augmentation,
+    /// which does not support them.
     pub(super) fn augment(self, has_floats: bool) -> String {
         const CROPS: &str = "flip = true, random_resized_crop = [0.5, 1.0]";
         let colours = if has_floats {
@@ -114,7 +116,8 @@ impl Recipe {
         }
     }
 
-    /// The step count from which the epochs are derived, if any.
+    /// The number of steps that the recipe needs, from which the epochs are derived. `None` if it
+    /// trains for a fixed number of epochs.
     fn target_steps(self) -> Option<u64> {
         match self {
             Self::LastLayer
@@ -204,7 +207,8 @@ impl Recipe {
             }
             return format!("name = \"sgd\"\nlearning_rate = {rates}\nmomentum = 0.9");
         };
-        // AdamW's steps don't shrink with the noise of a batch, so scale its rates by at most 2.
+        // Unlike SGD's, AdamW's updates don't shrink when a larger batch reduces the gradient
+        // noise, so its rates are at most doubled.
         let capped = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
         format!(
             "name = \"adamw\"

@@ -1,4 +1,5 @@
-//! `convoy new train.py`: checks a Python script and generates a job spec for it.
+//! `convoy new train.py`: checks a Python script by test-running it, and generates a job spec for
+//! it. The check may report spec keys that the script needs, and is then repeated with those keys.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -28,10 +29,11 @@ use crate::commands::spec::describe_length;
 use crate::shards::{TargetWorkers, script_batch, stated_batch_warning};
 use crate::{ranking, script_check};
 
-/// For a machine without GPUs: that of a T4, the smallest that clouds offer.
+/// The GPU memory to assume if this machine has no GPU. It is that of a T4, the smallest GPU that
+/// clouds offer.
 const ASSUMED_GPU_BYTES: u64 = 16 << 30;
 
-/// The parts of the spec that are known before the check.
+/// The values from which the spec is rendered, together with the report of the check.
 #[derive(Clone)]
 struct Template {
     name: String,
@@ -52,7 +54,8 @@ struct Template {
     chosen: ChosenKeys,
 }
 
-/// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
+/// Whether the argument of `convoy new` is a script rather than a dataset. Fails if a flag does not
+/// apply to that kind of argument.
 pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
     let path = &arguments.folder;
     let is_script = path
@@ -88,7 +91,7 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
 pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let script = &arguments.folder;
     let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &script.with_extension(""));
-    // The check can take minutes, so these come first.
+    // Validate the paths first, since the check of the script can take minutes.
     ensure!(script.is_file(), "there is no file {}", script.display());
     ensure!(!out.exists(), exists_error(&out));
     convoy_cli::result_file::check("--out", &out)?;
@@ -117,7 +120,8 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     template.packages_table = super::packages::propose(&draft)?;
     let (draft, mut report) = template.check(arguments, &out)?;
     script_check::print_report(&report);
-    // The batches of a Trainer may be too small for more data shards.
+    // The check lowers the number of data shards if the batches of the script's Trainer are too
+    // small to split further. Additional workers would have no shard.
     workers.count = workers.count.min(template.data_shards);
     if let Some(estimate) = &estimate {
         report.train_samples = estimate.train_samples;
@@ -203,8 +207,9 @@ impl Template {
         Ok(())
     }
 
-    /// Checks the script, and returns the spec that passed. A LightningModule can also train
-    /// without its script's `__main__`, which may fail for lack of arguments.
+    /// Checks the script, and returns the spec that passed. If a Lightning script fails as
+    /// `__main__`, perhaps because it lacks command-line arguments, tries its LightningModule on
+    /// its own.
     fn check(
         &mut self,
         arguments: &NewArguments,
@@ -227,8 +232,8 @@ impl Template {
         self.choose_keys(arguments, out, &[MAIN]).or(checked)
     }
 
-    /// Checks the script, and again with each set of keys that it turns out to need, apart from
-    /// the `excluded` ones.
+    /// Repeats the check, each time adding the spec keys that the script asked for, until it asks
+    /// for no more. Keys in `excluded` are never added.
     fn choose_keys(
         &mut self,
         arguments: &NewArguments,
@@ -242,13 +247,15 @@ impl Template {
             let python = arguments.python.as_deref();
             let mut report =
                 script_check::check_or_choose(&draft, python, arguments.gpus, &open_keys)?;
-            // The check ends with fewer open keys each time, whatever the script has reported.
+            // Accept only keys that are still open. Each pass then closes at least one key, so the
+            // loop ends whatever the script reports.
             let needed = &mut report.needed_keys;
             needed.retain(|key, _| open_keys.contains(&key.as_str()));
             if needed.is_empty() {
                 return Ok((draft, report));
             }
-            // All else follows from the Trainer, which has not been built yet.
+            // Take `python.main` on its own first. The other keys come from the Trainer, which is
+            // not built until the script runs as `__main__`.
             if needed.contains_key(MAIN) {
                 needed.retain(|key, _| key == MAIN);
             }
@@ -337,7 +344,7 @@ folder = "checkpoints"
         (length, precision)
     }
 
-    /// The lines of `[python]` after the script.
+    /// Renders the lines of `[python]` that follow the `script` key.
     fn python_keys(&self) -> String {
         let mut lines = String::new();
         if !self.arguments.is_empty() {
@@ -351,7 +358,7 @@ folder = "checkpoints"
         lines
     }
 
-    /// Empty if the defaults fit.
+    /// Renders `[elastic]`, or nothing if its default worker range is suitable.
     fn elastic_table(&self) -> String {
         let (min, max) = (self.min_workers.unwrap_or(1), self.data_shards);
         match min > 1 || max > ElasticSpec::default().max_workers {

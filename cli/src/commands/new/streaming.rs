@@ -1,4 +1,5 @@
-//! Decides whether the spec of `convoy new` streams its data.
+//! Decides whether the spec that `convoy new` generates streams remote data during training, or
+//! downloads all of it beforehand.
 
 use std::path::Path;
 
@@ -12,7 +13,9 @@ use convoy_output::print_line;
 
 use crate::arguments::NewArguments;
 
-/// A source that streams `data` if a flag asks for it or they would not fit; otherwise the disk.
+/// Returns the source through which `data` is read. It streams if `--stream` is given, or if a
+/// download would not fit in the user's input store (the local cache of job inputs). Otherwise it
+/// reads from disk.
 pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Result<Files> {
     let disk = Files::default();
     if arguments.stream && !is_remote(data) {
@@ -32,7 +35,8 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
         }
         let (needed, capacity) = (size(needed), size(capacity));
         print_line(format_args!(
-            "the data will be streamed (data.stream): a download needs {needed}, but the input store only has room for {capacity}"
+            "the data will be streamed (data.stream): a download needs {needed}, but the local \
+             cache only has room for {capacity}"
         ));
     }
     Ok(with_files(&disk, |disk| {
@@ -40,7 +44,9 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
     })?)
 }
 
-/// `model.classes` is not written from a sample, which may lack the last classes.
+/// Returns a note that suggests setting `model.classes`, if the classes are numbered and only a
+/// sample of the data was read. The key is not written automatically, since the sample may lack the
+/// highest classes.
 pub(super) fn classes_note(workload: &Workload) -> Option<String> {
     let numbers = workload
         .class_names

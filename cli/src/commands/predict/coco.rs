@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::predictor::PredictionResults;
 
-/// Ids count from 1, in the order of the images and of the model's classes.
+/// Builds the COCO document. Image ids follow the order of the images, and category ids follow the
+/// order of the model's classes. Both start at 1.
 pub(super) fn document(results: &PredictionResults) -> Value {
     let (mut images, mut annotations) = (Vec::new(), Vec::new());
     let names = &results.class_names;

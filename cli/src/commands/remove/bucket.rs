@@ -1,4 +1,5 @@
-//! Removes jobs from a bucket by their addresses, with this machine's credentials.
+//! `convoy rm s3://...`: deletes the files of jobs from a bucket, using this machine's credentials.
+//! All jobs are checked before anything is deleted.
 
 use anyhow::{bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
@@ -24,6 +25,7 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
             .iter()
             .map(|(listed, _)| listed.bucket.address_of(&listed.folder().name)),
     );
+    // A job that resumed from one of these jobs may still depend on its checkpoint.
     for ((listed, _), address) in plans.iter().zip(addresses) {
         if !arguments.force
             && let Some(needed) = listed.checkpoint_needed_by_successor(&removed)?
@@ -56,7 +58,8 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
     report.finish()
 }
 
-/// Fails unless the arguments allow the removal of this job.
+/// Returns which of the job's checkpoints to keep. Fails if removing the job needs `--unfinished`
+/// or `--force`, and that flag is missing.
 fn checkpoints_to_keep(
     listed: &ListedJob,
     address: &str,
@@ -87,7 +90,7 @@ fn checkpoints_to_keep(
     Ok(keep)
 }
 
-/// The step of the best checkpoint, if the job keeps that.
+/// Returns the step of the best checkpoint, if the job's spec keeps the best checkpoint.
 fn kept_best_step(record: &JobRecord) -> anyhow::Result<Option<StepIndex>> {
     let spec = JobSpec::from_masked_json(&record.spec_json)?;
     let keeps_best = spec.checkpoints.keep_best.is_some() || spec.training.patience.is_some();

@@ -148,7 +148,7 @@ fn check_removable(
                 });
                 bail!(
                     "there is no job {job}{suggestion}, so nothing was removed: add --work-dir .convoy for a job of `convoy run`, \
-                     or --forgotten for one that the coordinators have forgotten"
+                     or --forgotten for a job that the coordinators no longer list"
                 );
             }
         }
@@ -232,7 +232,8 @@ impl NodeCleanup<'_> {
         Ok(())
     }
 
-    /// Frees abandoned uploads. A failed request is only a notice, since the node may have none.
+    /// Deletes the node's uploads that no job uses. A failed request is printed but does not fail
+    /// the command, since the node may have no such uploads.
     async fn free_uploads(mut self, min_idle: Duration, report: &mut RemovalReport) {
         self.options.uploads_idle_s = Some(min_idle.as_secs());
         let node = &self.node;

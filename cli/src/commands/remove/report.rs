@@ -8,7 +8,7 @@ use convoy_cli::formatting::{count, one_line, size};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
-/// Shown instead of a job id.
+/// Shown instead of a job id for uploaded files that belong to no job.
 const UPLOADS: &str = "uploads without a job";
 
 #[derive(Default)]
@@ -18,8 +18,9 @@ pub(super) struct RemovalReport {
     retained_bytes: u64,
     /// Jobs that had files freed.
     jobs: BTreeSet<String>,
-    /// Deduplicates undeleted groups, which every node that shares their folder reports. The key is
-    /// (job, kind, `is_kept`, folder, folder id).
+    /// The groups of undeleted files that were already counted. Nodes that share a folder all
+    /// report the same files, which must be counted once. The key is (job, kind, `is_kept`, folder,
+    /// folder id).
     seen: BTreeSet<(String, i32, bool, String, u64)>,
     failures: u64,
 }
@@ -72,8 +73,9 @@ impl RemovalReport {
         self.add(Some(node), &JobFiles { job_id, ..files });
     }
 
-    /// Records `group`, and returns whether another node has reported the same folder. Deleted
-    /// files can be reported only once, and a `folder_id` of 0 is unknown.
+    /// Records `group`, and returns whether another node has already reported the same folder.
+    /// Deleted files are never duplicates, since only one node can delete them. A `folder_id` of 0
+    /// means that the folder could not be identified.
     fn is_duplicate(&mut self, job: &str, group: &FileGroup) -> bool {
         let still_exists = self.dry_run || group.is_kept;
         let folder = group.folder.clone();
@@ -120,7 +122,7 @@ impl RemovalReport {
     }
 }
 
-/// Lists the files that a dry run has named.
+/// Prints the file paths that a dry run returned, and how many more there are.
 fn print_paths(group: &FileGroup) {
     for path in &group.paths {
         print_line(format_args!("  {}", one_line(path)));

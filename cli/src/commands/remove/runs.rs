@@ -21,7 +21,7 @@ use crate::arguments::RemovalOptions;
 enum Removability {
     /// Holds the lock of the run's coordinator, if any, to prevent a concurrent resume.
     Removable(Option<File>),
-    /// The reason, with a hint for the user.
+    /// The run can't be removed. Holds the reason, with a hint for the user.
     Blocked(String),
 }
 
@@ -71,7 +71,8 @@ pub(super) fn remove(
     free_inputs(work_dir, &removed, options.dry_run, report)
 }
 
-/// Frees the input store that all runs in `work_dir` share, once no job there can still need it.
+/// Deletes the input store (the cached code, weights and data that all runs in `work_dir` share),
+/// once no job there can still need it.
 fn free_inputs(
     work_dir: &Path,
     removed: &[&WorkFolder],
@@ -82,7 +83,7 @@ fn free_inputs(
         return Ok(());
     };
     let may_continue = |folder: &WorkFolder| {
-        // An agent's job, or a run that can be resumed.
+        // The inputs are still needed by an agent's job, and by a run that can be resumed.
         let is_open = !folder.is_run || folder.path.join(COORDINATOR_FOLDER).exists();
         is_open
             && removed
@@ -153,7 +154,8 @@ fn remove_run(
     let mut plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
     convoy_launch::archive::follow_project(&mut plan)?;
     plan.deletes_outputs = selection.includes_outputs();
-    // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
+    // Remove the coordinator's data first, so that the run can't be resumed while its checkpoints
+    // are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
     drop(lock);
     // Clean up the bucket first, because its address is stored in the work folder.

@@ -1,4 +1,4 @@
-//! The result of `convoy replay --profile`.
+//! The output of `convoy replay --profile`: the time that each PyTorch operator took in the step.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ const MAX_LISTED_OPERATORS: usize = 15;
 #[derive(Serialize)]
 pub(super) struct Profile {
     trace: PathBuf,
-    /// The costliest first.
+    /// Sorted by time, most expensive first.
     operators: Vec<OperatorCost>,
     #[serde(skip)]
     on_gpu: bool,

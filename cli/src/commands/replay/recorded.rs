@@ -1,4 +1,5 @@
-//! The losses that a job recorded for its steps, and the choice of the most suspect step.
+//! Reads the losses that a job recorded for its steps. `convoy replay` compares its results with
+//! them, and uses them to choose a suspicious step if the user names none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +13,21 @@ use crate::job_history::JobHistory;
 use crate::job_locator::LocatedJob;
 use crate::loss_files::for_each_record;
 
-/// A step's loss is compared with the median of this many before it, which one spike can't move.
+/// To find spikes, each step's loss is compared with the median of this many preceding losses.
+/// Unlike a mean, the median is not distorted by an earlier spike.
 const SPIKE_WINDOW: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RecordedLoss {
     pub(crate) loss: f64,
-    /// `None` for a point of the coordinators' curve, which has only 32 bits.
+    /// The generation (the numbered group of workers) that computed the loss. `None` if the loss
+    /// comes from the coordinators' loss curve, which has only 32-bit precision.
     generation: Option<u64>,
 }
 
 impl RecordedLoss {
-    /// Returns whether `loss` has the recorded bits, and a phrase that says so.
+    /// Returns whether `loss` equals the recorded loss exactly, and a phrase that describes the
+    /// result.
     pub(crate) fn compare(self, loss: f64) -> (bool, String) {
         let (loss, verdict) = match self.generation {
             Some(_) => (loss, "bit-identical"),
@@ -44,7 +48,8 @@ impl RecordedLoss {
 #[derive(Default)]
 pub(crate) struct RecordedLosses {
     steps: BTreeMap<u64, RecordedLoss>,
-    /// The first steps that were skipped. An overflow that f16 expects skips none.
+    /// The steps that the job skipped for non-finite values; only the first few are listed.
+    /// Expected overflows of f16 loss scaling don't count as skipped.
     skipped: BTreeSet<u64>,
 }
 
@@ -56,6 +61,8 @@ impl RecordedLosses {
             let (loss, generation) = (point.loss.into(), None);
             steps.insert(point.step, RecordedLoss { loss, generation });
         }
+        // The workers' own records are more precise than the curve. If a step was repeated after a
+        // failure, the latest generation's loss is the one that counts.
         let keep_newest = |record: StepLosses| {
             let (loss, generation) = (record.loss, Some(record.generation));
             let known = steps.get(&record.step);
@@ -69,7 +76,7 @@ impl RecordedLosses {
                 "warning: some recorded losses are unavailable: {reason}"
             ));
         }
-        // The ledger counts these from 0.
+        // The job's ledger numbers steps from 0, whereas this module numbers them from 1.
         let skipped = history.ledger.skipped_steps.iter().map(|step| step.0 + 1);
         Ok(Self {
             steps: steps.split_off(&(history.start + 1)),
@@ -114,7 +121,8 @@ impl RecordedLosses {
         if losses.len() < 2 {
             return Some((*steps.first()?, "the only recorded step".to_owned()));
         }
-        // Without this, the noise of a loss that is nearly 0 would count as the worst spike.
+        // Each rise is measured relative to the recent median plus this floor. Without the floor,
+        // noise in a loss that is nearly 0 would count as the worst spike.
         let floor = median(&losses).abs().max(f64::MIN_POSITIVE);
         let rises = (1..losses.len()).map(|index| {
             let usual = median(&losses[index.saturating_sub(SPIKE_WINDOW)..index]);
@@ -133,7 +141,7 @@ impl RecordedLosses {
     }
 }
 
-/// The higher one of two middle values. `values` must not be empty.
+/// Returns the median, taking the higher middle value of an even count. `values` must not be empty.
 fn median(values: &[f64]) -> f64 {
     let (mut values, middle) = (values.to_vec(), values.len() / 2);
     *values.select_nth_unstable_by(middle, f64::total_cmp).1

@@ -1,4 +1,4 @@
-//! The result of a replay as text, JSON and an HTML page.
+//! Formats the result of `convoy replay` as text, JSON or an HTML page.
 
 mod layer_table;
 mod page;
@@ -29,9 +29,9 @@ const LAYER_COLUMNS: [&str; 5] = [
 pub(super) struct StepReport {
     pub(super) job: JobId,
     pub(super) step: u64,
-    /// The completed steps from which the replay began.
+    /// The number of steps that were already complete when the replay began.
     pub(super) from_step: u64,
-    /// Why this step was chosen, unless the user named it.
+    /// Why this step was chosen. `None` if the user named the step.
     pub(super) choice: Option<String>,
     pub(super) loss: f64,
     pub(super) recorded_loss: Option<f64>,
@@ -41,7 +41,7 @@ pub(super) struct StepReport {
     pub(super) loaded: LoadedJob,
 }
 
-/// Losses that are not finite come first, and missing ones last.
+/// Sorts the samples by descending loss. Non-finite losses come first, and missing ones last.
 pub(super) fn highest_loss_first(mut inspection: StepInspection) -> StepInspection {
     let key = |sample: &InspectedSample| sample.loss.map_or(f64::NEG_INFINITY, sort_value);
     inspection.samples.sort_by(|a, b| key(b).total_cmp(&key(a)));
@@ -168,7 +168,7 @@ fn format_number(number: Option<Number>) -> String {
     }
 }
 
-/// Null stands for a missing number, so one that is not finite becomes a string.
+/// JSON null is used for a missing number, so a non-finite number is written as a string.
 fn json_number(number: Option<Number>) -> Value {
     json!(number.map(|number| number.finite.map_or(json!(NOT_FINITE), Value::from)))
 }

@@ -1,5 +1,6 @@
-//! Reads the spec for `convoy run s3://BUCKET/FOLDER/JOB --resume` from the job's record. The agent
-//! downloads the job's inputs.
+//! Reads the spec for `convoy run s3://BUCKET/FOLDER/JOB --resume` from the job's record, which is
+//! the description of the job that is stored in the bucket. The job's inputs (code, weights and
+//! data) are downloaded later, by the agent.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -56,7 +57,8 @@ pub(super) fn read(
     })
 }
 
-/// A job that was lost before it had uploaded its code gets that of a predecessor.
+/// Warns if the job stopped before it uploaded its code or network file. The copy of the earlier
+/// job that it had resumed from is then used, and may be out of date.
 fn inherited_code_warning(
     listed: &ListedJob,
     stored: &StoredJob,
@@ -76,7 +78,8 @@ fn inherited_code_warning(
     })
 }
 
-/// The values of `[env]` come from `--set`, or else from this process.
+/// Returns the stored spec with the `--set` flags applied. The bucket holds only the names in
+/// `[env]`, so their values come from `--set`, or else from this process's environment.
 fn spec_with_settings(
     stored: &StoredJob,
     source: &SpecSource,
@@ -132,13 +135,14 @@ fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Re
     Ok(())
 }
 
+/// Fails if the spec or the network file needs a trusted author, and the bucket's is not trusted.
 fn check_author(
     author: &Author,
     listed: &ListedJob,
     stored: &StoredJob,
     spec: &JobSpec,
 ) -> anyhow::Result<()> {
-    // The values of `[env]` are this user's.
+    // Skip `[env]`, since its values come from the current user and not from the bucket.
     author.check_spec(&JobSpec {
         env: BTreeMap::new(),
         ..spec.clone()

@@ -1,4 +1,5 @@
-//! The list of `convoy samples` as a table, JSON, CSV and a page of pictures.
+//! Formats the suspect samples that `convoy samples` found as a table, JSON, CSV or an HTML page
+//! with pictures.
 
 mod page;
 
@@ -16,7 +17,7 @@ use crate::commands::predict::csv_table::CsvTable;
 /// Keeps a page of photographs at some tens of megabytes.
 pub(super) const MAX_PAGE_SAMPLES: usize = 500;
 
-/// The wide columns are those of classifiers.
+/// The `wide` columns are shown only for classifiers.
 const COLUMNS: [Column<Suspect>; 6] = [
     Column::always("SAMPLE", |row| Cell::new(printable(&row.name()))),
     Column::wide("LABEL", |row| or_dash(row.label.as_deref().map(printable))),
@@ -36,9 +37,9 @@ pub(super) struct SuspectList {
     pub(super) recorded_samples: u64,
     /// The epochs that the job itself has trained; a fork's parent does not count.
     pub(super) epochs: f64,
-    /// The share of the losses in those epochs that were found, from 0 to 1.
+    /// The fraction of the losses in those epochs that were found, from 0 to 1.
     pub(super) recorded_share: f64,
-    /// The most suspect first.
+    /// Sorted with the most suspect sample first.
     pub(super) samples: Vec<Suspect>,
     #[serde(skip)]
     pub(super) class_names: Vec<String>,
@@ -48,7 +49,7 @@ pub(super) struct SuspectList {
 pub(super) struct Suspect {
     pub(super) index: u64,
     pub(super) file_name: Option<String>,
-    /// A class's name, or its number if the data have no names.
+    /// The class name, or the class number if the dataset has no names.
     pub(super) label: Option<String>,
     pub(super) usual_prediction: Option<String>,
     /// `None` if the loss was never finite.
@@ -58,7 +59,8 @@ pub(super) struct Suspect {
     /// `None` without predictions.
     pub(super) times_correct: Option<u32>,
     pub(super) times_forgotten: Option<u32>,
-    /// Whether the usual prediction is not the label. Two classes may have the same name.
+    /// Whether the usual prediction differs from the label. This can't be derived from the names,
+    /// since two classes may have the same name.
     #[serde(skip)]
     pub(super) is_mispredicted: bool,
     #[serde(skip)]

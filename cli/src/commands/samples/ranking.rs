@@ -1,23 +1,26 @@
-//! Summarises each sample's losses in constant memory, and ranks the samples.
+//! Summarises the recorded losses of each training sample in constant memory, and ranks the samples
+//! by mean loss for `convoy samples`.
 
 use convoy_replay::losses::SampleLoss;
 
-/// The predictions that are counted for a sample. Among more, the Space-Saving algorithm (Metwally
-/// et al., 2005) keeps every class that has more than a quarter of the votes.
+/// How many distinct predicted classes are counted per sample. If there are more, the Space-Saving
+/// algorithm (Metwally et al., 2005) still keeps every class that makes up more than a quarter of
+/// the predictions.
 const COUNTED_CLASSES: usize = 4;
 
 /// What happened to one sample in training. A *visit* is one occurrence of it in a step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SampleHistory {
     pub(super) visits: u32,
-    /// The rest counts only these visits, since one bad sample can make a whole data shard NaN.
+    /// The visits with a finite loss. The loss and prediction statistics count only these, since
+    /// one bad sample can turn the losses of all samples in its data shard into NaN.
     finite_visits: u32,
     loss_sum: f64,
     last_loss: f32,
     pub(super) label: Option<u32>,
     /// Classes with their counts, the most frequent first.
     predictions: [(u32, u32); COUNTED_CLASSES],
-    /// Visits with the label as the prediction.
+    /// The number of visits in which the prediction matched the label.
     pub(super) correct: u32,
     /// Wrong predictions that followed a correct one (Toneva et al., 2019).
     pub(super) forgotten: u32,
@@ -25,7 +28,7 @@ pub(super) struct SampleHistory {
 }
 
 impl SampleHistory {
-    /// Call this in the order of training.
+    /// Records a visit. Visits must be added in training order.
     pub(super) fn add(&mut self, visit: SampleLoss) {
         self.visits += 1;
         self.label = visit.label.or(self.label);
@@ -46,6 +49,7 @@ impl SampleHistory {
 
     fn count_prediction(&mut self, class: u32) {
         let counted = self.predictions.iter().position(|entry| entry.0 == class);
+        // A class that is not counted yet replaces the least frequent one, and inherits its count.
         let slot = counted.unwrap_or(COUNTED_CLASSES - 1);
         let count = self.predictions[slot].1 + 1;
         self.predictions[slot] = (class, count);
@@ -68,7 +72,8 @@ impl SampleHistory {
         (self.finite_visits > 0).then_some(f64::from(self.last_loss))
     }
 
-    /// A loss that was never finite tells nothing, since another sample may be the cause.
+    /// The ranking score. A sample whose loss was never finite ranks last, since another sample may
+    /// have been the cause.
     fn suspicion(&self) -> f64 {
         self.mean_loss().unwrap_or(f64::NEG_INFINITY)
     }

@@ -1,5 +1,6 @@
-//! Sorts the records of all workers by step and drops repeats. It uses temporary files, since all
-//! epochs of a large job don't fit in memory.
+//! Sorts the per-sample loss records of all workers by step, and drops those of steps that were
+//! later repeated. The records are spread over temporary files by step range, since those of a
+//! large job don't fit in memory.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,18 +12,18 @@ use convoy_cli::display::TransferBar;
 use convoy_replay::losses::{self, MAGIC, SampleLoss, StepLosses};
 use prost::Message;
 
-/// Well below the usual limit of 1,024 open files. One of them at a time is read into memory.
+/// Well below the usual limit of 1,024 open files. Only one file at a time is read into memory.
 const MAX_FILES: u64 = 256;
 
 pub(super) struct StepSorter {
     steps: RangeInclusive<u64>,
-    /// Each has the records of a range of steps.
+    /// Each file holds the records of one range of steps. The key is the index of the range.
     files: BTreeMap<u64, BufWriter<File>>,
     record_bytes: u64,
 }
 
 impl StepSorter {
-    /// Only records of these steps count.
+    /// Records outside `steps` will be ignored.
     pub(super) fn new(steps: RangeInclusive<u64>) -> Self {
         Self {
             steps,
@@ -50,8 +51,8 @@ impl StepSorter {
         file.write_all(&bytes)
     }
 
-    /// Visits the samples in the order of training. Of a data shard that was computed several
-    /// times, the highest generation counts.
+    /// Visits the samples in training order. If a data shard (one part of a step's batch) was
+    /// recomputed after a failure, only the record from the latest generation of workers is used.
     pub(super) fn for_each_sample(self, mut visit: impl FnMut(SampleLoss)) -> io::Result<()> {
         let bar = TransferBar::start(false);
         let progress = bar.progress();

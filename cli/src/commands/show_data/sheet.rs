@@ -36,6 +36,7 @@ pub(super) fn compose(title: &str, tiles: &[Tile], legend: &[(String, [u8; 3])])
     let lines = texts.iter().map(Vec::len).max().unwrap_or(0) as u32 + 1;
     let (column_width, row_height) = (tile_width + GAP_PX, image_height + lines * LINE_PX + GAP_PX);
     let count = tiles.len() as u32;
+    // The sheet is square when columns * column_width = (count / columns) * row_height.
     let columns = (f64::from(count * row_height) / f64::from(column_width))
         .sqrt()
         .round() as u32;

@@ -1,4 +1,6 @@
-//! What `convoy submit` does first for a job with checkpoints in a bucket.
+//! The preparation that `convoy submit` does for a job that stores its checkpoints in a bucket.
+//! With `--resume-or-start`, it looks for an earlier job to continue; otherwise it checks that the
+//! bucket is usable.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::Path;
@@ -21,7 +23,9 @@ use convoy_output::{eprint_line, print_line};
 use crate::arguments::SubmitArguments;
 use crate::commands::track::background::Exporter;
 
-/// Breaks if there is nothing to submit. `original` is `spec` before its inputs were uploaded.
+/// Returns `Break` if there is nothing to submit, because the same job is still active or has
+/// finished. Otherwise returns the new job's lineage: what it needs to continue an earlier job and
+/// to be continued itself. `original` is `spec` as it was before its inputs were uploaded.
 pub(super) async fn prepare(
     arguments: &SubmitArguments,
     jobs: &JobsClient,
@@ -56,7 +60,7 @@ pub(super) async fn prepare(
         match CheckpointBucket::for_spec(spec).and_then(|bucket| bucket.probe()) {
             Ok(None) => {}
             Ok(Some(warning)) => eprint_line(format_args!("warning: {warning}")),
-            // The nodes may have other credentials.
+            // This is only a warning, since the nodes may have different credentials.
             Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
         }
     }
@@ -77,7 +81,7 @@ pub(super) async fn prepare(
     Ok(Continue(Some(Lineage::new(spec, earlier, data)?)))
 }
 
-/// A job of this spec and bucket that has not ended.
+/// Finds a job with the same spec and bucket that has not ended.
 async fn open_job(
     jobs: &JobsClient,
     spec: &JobSpec,

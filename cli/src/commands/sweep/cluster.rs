@@ -31,7 +31,7 @@ pub(super) struct ClusterQueue {
     workers: WorkerRange,
     /// This user's jobs at the start of the sweep.
     existing_jobs: Vec<JobSummary>,
-    /// Upload messages printed so far; most trials would repeat them.
+    /// The upload messages printed so far. Most trials would repeat them, so each is printed once.
     printed: RefCell<BTreeSet<String>>,
     /// The names of the trials that need a sandbox.
     sandboxed: RefCell<BTreeSet<String>>,
@@ -113,7 +113,8 @@ impl ClusterQueue {
         }
         let id = self.find_or_submit(trial).await?;
         trial.job = Some(self.jobs.describe(&id).await?.into());
-        // Resume in any state: a job that is still saving its state does not show as paused yet.
+        // Resume the job whatever its state: one that is still saving its checkpoint after a pause
+        // does not show as paused yet.
         if !trial.has_finished_round() {
             let resumed = self.jobs.resume(&id, false).await;
             self.refresh_after(resumed, &id, trial).await?;

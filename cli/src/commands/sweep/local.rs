@@ -39,8 +39,8 @@ pub(super) fn prepare(
     Trial::new(settings, spec, folder, Some(&workload))
 }
 
-/// Checks the trial's script, if it has one. That is too slow to repeat for every trial, and one
-/// check finds misspelt parameters.
+/// Checks the trial's script, if it has one. The sweep checks only one trial, because the check is
+/// slow and once is enough to find misspelt parameters.
 pub(super) fn check_script(arguments: &SweepArguments, trial: &Trial) -> anyhow::Result<()> {
     if trial.spec.python.is_none() {
         return Ok(());
@@ -133,11 +133,13 @@ fn run_command(
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // Only we forward Ctrl-C: a second signal would make the child kill its workers.
+        // A separate process group keeps the terminal's Ctrl-C from reaching the child. The sweep
+        // signals it instead, and a second signal would make the child kill its workers.
         .process_group(0);
     Ok(command)
 }
 
+/// Returns the local run named `name` with the highest number. Run ids have the form `NAME-NUMBER`.
 async fn newest_run(arguments: &SweepArguments, name: &str) -> anyhow::Result<Option<Job>> {
     let number = |job: &JobId| {
         job.as_str()

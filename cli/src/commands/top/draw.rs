@@ -107,7 +107,8 @@ fn headline(top: &TopState, theme: Theme, width: u16) -> Line<'static> {
     .style(theme.title())
 }
 
-/// The watched job's first step that was not finite, and the rows that it gets.
+/// Returns the warning about the watched job's first step with NaN or infinite values, and its
+/// height in rows.
 fn not_finite_warning(top: &TopState, screen: Rect) -> (Paragraph<'static>, u16) {
     let Some(first) = top
         .job
@@ -117,7 +118,7 @@ fn not_finite_warning(top: &TopState, screen: Rect) -> (Paragraph<'static>, u16)
         return (Paragraph::default(), 0);
     };
     let text = format!(" {}", one_line(&first.text));
-    // Wrapping at words takes up to a row more.
+    // Word wrapping breaks lines early, so allow one extra row.
     let rows = text.len().div_ceil(screen.width.max(1).into()) + 1;
     let rows = u16::try_from(rows).unwrap_or(u16::MAX);
     let paragraph = Paragraph::new(text).wrap(Wrap { trim: false });
@@ -134,7 +135,7 @@ fn job_line(top: &TopState) -> String {
         Some(job_progress) => format_progress(job_progress),
         None => one_line(&job.reason),
     };
-    // Some reasons already start with the state.
+    // Some reasons already start with the job's state, which should not be shown twice.
     match text.starts_with(&state.to_string()) {
         true => format!(" {id} {text}"),
         false => format!(" {id} {state}: {text}"),

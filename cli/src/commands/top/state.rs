@@ -16,7 +16,7 @@ pub(super) use cursor_list::CursorList;
 /// Step times kept per worker; more would not fit on a line.
 const MAX_STEP_TIMES: usize = 120;
 
-/// `convoy events` shows older events.
+/// The number of events kept. Older ones can be seen with `convoy events`.
 const MAX_EVENTS: usize = 500;
 
 /// Rows moved by page up and page down.
@@ -32,7 +32,8 @@ pub(super) struct TopState {
     /// The latest state of the watched job.
     pub(super) job: Option<Job>,
     pub(super) workers: CursorList<Worker>,
-    /// Recent step times in ms, excluding waits for other workers, by worker id and incarnation.
+    /// Recent step times in ms, excluding waits for other workers. The key is the worker id and its
+    /// incarnation, which changes when the worker restarts.
     pub(super) step_times: BTreeMap<(u32, u64), VecDeque<f64>>,
     /// Newest first.
     pub(super) events: CursorList<Event>,
@@ -95,6 +96,7 @@ impl TopState {
             Update::Cluster(cluster) => self.cluster = Some(cluster),
             Update::Lists { nodes, jobs } => {
                 self.connection_error = None;
+                // Put nodes in an unusual state first, so that they are visible in a large cluster.
                 let nodes = odd_ones_first(nodes, Node::category);
                 self.nodes.replace_from_top(nodes, |node| node.node.clone());
                 self.jobs.replace(jobs, |job| job.job.clone());
@@ -166,7 +168,7 @@ impl TopState {
             KeyCode::Home => self.move_cursor(isize::MIN),
             KeyCode::End => self.move_cursor(isize::MAX),
             KeyCode::Tab | KeyCode::Right => self.focus = self.focus.next(),
-            // Of four panes, three steps forward are one step back.
+            // There are four panes, so three steps forward equal one step back.
             KeyCode::BackTab | KeyCode::Left => self.focus = self.focus.next().next().next(),
             KeyCode::Enter => return self.open_selected(),
             _ => {}

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-/// Also the delay before a failed request is retried.
+/// The time between polls, and also the delay before a failed request is retried.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of past events loaded at startup.
@@ -108,7 +108,8 @@ impl Updater {
     }
 }
 
-/// Sending fails only if the [`Updater`] was dropped, which also aborts this task.
+/// Sends an update to the UI. An error is ignored: it means that the [`Updater`] was dropped, which
+/// also aborts the calling task.
 async fn send(sender: &mpsc::Sender<Update>, update: Update) {
     let _ = sender.send(update).await;
 }

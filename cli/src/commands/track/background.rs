@@ -1,5 +1,5 @@
-//! `--track` of `run` and `submit`: runs `convoy track` in the background, where it outlives the
-//! command and can't affect the job.
+//! The `--track` flag of `convoy run` and `convoy submit`. It starts `convoy track` as a background
+//! process, which can outlive the command and whose failure can't affect the job.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -19,17 +19,17 @@ use convoy_setup::commands::shell_quote;
 
 use crate::arguments::{Arguments, Tracker};
 
-/// How long a command waits for the exporter after the job: less than the time after which
-/// `convoy run` is forced to exit.
+/// How long a command waits for the upload to finish after the job has ended. This is shorter than
+/// the time after which `convoy run` is forced to exit.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(in crate::commands) struct Exporter {
     tracker: Tracker,
     python: Option<PathBuf>,
-    /// The flags that find the job.
+    /// The flags that `convoy track` needs to find the job.
     flags: Vec<String>,
     log_folder: PathBuf,
-    /// The process; and where the log is and how to restart.
+    /// The background process, and a hint that says where its log is and how to restart it.
     started: OnceLock<(Child, String)>,
 }
 
@@ -39,7 +39,8 @@ impl Exporter {
         Self::new(tracker, options.python.clone(), &options.work_dir, flags)
     }
 
-    /// For a job in the cluster that the flags of this process select.
+    /// Creates an exporter for a cluster job, passing on the cluster flags of this process's own
+    /// command line.
     pub(in crate::commands) fn for_cluster(tracker: Tracker) -> Self {
         let matches = Arguments::command().get_matches();
         let mut flags = vec!["--cluster-only".to_owned()];
@@ -68,7 +69,8 @@ impl Exporter {
         }
     }
 
-    /// Checks the library and its configuration. The tracker itself may be away.
+    /// Checks the tracker's Python library and its configuration. The tracker's server does not
+    /// have to be reachable.
     pub(in crate::commands) fn check(&self) -> anyhow::Result<()> {
         let mut command = super::python_command(self.python.as_deref(), self.tracker)?;
         let output = command.output().context("cannot start Python")?;
@@ -78,7 +80,8 @@ impl Exporter {
         Ok(convoy_files::probe_writable(&self.log_folder)?)
     }
 
-    /// A failure is only a warning, since the job is running.
+    /// Starts the background process. A failure is only a warning, since the job is already
+    /// running.
     pub(in crate::commands) fn start(&self, job: &JobId) {
         let name = self.tracker.name();
         let mut words = Vec::from(["track", job.as_str(), "--to", name].map(str::to_owned));
@@ -99,7 +102,7 @@ impl Exporter {
             // This path also works if an upgrade has replaced the program meanwhile.
             let mut command = Command::new("/proc/self/exe");
             command.arg0("convoy");
-            // Its own process group keeps Ctrl-C and the end of the terminal from it.
+            // A separate process group shields the child from Ctrl-C and from the terminal closing.
             command.args(&words).process_group(0).stdin(Stdio::null());
             command.stdout(log.try_clone()?).stderr(log).spawn()
         };
@@ -114,7 +117,7 @@ impl Exporter {
         }
     }
 
-    /// Waits briefly for the last points and the model.
+    /// Waits briefly for the last metrics and the model to be sent, and reports the result.
     pub(in crate::commands) fn finish(self) {
         let Some((mut child, hint)) = self.started.into_inner() else {
             return;

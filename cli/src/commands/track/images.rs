@@ -1,7 +1,9 @@
-//! Puts the images of a script between the rows of `convoy track`.
+//! Interleaves the images that a job's script has logged with the rows of metrics that `convoy
+//! track` sends.
 //!
-//! W&B accepts nothing for a step after it has that step's row. So the row of an evaluation waits
-//! until its images are written, and follows them.
+//! Weights & Biases accepts nothing more for a step once it has that step's row. The row of an
+//! evaluation is therefore held back until the script has written its images, and is sent after
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -21,7 +23,8 @@ use crate::job_locator::LocatedJob;
 use crate::metric_rows::Row;
 use crate::output_files::{Listing, Version, node_failure};
 
-/// One attempt per second: enough for a restart of an agent.
+/// Attempts to list the images on all nodes. At one per second, this outlasts a restart of an
+/// agent.
 const MAX_ATTEMPTS: u32 = 30;
 
 /// Sends rows and images in the order of their steps.
@@ -31,8 +34,9 @@ pub(super) struct ImageMerger {
     rows: Vec<Row>,
     /// The images before this step have been sent.
     next_step: u64,
-    /// Lists in a row that lacked a node, by the absent nodes and the number of errors. Only the
-    /// first few of each kind are repeated, since the node may never return.
+    /// Counts consecutive incomplete listings. The key is the offline nodes and the number of
+    /// errors. After `MAX_ATTEMPTS` with the same key, the incomplete listing is accepted, since a
+    /// node may never return.
     incomplete_lists: BTreeMap<(Vec<String>, usize), u32>,
 }
 
@@ -45,7 +49,8 @@ impl ImageMerger {
         !self.rows.is_empty()
     }
 
-    /// Sends the rows whose images are complete, and these images. Can be repeated after an error.
+    /// Sends the rows whose images are all written, along with those images. It is safe to call
+    /// this again after an error.
     pub(super) async fn send_ready(
         &mut self,
         job: &LocatedJob,
@@ -87,7 +92,8 @@ impl ImageMerger {
         send(json!({"rows": rows, "tags": {}}))
     }
 
-    /// `None` if a later attempt may be more complete.
+    /// Lists the images of `steps`. Returns `None` if the listing is incomplete and should be
+    /// retried.
     async fn list(
         &mut self,
         job: &LocatedJob,
@@ -117,7 +123,8 @@ impl ImageMerger {
     }
 }
 
-/// A script reports at evaluations, and is done with that when it has completed another step.
+/// Whether the script has written all images of `step`. A script writes images at evaluations, and
+/// has finished doing so once the job has completed a later step.
 fn has_all_images(view: &v1::JobView, step: u64) -> bool {
     let state = JobState::from(view.state());
     let is_resting = state.has_ended() || state == JobState::Paused;
@@ -142,7 +149,7 @@ fn newest_by_step(listing: &Listing) -> BTreeMap<u64, Vec<(String, &Version)>> {
     steps
 }
 
-/// The image in Base64, or `None` after a warning.
+/// Returns the image in Base64. If it can't be read, prints a warning and returns `None`.
 async fn download(
     job: &LocatedJob,
     step: u64,
@@ -173,7 +180,7 @@ async fn read_png(job: &LocatedJob, version: &Version) -> anyhow::Result<Vec<u8>
     let mut spool = tempfile::tempfile()?;
     let progress = Progress::default();
     version.download(job, &mut spool, &progress).await?;
-    // The script may have replaced it since it was listed.
+    // Check the size again, since the script may have replaced the file after it was listed.
     check_size(spool.metadata()?.len())?;
     let mut bytes = Vec::new();
     spool.read_to_end(&mut bytes)?;

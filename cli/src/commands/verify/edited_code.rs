@@ -27,7 +27,8 @@ use crate::job_history::JobHistory;
 use crate::job_locator::LocatedJob;
 use crate::replay_worker::{ReplayWorker, StepProgress};
 
-/// The digests after one step. Steps share their names, which would take far more memory.
+/// The hashes of the parts of the training state (such as tensors) after one step. The list of
+/// names is shared between steps, since it takes far more memory than the hashes.
 struct StepDigests {
     names: Rc<[String]>,
     digests: Vec<u64>,
@@ -39,7 +40,7 @@ pub(super) async fn verify(
     folder: &Path,
 ) -> anyhow::Result<ExitCode> {
     let mut spec = JobSpec::from_masked_json(&job.jobs.spec(&job.id).await?.spec_json)?;
-    // Loading the job's own code takes long, so a wrong folder is refused first.
+    // Validate the folder first, since loading the job's own code takes a long time.
     job_code::replace(&mut spec, folder)?;
     let history = JobHistory::read(job).await?;
     let losses = RecordedLosses::read(job, &history).await?;
@@ -47,7 +48,7 @@ pub(super) async fn verify(
     let results = JobResults::new(job, &spec, history, losses, &original).await?;
     let ranges = results.choose_ranges(job, arguments)?;
     let expected = train_original(job, &mut original, &ranges).await?;
-    // Both might not fit into a GPU.
+    // Stop the first worker before starting the second, since both might not fit on one GPU.
     drop(original);
     let edited = ReplayWorker::start_with_code(job, &arguments.worker, Some(folder)).await;
     let mut edited = edited.context("the edited code can't be loaded")?;
@@ -104,7 +105,8 @@ async fn train_original(
     Ok(steps)
 }
 
-/// Stops at the first difference.
+/// Trains the edited code, and returns its first difference from the original code or from the
+/// job's recorded results.
 async fn train_edited(
     job: &LocatedJob,
     worker: &mut ReplayWorker,
@@ -116,7 +118,8 @@ async fn train_edited(
         let mut progress = begin_range(job, worker, *range, "the edited code").await?;
         for step in range.from_step + 1..=range.to_step {
             let (loss, _) = worker.train_showing(step, &mut progress)?;
-            // A checkpoint may be from before the evaluation that the digest runs.
+            // Compare with the checkpoint first. `digest_step` runs any evaluation that is due, and
+            // the checkpoint may have been saved before that evaluation.
             let unlike_record = results.compare(job, worker, step, loss).await?;
             let unlike_code = different_parts(&expected[&step], &digest_step(worker, loss)?);
             let (from, tensors) = if unlike_code.is_empty() {
@@ -159,7 +162,7 @@ fn digest_step(worker: &mut ReplayWorker, loss: f64) -> anyhow::Result<Vec<PartD
     Ok(parts)
 }
 
-/// Includes those that only one side has.
+/// Returns the names of the parts that differ, including parts that only one side has.
 fn different_parts(expected: &StepDigests, found: &[PartDigest]) -> Vec<String> {
     let mut unmatched = BTreeMap::from_iter(expected.names.iter().zip(&expected.digests));
     let mut different = Vec::new();

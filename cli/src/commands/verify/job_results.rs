@@ -1,5 +1,6 @@
-//! Compares edited code with a job's recorded losses and checkpoints, and words the verdict of
-//! `convoy verify --code`.
+//! For `convoy verify --code`, which checks that edited code trains exactly like a job's original
+//! code: compares the edited code's results with the job's recorded losses and checkpoints, and
+//! formats the verdict.
 
 use anyhow::{Context, ensure};
 use convoy_cli::failure::UsageError;
@@ -19,6 +20,7 @@ use crate::replay_worker::ReplayWorker;
 
 pub(super) const LOSS: &str = "the loss";
 
+/// What the edited code is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Reference {
@@ -32,24 +34,26 @@ pub(super) enum Reference {
 pub(super) struct Difference {
     pub(super) step: u64,
     pub(super) from: Reference,
-    /// In the order of the model; other parts of the state follow.
+    /// The names of what differs: the model's tensors in order, then other parts of the state.
     pub(super) tensors: Vec<String>,
 }
 
-/// What the job itself has computed.
+/// The losses and checkpoints that the job recorded when it trained.
 pub(super) struct JobResults {
     losses: RecordedLosses,
     history: JobHistory,
-    /// Why they are not compared, if they aren't.
+    /// If set, the recorded results are not compared, for this reason.
     skip_reason: Option<String>,
-    /// Such as "torch 2.11.0 instead of 2.10.0".
+    /// The packages whose versions differ from the job's, such as "torch 2.11.0 instead of 2.10.0".
     changed_versions: Vec<String>,
-    /// The job's own code may not give its bits here, and its losses have too few for a proof.
+    /// Whether the steps must include a checkpoint. That is so if the job's original code is
+    /// unavailable or may not reproduce the job exactly here, since matching losses alone are too
+    /// weak a proof.
     needs_checkpoint: bool,
 }
 
 impl JobResults {
-    /// `original` has loaded the job's own code.
+    /// `original` is a worker that has loaded the job's original code.
     pub(super) async fn new(
         job: &LocatedJob,
         spec: &JobSpec,
@@ -71,7 +75,8 @@ impl JobResults {
         let is_repeatable = spec.training.reproducibility == Reproducibility::Bitwise
             && history.ledger.comparable_until.is_none();
         let id = &job.id;
-        // Nothing but the job's results can show that other versions are harmless.
+        // The original and the edited code both run with this Python's packages, so only the job's
+        // recorded results can show that different versions are harmless.
         ensure!(
             is_repeatable || changed_versions.is_empty(),
             "job {id} is not exactly reproducible, so different package versions ({}) can't be verified against it: use --python to select the job's original Python",
@@ -112,7 +117,7 @@ impl JobResults {
                 let steps = format_steps(trained.start, trained.end);
                 ensure!(
                     trained.start < step && step <= trained.end,
-                    UsageError(format!("--step {step}: job {id} has {steps}"))
+                    UsageError(format!("--step {step}: job {id} has only trained {steps}"))
                 );
                 trained.around(step, arguments.steps)
             }
@@ -132,7 +137,8 @@ impl JobResults {
         Ok(ranges)
     }
 
-    /// The names of what differs from the record after `step`.
+    /// Returns the names of the tensors, and the loss, that differ from the job's recorded results
+    /// after `step`.
     pub(super) async fn compare(
         &self,
         job: &LocatedJob,

@@ -1,4 +1,5 @@
-//! Chooses the steps that `convoy verify --code` trains.
+//! Chooses which steps `convoy verify --code` retrains to compare edited code with a job's original
+//! code. By default these are the job's first steps and some steps after a late checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ pub(super) struct StepRange {
 }
 
 pub(super) struct TrainedSteps<'a> {
-    /// The completed steps with which the job began, and those that it has now.
+    /// The job has trained the steps from `start + 1` to `end`. `start` is 0 unless it is a fork.
     pub(super) start: u64,
     pub(super) end: u64,
     pub(super) checkpoints: &'a BTreeSet<u64>,
@@ -24,7 +25,8 @@ impl TrainedSteps<'_> {
         }
     }
 
-    /// At least `length` steps from the checkpoint before `step`, and as far as that step.
+    /// Returns the job's first step, and a range that starts at the checkpoint before `step`. That
+    /// range includes `step`, and has at least `length` steps if the job has trained that far.
     pub(super) fn around(&self, step: u64, length: u64) -> Vec<StepRange> {
         let mut late = self.after_checkpoint_before(step, length);
         late.to_step = late.to_step.max(step);
@@ -35,8 +37,9 @@ impl TrainedSteps<'_> {
         self.after_first_steps(length, self.after_checkpoint_before(self.end, length))
     }
 
-    /// A checkpoint replaces the initial weights and the optimizer's settings, so only the job's
-    /// first steps show an edit of these.
+    /// Returns the job's first `length` steps and the `late` range, merged if they overlap. The
+    /// first steps are always needed: restoring a checkpoint overwrites the initial weights and the
+    /// optimizer's settings, which would hide an edit to them.
     fn after_first_steps(&self, length: u64, late: StepRange) -> Vec<StepRange> {
         let first = self.after_checkpoint_before(self.start, length);
         if late.from_step > first.to_step {
@@ -46,8 +49,8 @@ impl TrainedSteps<'_> {
         vec![StepRange { to_step, ..first }]
     }
 
-    /// Extends the last range to its next checkpoint, unless some range reaches one. Returns
-    /// whether one does then.
+    /// Makes sure that some range includes a checkpoint, if necessary by extending the last range
+    /// that has a checkpoint after it. Returns whether that succeeded.
     #[must_use]
     pub(super) fn extend_to_checkpoint(&self, ranges: &mut [StepRange]) -> bool {
         let next = |range: &StepRange| self.checkpoints.range(range.from_step + 1..).next();
@@ -61,6 +64,8 @@ impl TrainedSteps<'_> {
         ranges.iter().any(reaches)
     }
 
+    /// Returns up to `length` steps, starting at the last checkpoint before `step`, or else at the
+    /// job's start.
     fn after_checkpoint_before(&self, step: u64, length: u64) -> StepRange {
         let checkpoint = self.checkpoints.range(..step).next_back();
         let from_step = checkpoint.copied().unwrap_or(self.start);

@@ -29,7 +29,8 @@ const MAX_ITERATIONS: u64 = 300;
 /// Enough for large messages, whose times vary little. Small ones need many iterations to warm up
 /// pages, sockets and caches.
 const MIN_ITERATIONS: u64 = 3;
-/// More processes than this get proportionally fewer iterations, since they share the machine.
+/// With more processes than this, a turn has proportionally fewer iterations, since the processes
+/// share one machine.
 const FULL_TURN_PROCESSES: u32 = 4;
 /// Most turns take a second; the margin is for delayed links and for a machine that swaps.
 const TURN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -73,8 +74,8 @@ pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
         true => report::BenchReport::without_python(rounds, &common.file)?,
         false => report::BenchReport::start(common).await?,
     };
-    // The relays of 64 processes need more than the usual 1,024.
-    convoy_process::raise_open_files().context("cannot raise the limit of open files")?;
+    // The delay relays for 64 processes need more than the usual limit of 1,024 open files.
+    convoy_process::raise_open_files().context("cannot raise the open file limit")?;
     let delay = delay_ms.map(|delay_ms| format!(", with {delay_ms} ms of delay on each link"));
     let in_buckets = arguments
         .buckets
@@ -112,7 +113,10 @@ fn check_sums(rows: &[Row]) -> anyhow::Result<()> {
         .flat_map(|row| &row.competitors)
         .map(|measurement| measurement.wrong)
         .sum();
-    ensure!(wrong == 0, "{wrong} numbers differ from the reference sum");
+    ensure!(
+        wrong == 0,
+        "the all-reduce is incorrect: {wrong} numbers differ from the reference sum"
+    );
     Ok(())
 }
 
@@ -162,6 +166,7 @@ async fn measure(
     buckets: u32,
     rounds: u32,
 ) -> anyhow::Result<Row> {
+    // Reduce the iterations when many processes or buckets make each one slower.
     let crowding = u64::from(processes.div_ceil(FULL_TURN_PROCESSES) * buckets);
     let iterations = ((BYTES_PER_TURN / bytes).min(MAX_ITERATIONS) / crowding).max(MIN_ITERATIONS);
     let count = bytes / size_of::<f32>() as u64;

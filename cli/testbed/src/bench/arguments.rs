@@ -16,7 +16,7 @@ use self::sizes::{Sizes, parse_sizes};
 
 /// Processes per competitor. Using more than there are cores is meaningless.
 const MAX_PROCESSES: u32 = 64;
-/// With more, a plain ring would exceed the time limit of a turn.
+/// With a longer delay, the plain ring all-reduce would exceed the time limit of one timed run.
 const MAX_DELAY_MS: u64 = 20;
 
 /// The benchmark to run.

@@ -34,7 +34,7 @@ pub(super) struct JobRunner {
     submission: Submission,
 }
 
-/// A benchmark job that is training in its first generation.
+/// A benchmark job that is still training with its original set of workers (its first generation).
 pub(super) struct RunningJob {
     pub(super) id: JobId,
     pub(super) view: v1::JobView,
@@ -66,7 +66,7 @@ impl JobRunner {
         let labels = Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}")));
         if slots.is_empty() && !labels.is_empty() {
             bail!(
-                "no node that can be used has the labels {}: `convoy nodes` lists theirs",
+                "no available node has the labels {}: `convoy nodes` lists each node's labels",
                 labels.join(", ")
             );
         }
@@ -185,17 +185,17 @@ impl RunningJob {
         self.view.state() == v1::JobState::Finished
     }
 
-    /// Waits for the next view. Cancel safe.
+    /// Waits for the next update of the job's status. Cancel safe.
     ///
     /// # Errors
-    /// If the job stopped without finishing, or lost its first generation: the timings would then
-    /// not be for the requested workers.
+    /// Fails if the job stopped without finishing, or if its set of workers changed: the timings
+    /// would then not be for the requested workers.
     pub(super) async fn next(&mut self) -> anyhow::Result<()> {
         self.view = self
             .watch
             .next()
             .await?
-            .context("the coordinators no longer answer")?;
+            .context("lost the connection to the coordinators")?;
         let (id, view) = (&self.id, &self.view);
         if matches!(
             view.state(),
@@ -207,7 +207,8 @@ impl RunningJob {
             view.generation > 1 || (view.generation == 1 && view.state() == v1::JobState::Waiting);
         if is_disrupted {
             bail!(
-                "job {id} lost a worker or had to make room, as `convoy events {id}` shows: run the benchmark again"
+                "job {id} lost a worker or was preempted (see `convoy events {id}`): run the \
+                 benchmark again"
             );
         }
         Ok(())

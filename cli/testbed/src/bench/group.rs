@@ -91,7 +91,8 @@ impl ProcessGroup {
         Self::start_routed(name, world_size, command, Ok).await
     }
 
-    /// Like [`Self::start`]. `route` maps the address of a process to the one that its peers dial.
+    /// Like [`Self::start`]. `route` maps a process's address to the address that its peers should
+    /// connect to, such as that of a relay.
     pub(super) async fn start_routed(
         name: &str,
         world_size: u32,
@@ -152,7 +153,7 @@ impl ProcessGroup {
     ) -> anyhow::Result<Vec<TurnResult>> {
         let results: Vec<TurnResult> = self.request_all(turn, time_limit).await?;
         if results.iter().any(|result| result.seconds.is_empty()) {
-            bail!("{} answered without a time", self.name);
+            bail!("{} returned a result without timings", self.name);
         }
         Ok(results)
     }
@@ -233,7 +234,7 @@ impl RankProcess {
             return Err(self.exit_error().await);
         }
         serde_json::from_str(&line)
-            .with_context(|| format!("{} answered {:?}", self.name, truncate(&line)))
+            .with_context(|| format!("{} sent an invalid reply: {:?}", self.name, truncate(&line)))
     }
 
     async fn exit_error(&self) -> anyhow::Error {

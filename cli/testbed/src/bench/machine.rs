@@ -44,7 +44,9 @@ impl Machine {
         let cores = convoy_cli::formatting::count(*cores as u64, "core");
         match self.load_before {
             Some(load) if load > BUSY_LOAD => {
-                format!("{cpu}, {cores}; the machine is busy (load {load}), so figures are rough")
+                format!(
+                    "{cpu}, {cores}; the machine is busy (load {load}), so results may be noisy"
+                )
             }
             Some(_) | None => format!("{cpu}, {cores}"),
         }

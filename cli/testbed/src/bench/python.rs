@@ -33,7 +33,7 @@ impl Python {
         if arguments.without_python {
             return Ok(None);
         }
-        let venv = absolute(VENV_DIR).context("the working directory is gone")?;
+        let venv = absolute(VENV_DIR).context("the working directory no longer exists")?;
         let program = match &arguments.python {
             // A bare name such as `python3` stays as it is, to be looked up in PATH.
             Some(path) if path.components().count() > 1 => absolute(path)?,
@@ -95,10 +95,11 @@ impl Python {
         {
             return Ok(());
         }
-        let venv = absolute(VENV_DIR).context("the working directory is gone")?;
+        let venv = absolute(VENV_DIR).context("the working directory no longer exists")?;
         ensure!(
             self.program == venv.join("bin/python"),
-            "{program} has no {package} {version}: install it there, or leave PyTorch out with --without-python"
+            "{program} has no {package} {version}: install it, or skip the PyTorch comparison \
+             with --without-python"
         );
         eprint_line(format_args!("first use: installing {package} {version}"));
         let requirement = format!("{package}=={version}");
@@ -126,7 +127,8 @@ impl Python {
             .with_context(|| format!("{program} is not a Python with PyTorch {TORCH_VERSION}"))?;
         ensure!(
             installed.split('+').next() == Some(TORCH_VERSION),
-            "{program} has PyTorch {installed}, the comparison is with {TORCH_VERSION}: name another with --python"
+            "{program} has PyTorch {installed}, but the benchmark needs {TORCH_VERSION}: choose \
+             another Python with --python"
         );
         Ok(())
     }
@@ -134,8 +136,9 @@ impl Python {
 
 async fn install(folder: &Path) -> anyhow::Result<()> {
     eprint_line(format_args!(
-        "first use: installing PyTorch {TORCH_VERSION} and NumPy into {} (several GB); --python names one that is there already, \
-         --without-python leaves it out",
+        "first use: installing PyTorch {TORCH_VERSION} and NumPy into {} (several GB); use \
+         --python for an existing installation, or --without-python to skip the PyTorch \
+         comparison",
         folder.display()
     ));
     if let Some(tools) = folder.parent() {
@@ -150,15 +153,20 @@ async fn install_into(folder: &Path, packages: &[&str]) -> anyhow::Result<()> {
     };
     let folder_name = folder.display().to_string();
     let arguments = [&["--install", folder_name.as_str()], packages].concat();
-    run(system.command(ENVIRONMENT_SCRIPT), &arguments, StderrMode::Inherit)
-        .await
-        .with_context(|| {
-            format!(
-                "could not install {} into {folder_name} (is there a network?): name a Python that has it with --python, or \
-                 leave it out with --without-python",
-                packages.join(" and ")
-            )
-        })?;
+    run(
+        system.command(ENVIRONMENT_SCRIPT),
+        &arguments,
+        StderrMode::Inherit,
+    )
+    .await
+    .with_context(|| {
+        format!(
+            "could not install {} into {folder_name} (check the network connection): use \
+                 --python for an existing installation, or --without-python to skip the PyTorch \
+                 comparison",
+            packages.join(" and ")
+        )
+    })?;
     Ok(())
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn run(
             .is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
         ensure!(
             is_svg,
-            UsageError("--plot writes SVG: give it a name that ends with .svg".to_owned())
+            UsageError("--plot writes SVG: use a file name that ends with .svg".to_owned())
         );
         result_file::check("--plot", file)?;
     }
@@ -120,10 +120,11 @@ async fn prepare(
     );
     ensure!(
         max_workers <= slots,
-        "{max_workers} workers need as many slots, and the nodes have {slots}: leave that number out of --workers"
+        "{max_workers} workers need one slot each, but the nodes have only {slots}: remove that \
+         number from --workers"
     );
     spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
-    // Spares would add their waiting to the step times.
+    // Disable spares (standby workers), whose waiting time would distort the step times.
     spec.elastic.spares = 0;
     if spec.training.epochs < MIN_EPOCHS {
         spec.training.set_epochs(MIN_EPOCHS);
@@ -169,7 +170,8 @@ async fn measure(
         .filter(|steps| *steps >= MIN_STEPS && !times.is_empty());
     let steps = steps.with_context(|| {
         format!(
-            "job {} ended before it was measured: take early stopping out of the spec",
+            "job {} ended before it was measured: remove early stopping (training.patience) from \
+             the spec",
             job.id
         )
     })?;
@@ -235,6 +237,7 @@ fn table(points: &[ScalingPoint]) -> String {
         );
     }
     format!(
-        "\nsteps of {images:.0} images; all-reduce is what backward did not hide, and the wait for slower workers\n{table}"
+        "\nsteps of {images:.0} images; all-reduce is the time not overlapped with backward, \
+         including waits for slower workers\n{table}"
     )
 }

@@ -17,7 +17,7 @@ pub(super) struct Check {
     pub(super) name: &'static str,
     /// `None` if the check was not requested or had nothing to compare with.
     pub(super) passed: Option<bool>,
-    /// What the check found, for people.
+    /// A human-readable description of what the check found.
     #[serde(rename = "found")]
     pub(super) details: String,
 }
@@ -94,7 +94,7 @@ fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     let copies = view.inputs.iter().map(|input| input.node_ids.len()).min();
     let details = match copies {
         Some(copies) => format!("each on {} or more", count(copies as u64, "node")),
-        None => "the job pinned none".to_owned(),
+        None => "the job has no stored inputs".to_owned(),
     };
     Check {
         name: "inputs",
@@ -128,7 +128,7 @@ fn check_faults(record: &ChaosRecord) -> Check {
     }
     if let Some(first) = missed_random.first() {
         let (number, reason) = (missed_random.len(), &first.reason);
-        details += &format!("; {number} by chance did not happen: {reason}");
+        details += &format!("; {number} of the random faults could not be injected: {reason}");
     }
     Check {
         name: "faults",
@@ -300,7 +300,7 @@ mod tests {
         );
         assert_eq!(
             check_faults(&missed(true)).details,
-            "0 faults caused; 1 by chance did not happen: there is no checkpoint"
+            "0 faults caused; 1 of the random faults could not be injected: there is no checkpoint"
         );
     }
 

@@ -46,7 +46,8 @@ impl Drains {
     pub(super) async fn end_all(&mut self, jobs: &JobsClient) {
         for (node, reason) in self.end(jobs, self.nodes()).await {
             eprint_line(format_args!(
-                "node {node} stays drained: {reason}; `convoy drain {node} --undo` ends that"
+                "node {node} stays drained: {reason}; run `convoy drain {node} --undo` to put it \
+                 back in service"
             ));
         }
     }

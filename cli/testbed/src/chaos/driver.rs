@@ -95,7 +95,7 @@ impl ChaosDriver {
                 address.with_context(|| format!("the address of coordinator {id} is invalid"))?;
             let clear = CoordinatorFault::Mend(v1::Mend {});
             let result = self.chaos.inject_coordinator_fault(&address, clear).await;
-            result.with_context(|| format!("coordinator {id} takes no part in chaos"))
+            result.with_context(|| format!("cannot inject faults on coordinator {id}"))
         });
         let alive = nodes.into_iter().filter(|node| node.lost.is_none());
         let nodes = alive.map(async |node| {
@@ -104,7 +104,7 @@ impl ChaosDriver {
                 .chaos
                 .inject_node_fault(&id, NodeFault::Mend(v1::Mend {}))
                 .await;
-            result.with_context(|| format!("node {id} takes no part in chaos"))
+            result.with_context(|| format!("cannot inject faults on node {id}"))
         });
         let (coordinators, nodes) = join(join_all(coordinators), join_all(nodes)).await;
         let mut results = coordinators.into_iter().chain(nodes);
@@ -119,7 +119,7 @@ impl ChaosDriver {
         if let Err(error) = healed.and(self.clear_faults().await) {
             let reason = failure::error_line(&error);
             eprint_line(format_args!(
-                "faults that could not be cleared will expire: {reason}"
+                "some faults could not be cleared, and will expire on their own: {reason}"
             ));
         }
     }
@@ -160,7 +160,7 @@ impl ChaosDriver {
         while !JobState::from(view.state()).has_ended() {
             tokio::select! {
                 update = watch.next() => {
-                    view = update?.context("the coordinators no longer answer")?;
+                    view = update?.context("lost the connection to the coordinators")?;
                     screen.show(&view);
                     record.spans.observe_job(UnixMicros::now(), &view);
                     steps.observe(&view);
@@ -241,7 +241,8 @@ impl ChaosDriver {
                     if scheduled_fault.fault.at_start
                         && scheduled_fault.fault.action == Action::Kill
                     {
-                        // An agent responds before it dies, so delay the next `at_start` fault.
+                        // An agent confirms a kill before it dies, so delay the next `at_start`
+                        // fault until it is dead.
                         let dead_by = Instant::now() + Duration::from_secs_f64(MAX_FAULT_DELAY_S);
                         let queued = pending.iter_mut().filter(|other| other.is_at_start());
                         queued.for_each(|other| other.next_try = dead_by);

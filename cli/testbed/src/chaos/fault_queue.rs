@@ -44,8 +44,9 @@ impl PendingFault {
     fn new(scheduled_fault: ScheduledFault) -> Self {
         Self {
             scheduled: scheduled_fault,
-            reason: "the job ended before the fault was due; job.epochs makes the job longer"
-                .to_owned(),
+            reason:
+                "the job ended before the fault was due; raise job.epochs to make the job longer"
+                    .to_owned(),
             next_try: Instant::now(),
         }
     }

@@ -1,5 +1,5 @@
-//! Checks that a finished job and a paused job survive a chaos scenario that replaces the disks
-//! with their checkpoints.
+//! Checks that a finished job and a paused job survive a chaos scenario that replaces the disks on
+//! which their checkpoints are stored.
 //!
 //! Both have the spec of the scenario's job, so all three must end with the same weights.
 
@@ -91,7 +91,7 @@ impl IdleJobs {
         let expected = &self.finished.weights_sha256;
         ensure!(
             actual == *expected,
-            "{resumed} and ended with SHA-256 {actual}, without faults {expected}"
+            "{resumed} and ended with SHA-256 {actual}, but the run without faults had {expected}"
         );
         Ok(format!(
             "{resumed} and ended with the same bits as without faults"
@@ -124,7 +124,7 @@ impl SavedJob {
             .arg(local.coordinators.endpoints().to_string())
             .arg("--out")
             .arg(&file)
-            // These would be the credentials of another cluster.
+            // Any credentials in the environment are for another cluster.
             .env_remove(TOKEN_VARIABLE)
             .env_remove("CONVOY_CLUSTER_KEY")
             .kill_on_drop(true)
@@ -141,7 +141,7 @@ impl SavedJob {
         let actual = model.metadata("weights_sha256").unwrap_or("none");
         ensure!(
             actual == weights_sha256,
-            "{id} has SHA-256 {actual}, before the faults {weights_sha256}"
+            "{id} has SHA-256 {actual}, but before the faults it had {weights_sha256}"
         );
         Ok(format!(
             "{id} was fetched with the same bits as before the faults"
@@ -169,14 +169,14 @@ async fn pause(jobs: &JobsClient, id: &JobId) -> anyhow::Result<SavedJob> {
         let view = watch
             .next()
             .await?
-            .context("the coordinators no longer answer")?;
+            .context("lost the connection to the coordinators")?;
         let state = JobState::from(view.state());
         if state == JobState::Paused {
             return SavedJob::from_view(&view);
         }
         if state.has_ended() {
             bail!(
-                "job {id} ended before it was paused: {}; job.epochs makes it longer",
+                "job {id} ended before it was paused: {}; raise job.epochs to make it longer",
                 view.reason
             );
         }

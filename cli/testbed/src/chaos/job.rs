@@ -21,11 +21,11 @@ const SIDE_PX: u32 = 12;
 const BATCH: u32 = 48;
 /// Per worker and step.
 const MIN_SHARD_SAMPLES: u32 = 4;
-/// Half a minute or so on two cores.
+/// The synthetic job's length, which takes about half a minute on two cores.
 pub(super) const EPOCHS: u32 = 60;
 
 pub(super) fn no_job_error() -> anyhow::Error {
-    let reason = "the scenario names no job for this cluster: set job.spec to a job spec, or name one that runs already by --job";
+    let reason = "the scenario names no job for this cluster: set job.spec to a job spec, or select a running job with --job";
     UsageError(reason.to_owned()).into()
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn upload_inputs(
     let mut spec = build_spec(scenario, local)?;
     let folder = match &scenario.job.spec {
         Some(path) => convoy_documents::base_folder(path)?,
-        None => current_dir().context("the working directory is gone")?,
+        None => current_dir().context("the working directory no longer exists")?,
     };
     let input_uploader = InputUploader {
         caller,

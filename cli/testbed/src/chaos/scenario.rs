@@ -59,7 +59,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
         return Err(no_job_error());
     }
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
-        let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: write a [cluster], and leave out --attach and --job";
+        let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: add a [cluster] section, and omit --attach and --job";
         return Err(UsageError(reason.to_owned()).into());
     }
     Ok(scenario)

@@ -49,7 +49,7 @@ impl StallDetector {
         }
         let (state, timeout) = (JobState::from(job.state()), duration(self.timeout));
         bail!(
-            "the job made no step for {timeout}; it is {state}: {}",
+            "the job completed no steps for {timeout}; it is {state}: {}",
             one_line(&job.reason)
         )
     }

@@ -196,13 +196,13 @@ fn select_workers<'a>(
             if snapshot.job.generation == 0 {
                 joining.clear();
             }
-            pick(joining, draw, "worker that gets ready to join")?
+            pick(joining, draw, "worker that is preparing to join")?
         }
         (_, Some(rank)) => {
             training.retain(|worker| worker.rank == rank);
             pick(training, 0, &format!("worker of rank {rank}"))?
         }
-        (_, None) => pick(training, draw, "worker that trains")?,
+        (_, None) => pick(training, draw, "worker that is training")?,
     };
     Ok(vec![worker])
 }
@@ -241,7 +241,7 @@ fn select_nodes(
         Target::Node => {
             let candidates = live_nodes(fault, snapshot)
                 .filter(|node| fault.action != Action::Drain || node.drains.is_none());
-            let node = pick(candidates.collect(), draw, "such node that is alive")?;
+            let node = pick(candidates.collect(), draw, "matching live node")?;
             vec![node.node_id.clone()]
         }
         Target::Source => vec![transfer_nodes(&snapshot.job)?.0],
@@ -354,7 +354,7 @@ fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
         });
     }
     let drained = snapshot.drained.first().ok_or(
-        "the scenario drains no node that could be added again; nodes are started only in a cluster of its own",
+        "there is no node to add: an existing cluster can only get back nodes that were drained",
     )?;
     Ok(FaultTarget {
         subject: Some(Subject::Node(drained.to_string())),
@@ -370,7 +370,7 @@ fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarg
         .filter(|stage| *stage == WorkerStage::Training)
         .count();
     if snapshot.has_urgent_job || training < snapshot.job.workers_wanted.max(1) as usize {
-        return Err("the job did not train with all its workers again".to_owned());
+        return Err("the job is not training with all its workers yet".to_owned());
     }
     Ok(FaultTarget {
         subject: None,
@@ -391,7 +391,7 @@ fn transfer_nodes(job: &v1::JobView) -> Result<(String, String), String> {
     let staging = job.staging.clone();
     let nodes = staging.and_then(|view| Some((view.status?.source_node_id?, view.node_id)));
     let reason =
-        "no node was seen fetching an input; job.upload and slow links make a transfer last";
+        "no node was seen fetching an input; prolong transfers with job.upload and slow links";
     nodes.ok_or_else(|| reason.to_owned())
 }
 

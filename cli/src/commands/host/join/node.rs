@@ -1,4 +1,5 @@
-//! `convoy join` with a node's token: gets a certificate and writes the agent's configuration.
+//! `convoy join` with a node token: exchanges the token for a certificate, and writes the
+//! configuration of the agent, which is the service that runs workers on this host.
 
 use anyhow::bail;
 use convoy_access::Token;
@@ -101,6 +102,8 @@ fn store_join_address(
     Ok(())
 }
 
+/// Sets `coordinators` to `others` followed by `join_address`, which is kept even if the list must
+/// be truncated.
 fn set_coordinators(
     host: &mut Host,
     join_address: &CoordinatorAddress,
@@ -112,6 +115,7 @@ fn set_coordinators(
         .set_list("coordinators", addresses.map(ToString::to_string));
 }
 
+/// Writes the initial settings of a host that has no agent configuration yet.
 fn configure_new_node(
     host: &mut Host,
     arguments: &JoinArguments,

@@ -1,4 +1,5 @@
-//! The sizes of a step's outputs and gradients by layer, as a table with bars.
+//! The layer table in the HTML report of `convoy replay`. It shows the magnitudes (RMS and maximum)
+//! of each layer's outputs and gradients, as numbers and bars.
 
 use convoy_replay::inspection::{LayerSizes, Number};
 use serde_json::Value;
@@ -7,7 +8,7 @@ use super::{NOT_FINITE, format_number, sort_value};
 use crate::html::sorting::{self, Direction};
 use crate::html::{alert, escape, panel};
 
-/// The columns of [`sizes`].
+/// The column titles for the values that [`sizes`] returns.
 const SIZE_COLUMNS: [&str; 4] = ["Output RMS", "Output max", "Gradient RMS", "Gradient max"];
 
 /// A logarithmic scale between two powers of ten, given by their exponents.
@@ -17,7 +18,7 @@ struct LogScale {
     high: f64,
 }
 
-/// `failing_layer` is the first whose output or gradient is not finite.
+/// Renders the table. `failing_layer` is the first layer whose output or gradient is not finite.
 pub(super) fn render(layers: &[LayerSizes], failing_layer: Option<&str>) -> String {
     if layers.is_empty() {
         return String::new();
@@ -92,7 +93,8 @@ fn size_cell(size: Option<Number>, scale: Option<LogScale>) -> String {
 }
 
 impl LogScale {
-    /// The narrowest scale on which every positive size has a bar. `None` if there is none.
+    /// Returns the narrowest scale on which every positive size has a bar, or `None` if no size is
+    /// positive.
     fn around(sizes: impl Iterator<Item = Option<Number>>) -> Option<Self> {
         let values = sizes.filter_map(|size| size?.finite);
         let exponents = Vec::from_iter(values.filter(|value| *value > 0.0).map(f64::log10));

@@ -1,4 +1,4 @@
-//! The page of `convoy replay --report`.
+//! Renders the HTML page that `convoy replay --report` writes.
 
 use convoy_cli::formatting::grouped;
 use convoy_replay::inspection::InspectedSample;
@@ -44,7 +44,8 @@ impl StepReport {
         figures
     }
 
-    /// The comparison with the record, and the diagnosis of a step that is not finite.
+    /// Renders how the replay compares with the original run and, if the step had NaN or infinite
+    /// values, the diagnosis.
     fn findings(&self) -> String {
         let class = match self.outcome {
             Outcome::Equal => "notice is-good",
@@ -85,6 +86,8 @@ impl StepReport {
         let description = &sample.description;
         let diagnosis = self.inspection.diagnosis.iter();
         let mut failing = diagnosis.flat_map(|diagnosis| &diagnosis.samples);
+        // The diagnosis lists the samples that produce non-finite values even when run on their
+        // own.
         let fails_alone = failing.any(|failing| failing.index == description.index);
         let headline = |loss| format!("loss {}", format_number(Some(loss)));
         Card {

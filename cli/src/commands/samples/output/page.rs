@@ -1,4 +1,5 @@
-//! The page of `convoy samples --report`.
+//! Renders the HTML page that `convoy samples --report` writes: a sortable gallery of the most
+//! suspect training samples.
 
 use convoy_cli::formatting::{grouped, percent_roughly};
 
@@ -6,7 +7,7 @@ use super::{MAX_PAGE_SAMPLES, Suspect, SuspectList, format_loss};
 use crate::html::gallery::{Card, Gallery};
 use crate::html::{key_figures, panel, sortable_page};
 
-/// The names of the measures in [`card`].
+/// The names of the values that the gallery can be sorted by, in the order used by [`card`].
 const MEASURES: [&str; 3] = ["Mean loss", "Last loss", "Times forgotten"];
 
 impl SuspectList {

@@ -5,8 +5,8 @@ const FIXED_LINES: u16 = 7;
 
 const MIN_EVENT_LINES: u16 = 3;
 
-/// Returns the heights, headers included, of three tables with `needed` rows. Lines are assigned
-/// round-robin; the events table gets the rest.
+/// Returns the heights, headers included, of the nodes, jobs and workers tables. `needed` is the
+/// number of rows in each. Lines are assigned round-robin; the events table gets the rest.
 pub(super) fn allocate(height: u16, needed: [usize; 3]) -> [u16; 3] {
     let mut remaining = height.saturating_sub(FIXED_LINES + MIN_EVENT_LINES);
     // An empty table keeps one line, so that the layout doesn't jump when its first row appears.

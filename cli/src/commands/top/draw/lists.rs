@@ -104,7 +104,8 @@ pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area
     render(table, &mut top.jobs, has_focus, theme, frame, area);
 }
 
-/// Formats `ada, #2, in 5 min: REASON`. Separate columns would leave no space for the reason.
+/// Formats the owner, queue position, expected start and reason as `ada, #2, in 5 min: REASON`.
+/// Separate columns would leave no space for the reason.
 fn details(job: &JobSummary, now_unix_ms: u64) -> String {
     let mut parts = Vec::from_iter(job.owner.clone());
     if let Some(scheduling) = &job.scheduling {

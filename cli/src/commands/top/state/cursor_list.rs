@@ -43,7 +43,8 @@ impl<T> CursorList<T> {
         self.move_cursor(0);
     }
 
-    /// Like [`Self::replace`], but a cursor at the top stays there, to show what comes first now.
+    /// Like [`Self::replace`], but a cursor on the first row stays on the first row, so that new
+    /// items at the top remain visible.
     pub(super) fn replace_from_top<K: PartialEq>(&mut self, items: Vec<T>, key: impl Fn(&T) -> K) {
         match self.cursor {
             0 => self.items = items,

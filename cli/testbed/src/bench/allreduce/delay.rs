@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// Up to 8 MiB are in flight in each direction, so that the delay doesn't limit the bandwidth.
 const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 
-/// Returns an address that leads to `target`, until this process ends.
+/// Starts a relay to `target`, and returns its address. The relay runs until this process exits.
 pub(super) fn start_relay(target: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
@@ -32,7 +32,8 @@ pub(super) fn start_relay(target: SocketAddr, delay: Duration) -> io::Result<Soc
     Ok(address)
 }
 
-/// One thread notes when bytes arrive while another sleeps, so that their delays overlap.
+/// Forwards one direction. One thread reads chunks and timestamps them, while another sleeps until
+/// each is due, so that the delays of successive chunks overlap instead of adding up.
 fn forward(from: Arc<TcpStream>, to: Arc<TcpStream>, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, in_flight) = mpsc::sync_channel(MAX_CHUNKS_IN_FLIGHT);

@@ -87,7 +87,8 @@ impl fmt::Display for Summary<'_> {
             let (node, best) = (one_line(node), best_bandwidth(partners));
             write!(
                 f,
-                "\nslow node: {node} reaches {best:.3} GB/s at best, a typical node {median:.3}; check its network link"
+                "\nslow node: {node} reaches {best:.3} GB/s at best, versus {median:.3} for a \
+                 typical node; check its network link"
             )?;
         }
         match self.slow().next() {

@@ -1,5 +1,6 @@
-//! `convoy bench allreduce --nodes`: a job whose workers time all-reduces before they train for one
-//! step. Rank 0 writes the results into its log.
+//! `convoy bench allreduce --nodes`: measures all-reduces across a cluster. It submits a job whose
+//! workers time all-reduces and then train for one step. Rank 0 writes the results to its log, from
+//! which this module reads them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -99,7 +100,7 @@ async fn worker_count(runner: &JobRunner, nodes: Option<u32>) -> anyhow::Result<
     let node_count = nodes.map_or(slots.len().max(2), |nodes| nodes as usize);
     ensure!(
         node_count <= slots.len(),
-        "{node_count} nodes are needed, and the cluster has {} that can be used: see `convoy nodes`",
+        "{node_count} nodes are needed, but the cluster has only {} available: see `convoy nodes`",
         slots.len()
     );
     Ok(slots[..node_count].iter().sum::<u32>().min(MAX_DATA_SHARDS))
@@ -162,7 +163,7 @@ async fn read_results(
         }
         ensure!(
             !part.is_complete || offset < part.length,
-            "the first worker ended without all results: see `convoy logs {}`",
+            "the first worker exited before reporting all results: see `convoy logs {}`",
             job.id
         );
         // Wait before the next read, and meanwhile watch a running job for disruptions.

@@ -19,7 +19,7 @@ const MAX_STEPS: i64 = 5_000;
 const MAX_WRITERS: i64 = 8_192;
 /// Each agent holds a connection, and an address has only 65,535 ports.
 const MAX_AGENTS: i64 = 20_000;
-/// The maximum that a coordinator serves.
+/// The maximum number of streams that a coordinator serves.
 const MAX_STREAMS: i64 = 2_000;
 /// More requests per second than one process can send.
 const MAX_REQUESTS: i64 = 100_000;

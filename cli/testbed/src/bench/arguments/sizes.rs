@@ -24,7 +24,7 @@ pub(super) fn parse_sizes(text: &str) -> Result<Sizes, String> {
 
 fn range(first: u64, last: u64) -> Result<Vec<u64>, String> {
     if first > last {
-        return Err("a range goes from the smaller size to the larger".to_owned());
+        return Err("a range must start with the smaller size".to_owned());
     }
     let mut sizes: Vec<u64> = std::iter::successors(Some(first), |size| Some(size * RANGE_FACTOR))
         .take_while(|size| *size < last)
@@ -48,7 +48,7 @@ fn parse_size(text: &str) -> Result<u64, String> {
     let bytes = number.saturating_mul(unit);
     if bytes == 0 || bytes > MAX_ALLREDUCE_BYTES || !bytes.is_multiple_of(4) {
         return Err(format!(
-            "{text} is not a whole number of f32 (4 bytes) up to 1 GiB"
+            "{text} must be a multiple of 4 bytes (one f32), from 4 B to 1 GiB"
         ));
     }
     Ok(bytes)
@@ -82,9 +82,9 @@ mod tests {
         for (text, expected) in [
             ("64", "unit"),
             ("xKiB", "not a valid size"),
-            ("3B", "whole number"),
-            ("2GiB", "up to 1 GiB"),
-            ("0KiB", "whole number"),
+            ("3B", "multiple of 4 bytes"),
+            ("2GiB", "to 1 GiB"),
+            ("0KiB", "from 4 B"),
             ("2KiB..1KiB", "smaller"),
             ("", "unit"),
         ] {

@@ -148,7 +148,7 @@ impl ChaosDriver {
         Ok(match snapshot {
             Ok(snapshot) => snapshot.map_err(|error| error.to_string()),
             Err(_) => Err(format!(
-                "no coordinator described the cluster within {SNAPSHOT_TIMEOUT:?}"
+                "no coordinator returned the cluster's state within {SNAPSHOT_TIMEOUT:?}"
             )),
         })
     }

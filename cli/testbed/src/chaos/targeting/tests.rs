@@ -109,7 +109,7 @@ fn spare_is_targeted_as_a_member_and_not_as_a_newcomer() {
     assert_postponed(
         &snapshot,
         "action = \"kill\"\ntarget = \"newcomer\"",
-        "there is no worker that gets ready to join",
+        "there is no worker that is preparing to join",
     );
 }
 
@@ -135,13 +135,13 @@ fn fault_is_postponed_until_it_has_a_target() {
     assert_postponed(
         &snapshot,
         kill_joiner,
-        "there is no worker that gets ready to join",
+        "there is no worker that is preparing to join",
     );
     snapshot.job.workers.clear();
     assert_postponed(
         &snapshot,
         "action = \"kill\"",
-        "there is no worker that trains",
+        "there is no worker that is training",
     );
     snapshot.coordinators.leader = None;
     let leader = "action = \"kill\"\ntarget = \"leader\"";
@@ -214,7 +214,7 @@ fn node_is_added_by_starting_one_or_by_ending_a_drain() {
     assert!(
         resolve_targets(&add, 0, &snapshot)
             .unwrap_err()
-            .contains("drains no node")
+            .contains("no node to add")
     );
     let n1 = NodeId::try_from("n1".to_owned()).unwrap();
     snapshot.drained.push(n1.clone());
