@@ -17,8 +17,9 @@ pub enum Access {
     /// accepted and used.
     #[cfg(feature = "grpc")]
     Certified(Identity, Option<ClusterKey>),
-    /// A process of `convoy run` on several nodes. It accepts the key from users' commands, but
-    /// its own calls never fall back to the key and plaintext.
+    /// A process of a `convoy run` that spans several nodes (an *allocation*). It accepts the
+    /// cluster key from users' commands, but its own calls always use TLS and never fall back to
+    /// the key.
     #[cfg(feature = "grpc")]
     Allocation(Identity, ClusterKey),
     /// Mutual proof of the shared cluster key.
@@ -46,7 +47,8 @@ impl Access {
         })
     }
 
-    /// Turns `Loopback` into `Owner`. All other modes were asked for, and stay.
+    /// Turns the default `Loopback` into `Owner`. Other modes were chosen explicitly, so they are
+    /// kept.
     #[must_use]
     pub fn restricted_to_owner(self) -> Self {
         if matches!(self, Self::Loopback) {
@@ -115,7 +117,8 @@ impl Access {
     }
 
     /// The certificate against which the credentials of `peer` are checked. An allocation has no
-    /// users, so its plaintext callers are asked for the key instead of a login.
+    /// user accounts, so this is `None` for its plaintext callers, which must then present the
+    /// cluster key instead of a login token.
     pub(crate) fn identity_for(&self, peer: &Peer) -> Option<&Identity> {
         let identity = self.identity();
         identity.filter(|_| peer.is_tls() || !self.is_allocation())

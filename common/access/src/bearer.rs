@@ -124,7 +124,8 @@ impl Token {
         &self.text
     }
 
-    /// The same secret, for the cluster's authority before or after a rotation.
+    /// Returns a token with the same secret but another CA fingerprint, for use when the cluster's
+    /// CA has been replaced.
     pub(crate) fn with_fingerprint(&self, fingerprint: Fingerprint) -> Self {
         Self::new(self.kind, fingerprint, self.secret())
     }

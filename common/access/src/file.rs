@@ -42,7 +42,7 @@ pub enum KeyFileError {
     /// The key could be guessed.
     #[error(
         "the cluster key {} is too weak: {weakness}; make one with (umask 077; head -c {MIN_SECRET_BYTES} /dev/urandom > FILE) \
-         and give it to every node",
+         and copy it to every node",
         .path.display()
     )]
     Weak { path: PathBuf, weakness: WeakKey },

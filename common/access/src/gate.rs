@@ -24,8 +24,8 @@ use crate::tls::{Identity, Peer};
 use crate::tokens::{KeyTokens, Scope, bearer};
 use crate::{Access, NotOwner, unix_seconds};
 
-/// How long to wait for an unknown token: a follower learns of a new one a heartbeat after the
-/// leader acknowledges it.
+/// How long to wait before rejecting an unknown token. A new token reaches a follower one heartbeat
+/// after the leader has acknowledged it.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Authenticates the requests of one server.
@@ -203,6 +203,8 @@ impl Gate {
 /// secret.
 fn find_stored_claims(accounts: &Accounts, token: &Token) -> Option<Result<Claims, AccessDenied>> {
     let hash = token.hash();
+    // A token contains the CA's fingerprint. If the CA has been replaced, the stored hash may be
+    // that of the token with an earlier fingerprint.
     let former_hashes = (accounts.former_authorities().iter())
         .map(|former| token.with_fingerprint(Fingerprint(*former)).hash());
     let former_hashes: Vec<_> = former_hashes.collect();

@@ -32,7 +32,8 @@ const AUTH_HEADER: &str = "convoy-auth";
 /// Marks a request that a follower should forward to the leader.
 pub const FORWARD_HEADER: &str = "convoy-forward";
 
-/// Sent to users after a rotation: the fingerprint of the only authority to trust from now on.
+/// Sent to users after the cluster's certificate authority has been replaced. Holds the fingerprint
+/// of the only authority to trust from now on.
 const AUTHORITY_HEADER: &str = "convoy-authority";
 
 /// Carries the server's proof.
@@ -41,5 +42,6 @@ const PROOF_HEADER: &str = "convoy-proof";
 /// Marks a rejection caused only by clock skew: the credentials will work once the clocks agree.
 const CLOCK_SKEW_HEADER: &str = "convoy-clocks-differ";
 
-/// Also the window in which a captured call can be replayed. Kerberos uses the same bound.
+/// The largest accepted difference between a proof's timestamp and the server's clock. This is also
+/// the window in which a captured call can be replayed. Kerberos uses the same bound.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);

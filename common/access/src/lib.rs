@@ -9,7 +9,7 @@
 //! **Invariant:** no secret is in a log or in `Debug`. The cluster key never leaves its process,
 //! and proofs are compared in constant time.
 //!
-//! **Absent:** cryptography of our own; rustls, rcgen, ring and BLAKE3 do it.
+//! **Absent:** this crate implements no cryptography itself; rustls, rcgen, ring and BLAKE3 do.
 
 mod access;
 #[cfg(feature = "grpc")]
@@ -40,7 +40,7 @@ pub use key::{ClusterKey, WeakKey};
 pub use owner::{NotOwner, check_owner, probe_owner_lookup};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
 
-/// Parsers of what the kernel says about users, exported for fuzzing.
+/// Parsers for the kernel's socket and user namespace data, exported for fuzzing.
 #[cfg(feature = "grpc")]
 pub mod parsers {
     pub use crate::owner::{maps_all_users, owner_in_reply};

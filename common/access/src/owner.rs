@@ -34,8 +34,8 @@ pub enum NotOwner {
     Unknown(String),
 }
 
-/// Checks that the other end of `stream` belongs to this process's user. Call it once for each
-/// connection, while its peer still waits for an answer.
+/// Checks that the other end of `stream` belongs to this process's user. Call it once per
+/// connection, before responding, while the peer's socket is still open.
 ///
 /// # Errors
 /// If it belongs to another user, is closed or is not on this machine.

@@ -1,4 +1,5 @@
-//! A client's token, which follows rotations of the certificate authority.
+//! A client's bearer token, shared by all its connections. A token contains the fingerprint of the
+//! cluster's certificate authority, so it has to be updated when that authority is replaced.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,8 @@ pub(crate) struct SharedToken(Arc<Mutex<TokenState>>);
 #[derive(Debug)]
 pub(crate) struct TokenState {
     pub(crate) token: Token,
-    /// The stamp that came with a worker's token; 0 at first.
+    /// Identifies the set of trusted authorities that a worker's token was issued for. It is 0
+    /// until the token is first replaced.
     pub(crate) trust_stamp: u64,
     /// Where the token is saved.
     pub(crate) file: Option<PathBuf>,
@@ -31,7 +33,8 @@ impl SharedToken {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Trusts only the given authority from now on, also in later processes if there is a file.
+    /// Updates the token to trust only the given authority. If the token is saved in a file,
+    /// rewrites that file so that later processes do the same.
     pub(crate) fn pin(&self, fingerprint: Fingerprint) {
         let mut state = self.lock();
         if state.token.fingerprint() == fingerprint {
@@ -41,7 +44,7 @@ impl SharedToken {
         let Some(path) = &state.file else { return };
         let text = state.token.expose();
         if let Err(error) = convoy_files::replace_private(path, |file| writeln!(file, "{text}")) {
-            tracing::warn!(%error, "the saved login still trusts the cluster's old authority");
+            tracing::warn!(%error, "cannot update the saved login, so it still trusts the cluster's old certificate authority");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Direct gRPC calls to an agent, at the address where it serves checkpoints.
+//! Direct gRPC calls to a node's agent, such as clock and bandwidth probes. They use the address on
+//! which the agent serves checkpoints.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Fetches a backup of the replicated state.
+//! Downloads a backup of the coordinators' replicated state from one coordinator.
 
 use std::time::Duration;
 

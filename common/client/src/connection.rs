@@ -25,9 +25,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// would waste the leader's work.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A vanished coordinator is detected after `PING_PERIOD + PING_TIMEOUT`. The configuration must
-/// keep that sum below the time that a new leader gives agents and workers to reconnect (twice its
-/// `silence_ms`). If the coordinator was merely slow, the session is reopened.
+/// A coordinator that has vanished is detected after `PING_PERIOD + PING_TIMEOUT`. That sum must
+/// stay below the time that a new leader gives agents and workers to reconnect, which is twice its
+/// configured `silence_ms`. If the coordinator was merely slow, the session is simply reopened.
 const PING_PERIOD: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 const PING_TIMEOUT: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 

@@ -144,8 +144,9 @@ impl CoordinatorsClient {
             let request = v1::TestWebhooksRequest {};
             Stub::new(connection).test_webhooks(request).await
         };
-        // The leader may wait for a receiver's timeout. A search for the leader would give up on
-        // it meanwhile and repeat the messages, so find it first.
+        // The call may be slow, since the leader may wait for a webhook to time out. The usual
+        // leader search would then abandon it and retry, sending the messages twice. So find the
+        // leader first, and call only that address.
         self.query_status(false, CALL_TIMEOUT).await?;
         let endpoints = self.caller.endpoints();
         let leader = endpoints.leader().map(|leader| endpoints.only(leader));

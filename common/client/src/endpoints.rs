@@ -45,7 +45,8 @@ struct DiscoveryState {
     unresponsive: Option<CoordinatorAddress>,
     /// The latest membership list from a leader.
     members: Vec<CoordinatorAddress>,
-    /// The highest cluster epoch seen.
+    /// The highest cluster epoch seen. The epoch increases when a cluster is recovered from a
+    /// backup.
     epoch: ClusterEpoch,
     /// The latest value from a leader (`slowdown` in the protocol); initially 0.
     timeout_multiplier: u32,
@@ -135,7 +136,8 @@ impl Endpoints {
         Self { fail_fast, ..self }
     }
 
-    /// The same settings with only `address`, so that a slow call to it is not abandoned.
+    /// The same settings with only `address`. With no other address to try, a slow call to it is
+    /// not abandoned.
     pub(crate) fn only(&self, address: CoordinatorAddress) -> Self {
         Self {
             list: Arc::new([address]),

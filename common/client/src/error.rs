@@ -133,9 +133,9 @@ impl ClientError {
     /// Sets `may_have_run` on the rejection of a retried command whose earlier attempt got no
     /// response.
     ///
-    /// The three codes below mean that the leader evaluated the command. It answers a retry as it
-    /// answered the first attempt, so that one was rejected too. Any other rejection, such as for a
-    /// full disk, says nothing about the first attempt.
+    /// The three codes below mean that the leader evaluated the command. The leader gives a retry
+    /// the same answer as the first attempt, so the first attempt was rejected too. Any other
+    /// rejection, such as for a full disk, says nothing about the first attempt.
     pub(crate) fn after_lost_attempt(mut self) -> Self {
         if let Self::Rejected {
             code, may_have_run, ..

@@ -118,7 +118,8 @@ impl EventReader {
         EventBatch {
             events,
             missed,
-            // Without progress, the caller would repeat the same request forever.
+            // Report no more events unless the cursor has moved, or the caller would repeat the
+            // same request forever.
             more: reply.more && self.cursor > old_cursor,
         }
     }

@@ -14,7 +14,8 @@ use crate::random::random_u64;
 use crate::session::{Reporter, Session};
 use crate::side::Side;
 
-/// Only a few directives arrive per second, and each supersedes earlier ones of its kind.
+/// The queue can be small: only a few directives (messages from the coordinator) arrive per second,
+/// and each supersedes earlier ones of its kind.
 const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// How long the coordinator may take to read the last reports.

@@ -9,15 +9,15 @@ use tonic::{Code, Response, Status};
 use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
-/// Each worker process writes one file. The limit ends a list that a faulty agent never would.
+/// Each worker process writes one file. The limit keeps a faulty agent from sending pages forever.
 const MAX_LOSS_FILES: usize = 1 << 20;
 
 impl JobsClient {
-    /// The job's loss files that `node` can read, by name; none if it has no folder of the job.
-    /// Nodes that share a folder list the same files.
+    /// Lists the job's loss files that `node` can read, sorted by name. The list is empty if the
+    /// node has no folder for the job. Nodes that share a folder list the same files.
     ///
     /// # Errors
-    /// If the leader can't be found, the node is unreachable, or either is of an older build.
+    /// If the leader can't be found, the node is unreachable, or either runs an older version.
     pub async fn list_loss_files(
         &self,
         job: &JobId,

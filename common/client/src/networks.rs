@@ -168,7 +168,7 @@ async fn open_download(
     let mut stub = connect(address, endpoints).await?;
     let sha256 = sha256.to_owned();
     let read = timeout(PART_TIMEOUT, stub.read(v1::NetworkWanted { sha256 })).await;
-    let read = read.map_err(|_| "it does not answer".to_owned())?;
+    let read = read.map_err(|_| "it did not respond in time".to_owned())?;
     let read = read.map_err(|status| status.message().to_owned())?;
     Ok(read.into_inner())
 }

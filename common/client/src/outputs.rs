@@ -12,7 +12,7 @@ impl JobsClient {
     /// The nodes that may have output files of the job.
     ///
     /// # Errors
-    /// If the leader can't be found, is of an older build, or does not know the job.
+    /// If the leader can't be found, runs an older version, or does not know the job.
     pub async fn find_outputs(&self, job: &JobId) -> Result<v1::OutputNodes, ClientError> {
         let request = v1::FindOutputsRequest {
             job_id: job.to_string(),
@@ -25,10 +25,11 @@ impl JobsClient {
         self.caller.query(operation, CALL_TIMEOUT, find).await
     }
 
-    /// Part of an output file on `node`, or a page of their list.
+    /// Reads a chunk of an output file on `node`, or a page of that node's file list, as `part`
+    /// specifies.
     ///
     /// # Errors
-    /// As [`Self::find_outputs`], and if the node is unreachable, is of an older build, or has no
+    /// As [`Self::find_outputs`], and if the node is unreachable, runs an older version, or has no
     /// such file.
     pub async fn read_outputs(
         &self,

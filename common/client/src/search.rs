@@ -137,8 +137,8 @@ impl LeaderSearch {
             RetryReason::Follower { leader } => {
                 self.has_follower = true;
                 self.electing = true;
-                // Ignore a redirect to itself: the coordinator is about to lead or confused, and is
-                // retried in its turn.
+                // Ignore a redirect to itself: the coordinator is either about to lead or out of
+                // date, and will be retried in the next round.
                 self.leader_hint = leader.filter(|leader| leader != address);
                 match &self.leader_hint {
                     Some(leader) => format!("it is a follower and reports {leader} as the leader"),

@@ -1,4 +1,4 @@
-//! Asks the leader for the stacks of a job's workers.
+//! Asks the leader for the stack traces of a job's workers, for `convoy stack`.
 
 use convoy_common::ids::JobId;
 use convoy_common::stacks::StackGroup;
@@ -9,19 +9,19 @@ use tonic::{Code, Status};
 use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
-/// The stacks of a job's live workers and their loaders.
+/// The stack traces of a job's live workers and their data loaders, grouped by identical stack.
 #[derive(Clone, Debug)]
 pub struct JobStacks {
     pub groups: Vec<StackGroup>,
-    /// The number of further groups, which don't fit into one message.
+    /// The number of groups that were left out because they don't fit in one message.
     pub omitted_groups: u64,
 }
 
 impl JobsClient {
-    /// Takes a few seconds if a worker doesn't answer.
+    /// Collects the stack traces. This takes a few seconds if a worker doesn't respond.
     ///
     /// # Errors
-    /// If there is no such job, or the leader can't be found or is of an older build.
+    /// If there is no such job, or the leader can't be found or runs an older version.
     pub async fn stacks(&self, job: &JobId) -> Result<JobStacks, ClientError> {
         let request = v1::StacksRequest {
             job_id: job.to_string(),

@@ -93,7 +93,7 @@ pub fn ensure_folder(folder: &Path) -> Result<(), FileError> {
     }
     match std::fs::create_dir(folder) {
         Ok(()) => Folder::open_parent(folder)?.sync(),
-        // Another process was faster.
+        // Another process created the folder in the meantime.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => Ok(()),
         Err(error) => Err(FileError::new(CREATE_FOLDER, folder, error)),
     }

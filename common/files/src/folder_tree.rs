@@ -1,5 +1,6 @@
-//! Measures and deletes folders that a job controls. The job may change them meanwhile, put links
-//! into them, nest them without end, or take away their owner's permissions.
+//! Measures and deletes folders that an untrusted job controls. These functions must be safe even
+//! if the job changes the folder concurrently, puts symlinks in it, nests subfolders without limit,
+//! or removes the owner's permissions.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -9,12 +10,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
-/// Far deeper than any cache, and within the stack of a thread.
+/// The recursion limit. It is far deeper than any real cache, and fits in a thread's stack.
 const MAX_DEPTH: u32 = 256;
 
 const OWNER_ACCESS: u32 = 0o700;
 
-/// What an inode counts as, so that a disk without free inodes is full.
+/// The minimum size that each file or folder counts as, so that many empty files can't use up the
+/// disk's inodes unnoticed.
 pub const INODE_BYTES: u64 = 4096;
 
 /// The disk space that a file takes. POSIX counts blocks of 512 bytes on every file system.
@@ -35,7 +37,7 @@ pub fn used_bytes(folder: &Path) -> Option<u64> {
     bytes
 }
 
-/// Deletes as much of `folder` as possible. No process of the job may be left.
+/// Deletes as much of `folder` as possible. All of the job's processes must have exited.
 ///
 /// # Errors
 /// If an entry remains.
@@ -43,7 +45,8 @@ pub fn remove(folder: &Path) -> io::Result<()> {
     loop {
         let mut has_moved = false;
         visit(folder, 0, &mut |path, entry, depth| match entry.is_dir() {
-            // The next pass reaches what is below.
+            // This subfolder is too deep to enter. Move it to the top, where the next pass can
+            // delete its contents.
             true if depth == MAX_DEPTH => {
                 has_moved = true;
                 fs::set_permissions(path, Permissions::from_mode(OWNER_ACCESS))?;
@@ -67,7 +70,7 @@ fn visit(
 ) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let handle = File::from(rustix::fs::open(folder, flags, Mode::empty())?);
-    // This path stays with the open folder, even if a link takes its name.
+    // This path keeps referring to the opened folder, even if the job replaces it with a symlink.
     let folder = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
     let mode = handle.metadata()?.mode();
     if mode & OWNER_ACCESS != OWNER_ACCESS {

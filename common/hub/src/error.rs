@@ -11,7 +11,7 @@ pub enum HubError {
     /// The file is not cached, and offline mode is on.
     #[error(
         "{address} is not in the local cache, and HF_HUB_OFFLINE is set: unset it, or give the \
-         path of a file"
+         path of a local file"
     )]
     Offline { address: String },
     /// The Hub did not respond, even after retries.

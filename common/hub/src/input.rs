@@ -1,4 +1,5 @@
-//! Pins and downloads a job's starting weights from the Hugging Face Hub.
+//! Downloads a job's starting weights from the Hugging Face Hub. The address is first pinned to a
+//! commit, so that all nodes get the same file even if the branch moves.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;

@@ -210,7 +210,7 @@ fn fall_back_to_cache<T>(cached: Option<T>, error: HubError) -> Result<T, HubErr
     let Some(cached) = cached else {
         return Err(error);
     };
-    tracing::warn!(%error, "using the cached commit");
+    tracing::warn!(%error, "cannot reach the Hugging Face Hub; using the cached commit");
     Ok(cached)
 }
 

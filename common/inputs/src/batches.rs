@@ -1,5 +1,5 @@
-//! Sends and receives an input's files in bounded batches. A batch holds many small files or a part
-//! of a large one.
+//! Sends and receives the files of a job's input (its code, weights or data) in batches of bounded
+//! size. A batch holds many small files or a part of a large one.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,7 +1,9 @@
-//! A *bundle* is a whole input as one stream of bytes, which a bucket stores as one object.
+//! Reads and writes *bundles*. A bundle is one of a job's inputs (its code, weights or data) packed
+//! into a single byte stream, so that a bucket can store it as one object.
 //!
-//! It has [`MAGIC`], the length of the file list as a little-endian `u64`, the list, and then each
-//! distinct content of the list's stored files, in their order.
+//! A bundle consists of [`MAGIC`], the length of the input's file list as a little-endian `u64`,
+//! the list, and then the contents of the list's stored files, in list order and without
+//! duplicates.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
@@ -17,7 +19,8 @@ use crate::{
 
 const MAGIC: &[u8] = b"convoy input bundle 1\n";
 
-/// Reads an input of a store as a bundle. Fails before the last byte of a damaged file.
+/// Reads an input from a store as a bundle. If a file is damaged, reading fails before that file's
+/// last byte is returned.
 pub struct BundleReader {
     store: Store,
     /// The length of the whole bundle.
@@ -47,7 +50,7 @@ fn stored_contents(list: &FileList) -> Vec<ContentId> {
 }
 
 impl BundleReader {
-    /// `None` unless the store has the whole input of `claim`.
+    /// Returns `None` unless the store has all files of the input that `claim` reserves.
     ///
     /// # Errors
     /// If its list can't be read.
@@ -113,10 +116,11 @@ impl Read for BundleReader {
 }
 
 impl Claim {
-    /// Stores the claimed input from a bundle. `name` is that of the bundle, for errors.
+    /// Unpacks a bundle into the store, as the input that this claim reserves. `name` identifies
+    /// the bundle in errors.
     ///
     /// # Errors
-    /// If the bundle is cut off, damaged or of another input, or the input does not fit.
+    /// If the bundle is truncated, damaged or for another input, or the input does not fit.
     pub fn import_bundle(
         &self,
         name: &Path,
@@ -152,7 +156,7 @@ fn read_list(bundle: &mut dyn Read) -> io::Result<Vec<u8>> {
     bundle.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
     if magic != MAGIC || length > MAX_LIST_BYTES {
-        return Err(io::Error::other("it is not an input bundle of version 1"));
+        return Err(io::Error::other("it is not a version 1 input bundle"));
     }
     let mut list = Vec::new();
     if bundle.take(length).read_to_end(&mut list)? as u64 != length {

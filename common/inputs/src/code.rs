@@ -1,8 +1,10 @@
-//! The code of a job with a Python script: the script's folder or project, without what is ignored
-//! or secret.
+//! Collects the code of a job with a Python script, and copies it into the input store. The code is
+//! the script's folder or project, without ignored files and files that contain secrets. The job
+//! *pins* this code: it records the hash of every file, so that all nodes run the same version.
 //!
-//! In its [`FileList`], names are relative to that folder, and the base is the folder itself. A
-//! script in a subfolder is the only root, since nodes may resolve the spec's paths differently.
+//! In the code's [`FileList`], names are relative to that folder, and the base is the folder
+//! itself. If the script is in a subfolder, its path is recorded as the list's only root, since
+//! nodes may resolve the spec's paths differently.
 
 mod digest;
 mod location;
@@ -30,12 +32,13 @@ use rules::{IgnoreRules, RuleSet, Verdict};
 use secrets::SecretSearch;
 pub use staging::{StagedCode, write_code_file};
 
-/// The code is held in memory while it is pinned, and each node makes a copy of each version.
+/// Limited because the code is held in memory while it is hashed and stored, and each node makes a
+/// copy of each version.
 pub const MAX_CODE_BYTES: u64 = 200_000_000;
-/// Files and folders: more than large repositories have, and few enough to refuse a data set at
-/// once.
+/// The limit on files and folders. It is more than large repositories have, but low enough to
+/// reject a dataset in the code's folder quickly.
 const MAX_CODE_ENTRIES: usize = 10_000;
-/// Entries named in the error about a limit.
+/// How many of the largest entries are named when a limit is exceeded.
 const MAX_LARGEST: usize = 3;
 
 /// The files that make up a job's code.
@@ -46,11 +49,12 @@ pub struct CodeFiles {
     script: PathBuf,
     /// Relative names, with the length of a file or `None` for a folder.
     entries: BTreeMap<PathBuf, Option<u64>>,
-    /// Entries that a `.convoyignore` includes, whatever they hold.
+    /// Entries that a `.convoyignore` explicitly includes, even if they contain secrets.
     requested: BTreeSet<PathBuf>,
     /// Entries that are left out because they may hold secrets.
     secrets: BTreeSet<PathBuf>,
-    /// Python files with a secret of the job. They stay, as the job can't run without them.
+    /// Python files that contain one of the job's secrets. They are included anyway, as the job
+    /// can't run without them.
     exposed: BTreeSet<PathBuf>,
     /// Files that are pinned with the code, and do not come from its folder.
     generated: BTreeMap<PathBuf, Vec<u8>>,
@@ -68,9 +72,9 @@ impl CodeFiles {
         Self::list(spec, excluded, RuleSet::Current)
     }
 
-    /// Copies the code `id` into `store` again, if an earlier release pinned it and the folder is
-    /// unchanged. That release left out less, so [`Self::find`] would give another list. Stores
-    /// nothing unless the list is exactly `id`.
+    /// Copies the code `id` into `store` again, if an earlier release of Convoy pinned it and the
+    /// folder is unchanged. That release excluded fewer files, so [`Self::find`] would give a
+    /// different list. Stores nothing unless the list's id is exactly `id`.
     ///
     /// # Errors
     /// As [`Self::find`] and [`Self::import`].
@@ -116,7 +120,8 @@ impl CodeFiles {
         if let Some(WeightsSource::File(weights)) = &spec.model.init {
             others.push(weights.clone());
         }
-        // Without a script, any name shows whether an outer repository ignores the whole folder.
+        // The script's path is used to test whether an enclosing git repository ignores the whole
+        // folder. A command job has no script, so any name will do.
         let outermost = code
             .folder
             .join(name.iter().next().unwrap_or("command".as_ref()));
@@ -131,7 +136,7 @@ impl CodeFiles {
         Ok(code)
     }
 
-    /// Has no links in its path.
+    /// The code's folder, with symlinks resolved.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
@@ -143,7 +148,7 @@ impl CodeFiles {
         name.as_os_str().is_empty() || self.entries.contains_key(name)
     }
 
-    /// Replaces any file of that name.
+    /// Adds a file that does not come from the folder, replacing any file of that name.
     pub fn add_generated(&mut self, name: &str, content: Vec<u8>) {
         self.entries.insert(name.into(), Some(content.len() as u64));
         self.generated.insert(name.into(), content);
@@ -179,8 +184,8 @@ impl CodeFiles {
         (count, lengths.fold(0, u64::saturating_add))
     }
 
-    /// Copies the files into `store`. Each is read only once, so that one that is being written,
-    /// such as a log, does no harm.
+    /// Copies the files into `store`. Each file is read only once, so its hash matches the stored
+    /// copy even if it is being written, as a log may be.
     ///
     /// # Errors
     /// If a file can't be read, or they don't fit.
@@ -270,7 +275,8 @@ impl CodeFiles {
         Ok(())
     }
 
-    /// Reads the files, so call it only once they are known to be within the limits.
+    /// Removes the files that contain secrets. This reads every file, so call it only once they are
+    /// known to be within the limits.
     fn leave_out_secrets(&mut self, search: &SecretSearch, script: &Path) {
         for name in Vec::from_iter(self.file_names().cloned()) {
             let path = self.folder.join(&name);
@@ -285,8 +291,8 @@ impl CodeFiles {
         }
     }
 
-    /// Names the top-level entries that count most towards `limit`. `measure` gives what an entry
-    /// of a length counts, and `show` formats such an amount.
+    /// Builds the error that names the top-level entries that count most towards `limit`. `measure`
+    /// converts an entry's length into its share of the limit, and `show` formats such an amount.
     fn limit_error(
         &self,
         measure: fn(u64) -> u64,

@@ -1,4 +1,5 @@
-//! The input store: networks, code, starting weights and data, addressed by their content.
+//! The input store: a content-addressed cache of the files that jobs need (their networks, code,
+//! starting weights and data).
 //!
 //! An input is a [`FileList`]: the name, length and digest of every file that a job reads. The
 //! digest of the list is the input's id. The files are either in a [`Store`] or read in place, and
@@ -7,7 +8,7 @@
 //! **Invariant:** an object appears under its final name only after it is complete, synced and
 //! recorded in a [`Claim`], the reservation that ties it to an input.
 //!
-//! **Absent:** sockets, runtimes, data formats.
+//! **Absent:** this crate uses no sockets or async runtime, and knows no data formats.
 
 mod batches;
 mod bundle;

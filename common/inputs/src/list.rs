@@ -1,4 +1,5 @@
-//! The list of an input's files, kept in memory as the bytes that are stored and sent.
+//! The list of the files in one of a job's inputs (its code, weights or data), with their lengths
+//! and hashes. It is kept in memory in the same serialized form in which it is stored and sent.
 //!
 //! The format is little-endian, and names are prefixed with a `u16` length:
 //!

@@ -79,8 +79,8 @@ impl From<AccessDenied> for Status {
     fn from(denied: AccessDenied) -> Self {
         let code = match denied {
             AccessDenied::NotCaughtUp => Code::Unavailable,
-            // An agent that has had a session keeps retrying after `Unauthenticated`, so a final
-            // denial needs a different code.
+            // An agent that has connected before keeps retrying after `Unauthenticated`, so a
+            // permanent denial needs a different code.
             AccessDenied::Forbidden { .. }
             | AccessDenied::NotOwner(_)
             | AccessDenied::RevokedNode(_) => Code::PermissionDenied,

@@ -153,7 +153,7 @@ fn attach_proof<B>(key: &ClusterKey, request: &mut Request<B>) -> Result<CallPro
     let nonce = Nonce::fresh().map_err(|error| internal_error(&error))?;
     let (token, proof) = token::sign_call(key, request.uri().path(), unix_seconds(), nonce);
     let mut value = HeaderValue::try_from(token).map_err(|error| internal_error(&error))?;
-    // Kept out of the transport's own logs.
+    // This keeps the value out of the transport's own logs.
     value.set_sensitive(true);
     request.headers_mut().insert(AUTH_HEADER, value);
     Ok(proof)
@@ -179,7 +179,7 @@ fn verify_response<R: Default>(
         return response;
     }
     Status::unauthenticated(
-        "the server answered without a proof of the cluster key: it runs without --cluster-key, \
+        "the server answered without a proof of the cluster key: it is running without --cluster-key, \
          or is not part of this cluster",
     )
     .into_http()

@@ -10,8 +10,8 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-/// The frames of a unary call: a message and its trailers. To keep such calls cheap, the
-/// interruption is not polled for this many frames, as long as they are ready at once.
+/// The number of frames in a unary call: a message and its trailers. To keep such calls cheap, the
+/// interruption is not polled for the first frames of a body, as long as each is ready immediately.
 const UNARY_FRAMES: u8 = 2;
 
 /// How a body ends when it is interrupted.

@@ -130,7 +130,8 @@ impl Gate {
     }
 }
 
-/// The fingerprint of a coordinator's authority, if that has fully replaced another one.
+/// On a coordinator whose certificate authority has finished replacing an earlier one, returns the
+/// new fingerprint. Clients use it to update their tokens.
 fn rotated_authority(gate: &Gate) -> Option<HeaderValue> {
     let authority = gate.access().identity()?.authority()?;
     let fingerprint = authority.is_rotated().then(|| authority.fingerprint())?;

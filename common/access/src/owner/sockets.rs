@@ -1,4 +1,5 @@
-//! Looks up one TCP socket of this network namespace in the kernel's tables.
+//! Looks up a TCP socket in the kernel's tables, to find the Unix user who owns the client's end of
+//! a loopback connection. Only sockets in this process's network namespace can be found.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -50,8 +51,9 @@ pub(super) struct SocketEntry {
 }
 
 impl SocketEntry {
-    /// Fails for a closed socket, which the kernel may report as root's, and for the listener that
-    /// it reports in place of a connection that is gone.
+    /// Returns the uid of the socket's owner. Fails unless the socket is open and connected: the
+    /// kernel may report a closed socket as root's, and reports the listening socket in place of a
+    /// connection that is gone.
     pub(super) fn owner(&self) -> io::Result<u32> {
         if self.inode == 0 || !CONNECTED_STATES.contains(&self.state) {
             return Err(io::Error::other("the client's socket is closed"));
@@ -60,7 +62,8 @@ impl SocketEntry {
     }
 }
 
-/// Takes constant time, but some kernels lack the module, and some containers forbid the call.
+/// Asks the kernel for one socket. This takes constant time, but some kernels lack the `sock_diag`
+/// module, and some containers forbid the call.
 pub(super) fn query_netlink(addresses: SocketAddresses) -> io::Result<SocketEntry> {
     let kernel = socket_with(
         AddressFamily::NETLINK,
@@ -70,12 +73,12 @@ pub(super) fn query_netlink(addresses: SocketAddresses) -> io::Result<SocketEntr
     )?;
     send(&kernel, &encode_request(addresses), SendFlags::empty())?;
     let mut reply = [0; MAX_REPLY_BYTES];
-    // The kernel has replied when `send` returns.
+    // The reply is already queued when `send` returns, so there is no need to block.
     let (length, _) = recv(&kernel, &mut reply[..], RecvFlags::DONTWAIT)?;
     decode_reply(&reply[..length]).ok_or_else(not_found)
 }
 
-/// Reads the list of all sockets.
+/// Searches the list of all sockets in `/proc`. This is the slower fallback for `query_netlink`.
 pub(super) fn search_proc(addresses: SocketAddresses) -> io::Result<SocketEntry> {
     let mut entries = procfs::net::tcp().map_err(io::Error::other)?;
     // The second list is missing without IPv6.
@@ -100,16 +103,16 @@ fn encode_request(SocketAddresses { local, remote }: SocketAddresses) -> Vec<u8>
     request.extend(REQUEST_BYTES.to_ne_bytes());
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend(NLM_F_REQUEST.to_ne_bytes());
-    // No sequence number and no sender.
+    // The sequence number and the sender's port id are both zero.
     request.extend([0; 8]);
     request.extend([family.as_raw() as u8, IPPROTO_TCP, 0, 0]);
-    // All states.
+    // Match sockets in any state.
     request.extend([0xff; 4]);
     request.extend(local.port().to_be_bytes());
     request.extend(remote.port().to_be_bytes());
     request.extend(padded_octets(local.ip()));
     request.extend(padded_octets(remote.ip()));
-    // Any interface, and no cookie.
+    // Match any interface, and pass no socket cookie.
     request.extend([0; 4]);
     request.extend([0xff; 8]);
     request

@@ -73,8 +73,8 @@ impl Peer {
 pub struct AcceptedConnection {
     transport: Box<dyn Transport>,
     peer: Peer,
-    /// Completes when an authority is retired. The connection is then closed, since that authority
-    /// may have authenticated it or one of its open calls. `None` without TLS.
+    /// Completes when a certificate authority stops being trusted. The connection is then closed,
+    /// since that authority may have authenticated it or one of its open calls. `None` without TLS.
     retirement: Option<Fuse<BoxFuture<'static, ()>>>,
 }
 
@@ -133,7 +133,7 @@ impl Acceptor {
             .filter_map(future::ready)
     }
 
-    /// None if the handshake fails or takes too long.
+    /// Returns `None` if the handshake fails or takes too long.
     pub async fn accept(&self, socket: TcpStream) -> Option<AcceptedConnection> {
         let address = socket.peer_addr().ok();
         let mut owner_check = None;

@@ -1,4 +1,5 @@
-//! The certificate authority, which every coordinator holds: it signs certificates and tokens.
+//! The cluster's certificate authority, which signs certificates and tokens. Every coordinator
+//! holds its key. Replacing the authority with a new one is called a *rotation*.
 
 mod rotation;
 
@@ -26,7 +27,7 @@ use crate::bearer::{Fingerprint, Token, TokenKind};
 use crate::gate::{Audience, Claims};
 use crate::unix_seconds;
 
-/// Twenty years, as in Docker Swarm.
+/// The authority's certificate is valid for twenty years, as in Docker Swarm.
 const LIFETIME_S: u64 = 7_300 * 86_400;
 
 /// Certificates are backdated by this much, for hosts whose clocks are behind.
@@ -46,8 +47,9 @@ pub struct Authority {
     issuer: Arc<Issuer<'static, KeyPair>>,
     root: Root,
     certificate_pem: Arc<str>,
-    /// For each earlier authority, newest first: the certificate that it issued to its successor,
-    /// and its own. In PEM.
+    /// Two PEM certificates per earlier authority, newest first: the one with which it signed its
+    /// successor, and its own. They let clients that still trust an earlier authority verify this
+    /// one.
     cross_certificates: Arc<[Arc<str>]>,
     /// During a rotation, the other authority. It is trusted, but does not sign.
     partner: Option<Arc<Self>>,
@@ -258,7 +260,8 @@ impl Authority {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
-        // Agents present no cross-certificates.
+        // Choose the authority whose fingerprint the token names. A token for agents must name the
+        // current signer, because agents present no cross-certificates that lead to an older one.
         let pinned = match claims.audience {
             Audience::All => self.oldest_trusted(),
             Audience::Agents => self,

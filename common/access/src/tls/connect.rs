@@ -111,7 +111,7 @@ impl Credentials {
         }
     }
 
-    /// What these credentials are up to date with; see [`Identity::trust_stamp`].
+    /// Identifies the authorities that these credentials trust; see [`Identity::trust_stamp`].
     #[must_use]
     pub fn trust_stamp(&self) -> Option<u64> {
         self.trust.as_ref().map(TrustSource::stamp)

@@ -18,7 +18,7 @@ use super::authority::CERTIFICATE_START;
 use super::{Authority, Identity};
 use crate::bearer::Fingerprint;
 
-/// For `curl --cacert` and browsers.
+/// The file that `curl --cacert` and browsers need to verify the cluster.
 pub const AUTHORITY_FILE: &str = "authority.pem";
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 pub(super) const NODE_FILE: &str = "node.pem";
@@ -80,8 +80,9 @@ pub fn fingerprint_in(folder: &Path) -> Option<Fingerprint> {
     coordinator.or_else(|_| node()).ok()
 }
 
-/// Records the current authority of `folder`, before its credentials may be replaced by those of a
-/// successor. The host's original join line then still identifies its cluster.
+/// Records the current authority of `folder`, before a rotation may replace it. The host's original
+/// `convoy join` command, whose token names that authority, is then still recognised as being for
+/// this cluster.
 ///
 /// # Errors
 /// If writing fails.

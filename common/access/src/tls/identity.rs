@@ -162,8 +162,9 @@ impl Identity {
         })
     }
 
-    /// Equal on hosts that have the same issuer and trust the same authorities, that is, on hosts
-    /// that have completed the same step of a rotation.
+    /// A hash of the trusted authorities. It is equal on hosts that have the same issuer and trust
+    /// the same authorities, and so shows whether they have completed the same step of a rotation
+    /// (the replacement of the authority).
     #[must_use]
     pub fn trust_stamp(&self) -> u64 {
         let fingerprints: Vec<_> = self.trusted().iter().map(|trusted| trusted.0.0).collect();

@@ -1,5 +1,6 @@
-//! Which certificate authorities a client trusts. They are looked up at each handshake, since a
-//! rotation changes them.
+//! Determines which certificate authorities a TLS client trusts, from its token or its own
+//! certificate. They are looked up at each handshake, since the cluster's authority can be replaced
+//! while the client runs.
 
 use super::Identity;
 use crate::bearer::Fingerprint;
@@ -27,6 +28,7 @@ impl TrustSource {
         }
     }
 
+    /// A value that changes whenever the trusted authorities do.
     pub(super) fn stamp(&self) -> u64 {
         match self {
             Self::Token(shared) => shared.lock().trust_stamp,

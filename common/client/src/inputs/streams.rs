@@ -1,4 +1,5 @@
-//! Bridges gRPC streams and the threads that do disk I/O, on both ends of an input transfer.
+//! Moves data between gRPC streams and the threads that do disk I/O, on both ends of the transfer
+//! of a job's input (its code, weights or data) to or from a node.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! A hash of the files that decide what a script computes, without its logs and results.
+//! Hashes only those files of a job's code that determine what its script computes. Logs and
+//! results in the same folder don't affect the hash.
 
 use std::path::Path;
 
@@ -16,8 +17,8 @@ const PACKAGE_FILE_WORDS: [&str; 6] = [
 ];
 
 impl CodeFiles {
-    /// A hash of the names and contents of the Python and YAML files, and of those that list the
-    /// job's packages, wherever the folder lies.
+    /// Hashes the names and contents of the Python and YAML files, and of the files that list the
+    /// job's packages. The result does not depend on where the folder is.
     ///
     /// # Errors
     /// If one can't be read.

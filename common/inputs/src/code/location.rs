@@ -1,4 +1,4 @@
-//! Finds the folder and the script of a job's code.
+//! Finds the folder that is uploaded as a job's code, and the script's path within it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ pub(super) struct Script {
     pub(super) bytes: u64,
 }
 
-/// The folder of a job's code, and its script unless the job is a command.
+/// Returns the folder of a job's code, and its script. A job that runs a plain command has no
+/// script.
 pub(super) fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), InputError> {
     if let Some(command) = &spec.command {
         return Ok((real_path(&command.folder.join("."))?, None));
@@ -32,7 +33,7 @@ pub(super) fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), I
     Ok((folder, Some(script)))
 }
 
-/// The path of the script below `folder`, which has no links.
+/// Returns the script's path relative to `folder`, whose symlinks must already be resolved.
 fn script_name(python: &PythonSpec, folder: &Path) -> Result<PathBuf, InputError> {
     let own_folder = real_path(&python.script.with_file_name("."))?;
     let Ok(subfolder) = own_folder.strip_prefix(folder) else {

@@ -1,4 +1,5 @@
-//! Decides which entries of a script's folder are not code.
+//! Decides which files in a script's folder are left out when the folder is uploaded as a job's
+//! code. The rules come from built-in lists, git's ignore files and `.convoyignore` files.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -11,27 +12,28 @@ use super::secrets::CREDENTIAL_PATTERNS;
 const OWN_FILE: &str = ".convoyignore";
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
-/// Names that no pattern brings back.
+/// Names that are always left out. No `!` pattern can include them.
 const ALWAYS_IGNORED: [&str; 4] = [".git", "__pycache__", ".convoy", ".inputs"];
 
-/// A folder with one of these is a virtual environment, a conda environment, a tool's cache, or the
-/// folder of any job's checkpoints, logs or TensorBoard files.
+/// A folder that contains one of these is left out. It is a virtual environment, a conda
+/// environment, a tool's cache, or holds some job's checkpoints, logs or TensorBoard files.
 const FOLDER_MARKERS: [&str; 4] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "convoy-owner"];
 
-/// Fetched models and logs. A pattern with `!` brings them back.
+/// Downloaded models and logs, which are left out unless a `!` pattern includes them.
 const OUTPUT_PATTERNS: [&str; 3] = ["*.safetensors", "*.log", "*.out"];
 
-/// All the credentials that [`RuleSet::Former`] knows.
+/// The credential patterns of [`RuleSet::Former`].
 const FORMER_CREDENTIAL_PATTERNS: [&str; 5] = ["*.key", "*.token", "*.pem", ".credentials", ".env"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RuleSet {
     Current,
-    /// The rules of the first release with scripts, which are needed to restore what it pinned.
+    /// The rules of the first release that supported scripts. They are needed to reproduce the file
+    /// lists of jobs that it submitted.
     Former,
 }
 
-/// What the name of a file or folder says about it.
+/// How a file or folder is treated, judging by its path alone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Ignored,
@@ -49,7 +51,8 @@ pub(super) struct IgnoreRules {
     patterns: Vec<Rc<Gitignore>>,
     /// Only a `.convoyignore` overrides these.
     credentials: Option<Rc<Gitignore>>,
-    /// Real paths. They include the folders that were entered, so that links can't form a loop.
+    /// Paths to leave out, with symlinks resolved. They include the folders that were already
+    /// entered, so that symlinks can't form a loop.
     excluded: Vec<PathBuf>,
 }
 
@@ -60,8 +63,9 @@ struct PatternFile {
 }
 
 impl IgnoreRules {
-    /// The rules that reach the folder of `script` from outside. Within a git repository, they
-    /// include git's own files and those of the parent folders.
+    /// Returns the rules that the folder of `script` inherits from outside. Within a git
+    /// repository, they include git's global and per-repository exclude files, and the ignore files
+    /// of the parent folders.
     pub(super) fn for_script(script: &Path, excluded: &[PathBuf], rule_set: RuleSet) -> Self {
         let root = Path::new("/");
         let mut rules = Self {
@@ -97,8 +101,9 @@ impl IgnoreRules {
         if inherited.verdict(script, false) != Verdict::Ignored {
             return inherited;
         }
-        // A pattern that ignores the script itself, such as `scratch/*`, says nothing about its
-        // code. The others still name data and secrets.
+        // The inherited rules ignore the script itself, as `scratch/*` would. Such patterns would
+        // exclude all of the code, so drop them. Keep the others, which may still match data and
+        // secrets.
         if rule_set == RuleSet::Current {
             let remaining = files.iter().filter_map(|file| file.read_sparing(script));
             rules.patterns.extend(remaining);
@@ -142,7 +147,8 @@ impl IgnoreRules {
         Verdict::Code
     }
 
-    /// A link also counts by its target and that one's folder, as in `.aws/credentials`.
+    /// Whether the path has the name of a credentials file. A symlink is also judged by its target
+    /// and by the target's folder, as for `.aws/credentials`.
     fn names_credentials(&self, path: &Path, real: &Path, is_folder: bool) -> bool {
         let Some(credentials) = &self.credentials else {
             return false;
@@ -180,14 +186,16 @@ impl PatternFile {
     }
 }
 
-/// Whoever writes `!*.json` or `!*.toml` does not think of the credentials and specs among these.
+/// Whether a `!` pattern is specific enough to include a file with secrets: it must have no
+/// wildcard, or be one of the credential patterns. A user who writes `!*.json` probably does not
+/// mean to upload the credentials among those files.
 fn may_include_secrets(line: &str) -> bool {
     let pattern = line.trim_start_matches('!');
     let mut credentials = CREDENTIAL_PATTERNS.split_whitespace();
     !pattern.contains(['*', '?', '[']) || credentials.any(|known| known == pattern)
 }
 
-/// The later file overrides the earlier.
+/// The ignore files that `folder` may have. The later file overrides the earlier.
 fn files_in(folder: &Path) -> [PatternFile; 2] {
     [".gitignore", OWN_FILE].map(|name| PatternFile {
         folder: folder.to_owned(),

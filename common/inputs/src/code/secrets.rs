@@ -1,7 +1,9 @@
-//! Recognises files with secrets, which are not code: everyone who sees a job can read its code.
+//! Recognises files that contain secrets, so that they are not uploaded with a job's code. Everyone
+//! who can see a job can read its code.
 //!
-//! Specs are recognised by their text and not by parsing, so that a copy under another name, an
-//! editor's backup and a draft with a syntax error count too.
+//! A job spec can hold secrets too. Specs are recognised by searching their text rather than by
+//! parsing it, so that renamed copies, editor backups and drafts with syntax errors are found as
+//! well.
 
 use std::path::Path;
 
@@ -24,20 +26,22 @@ pub(super) const CREDENTIAL_PATTERNS: &str = "
 
 /// Ends the first line of a private key in PEM, also within the JSON of a service account.
 const PRIVATE_KEY_MARKER: &str = "PRIVATE KEY-----";
-/// A shorter value may be an ordinary word, which many files contain.
+/// Shorter values are not searched for: they may be ordinary words, which many files contain.
 const MIN_SECRET_BYTES: usize = 16;
 const QUOTES: [char; 2] = ['"', '\''];
 const PADDING: [char; 4] = ['"', '\'', ' ', '\t'];
 
 /// Searches the contents of files for the secrets of one job, and of other specs.
 pub(super) struct SecretSearch {
-    /// The job's signed addresses, and the values of its variables with names such as `HF_TOKEN`.
+    /// The job's signed URLs, and the values of its `[env]` variables with names such as
+    /// `HF_TOKEN`.
     values: Vec<String>,
 }
 
 impl SecretSearch {
     pub(super) fn new(spec: &JobSpec) -> Self {
         let json = spec.to_json().unwrap_or_default();
+        // A value counts as secret if redaction would hide it from other users.
         let shown = redacted_spec(&json);
         let is_hidden = |value: &str| shown.as_ref().is_some_and(|shown| !shown.contains(value));
         let variables = spec.env.values().map(String::as_str);
@@ -72,7 +76,7 @@ impl SecretSearch {
     }
 }
 
-/// Whether `text` is a spec with `[env]` or a signed address, or just the `[env]` of one.
+/// Whether `text` is a spec with `[env]` or a signed URL, or just the `[env]` section of a spec.
 fn is_spec_with_secrets(text: &str) -> bool {
     let spec_keys = ["global_batch", "checkpoints", "script"];
     let is_spec = spec_keys.iter().filter(|key| has_key(text, key)).count() >= 2;

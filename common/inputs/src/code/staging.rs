@@ -1,6 +1,8 @@
-//! Makes the folder from which workers import a job's pinned code.
+//! Creates the folder from which workers import a job's code. The folder holds the *pinned* files,
+//! which are the exact versions recorded for the job, taken from the node's input store.
 //!
-//! Its files are copies: scripts resolve `__file__`, which would follow a link into the store.
+//! The files are copied rather than symlinked, because scripts resolve `__file__`, which would
+//! follow a link into the store.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -15,9 +17,9 @@ use super::rules::is_always_ignored;
 use super::{MAX_CODE_BYTES, is_module};
 use crate::{Claim, FileList, InputError, PinnedFiles, Progress, parallel_map};
 
-/// Files written at once, since each waits for the disk.
+/// The number of files written concurrently, since each write waits for the disk.
 const THREADS: usize = 16;
-/// Lists of pinned files have no permissions, so programs are recognised by their first bytes.
+/// File lists don't record permissions, so executables are recognised by their first bytes.
 const PROGRAM_SIGNATURES: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
 /// The copy of a job's code on this machine.
@@ -34,14 +36,14 @@ impl StagedCode {
         let name = Path::new(python.script.file_name().unwrap_or_default());
         let name = self.script_in_subfolder.as_deref().unwrap_or(name);
         python.script = self.folder.join(name);
-        // Older workers don't know this key, so it is not added.
+        // Update `project` only if the spec has it, since older workers would not know this key.
         if let Some(project) = &mut python.project {
             project.clone_from(&self.folder);
         }
     }
 
-    /// Has the digest, a space, the name and a NUL for each pinned file. The folder itself also has
-    /// what scripts wrote there.
+    /// The path of a file that lists the pinned files, each as its digest, a space, its name and a
+    /// NUL. It tells them apart from files that scripts have written into the folder.
     #[must_use]
     pub fn list_file(&self) -> PathBuf {
         self.folder.with_extension("list")
@@ -71,8 +73,9 @@ impl StagedCode {
 }
 
 impl Claim {
-    /// Writes or repairs the copy of the code `files`. What else the `original` folder holds on
-    /// this machine appears there as links, so that a script finds its ignored data by `__file__`.
+    /// Writes or repairs the copy of the code `files`. If the `original` folder exists on this
+    /// machine, its other entries are symlinked into the copy, so that a script can still find
+    /// ignored data files relative to `__file__`.
     ///
     /// # Errors
     /// If a name leaves the folder, or the store can't be read or written.
@@ -160,7 +163,8 @@ fn write_if_different(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Scripts compare times to find stale caches, which must not look as new as the staging.
+/// Gives the copy the original's modification time, if their contents match. Scripts compare these
+/// times to detect stale caches, so a copied file must not look newly modified.
 fn copy_modification_time(original: &Path, copy: &Path, pinned: &[u8]) -> std::io::Result<()> {
     let metadata = original.metadata()?;
     let has_same_size = metadata.is_file() && metadata.len() == pinned.len() as u64;

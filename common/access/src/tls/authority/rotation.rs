@@ -1,4 +1,6 @@
-//! The keys of a rotation, in which an authority is replaced by a successor. The design is in
+//! Manages the keys during a *rotation*, in which the cluster's certificate authority is replaced
+//! by a successor. The old authority signs the new one's key (a cross-certificate), so that clients
+//! that trust only the old one can still connect. The design is in
 //! `deploy/decisions/0024-rotating-the-authority.md`.
 
 use std::sync::Arc;
@@ -8,8 +10,8 @@ use rcgen::{BasicConstraints, IsCa};
 
 use super::{Authority, ca_parameters};
 
-/// A client that missed more rotations needs a new token. webpki follows at most six intermediate
-/// certificates.
+/// A client that has missed more rotations than this needs a new token. The limit comes from
+/// webpki, which follows at most six intermediate certificates.
 const MAX_MISSED_ROTATIONS: usize = 5;
 
 impl Authority {
@@ -21,7 +23,8 @@ impl Authority {
     pub fn generate_successor(&self) -> Result<Self, rcgen::Error> {
         let successor = Self::generate()?;
         let mut parameters = ca_parameters(successor.issuer.key());
-        // Later cross-certificates lie below this one in a chain.
+        // Don't limit the path length: the cross-certificates of later rotations will follow this
+        // one in a chain.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.use_authority_key_identifier_extension = true;
         let cross_certificate = parameters.signed_by(successor.issuer.key(), &self.issuer)?;
@@ -37,7 +40,8 @@ impl Authority {
         })
     }
 
-    /// The keys that a coordinator has in this step of `rotation`; `None` if one is missing here.
+    /// Returns the signer and partner that a coordinator must use in the current step of
+    /// `rotation`, or `None` if this value lacks one of those keys.
     #[must_use]
     pub fn for_step(&self, rotation: Rotation) -> Option<Self> {
         let find = |wanted| self.trusted().find(|own| own.fingerprint().0 == wanted);
@@ -51,8 +55,8 @@ impl Authority {
         self.partner.is_none() && !self.cross_certificates.is_empty()
     }
 
-    /// The authority for clients to pin: during a rotation, only the old one vouches for all
-    /// coordinators, whichever step they are in.
+    /// The authority whose fingerprint clients should trust. During a rotation that is the old one,
+    /// since only it can verify every coordinator, whichever step each has reached.
     pub(super) fn oldest_trusted(&self) -> &Self {
         let is_predecessor =
             |other: &&Self| self.cross_certificates.contains(&other.certificate_pem);
