@@ -75,5 +75,5 @@ async fn malformed_response_is_quoted_in_the_error() {
         .await
         .unwrap();
     let message = error_message(group.run_turn(&json!({}), TIMEOUT).await);
-    assert!(message.contains("answered \"nonsense\""), "{message}");
+    assert!(message.contains("invalid reply: \"nonsense\""), "{message}");
 }
