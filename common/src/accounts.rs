@@ -1,9 +1,10 @@
 //! Users, join tokens and revocations: the part of the replicated state used for authentication.
+//! It also tracks a *rotation*, which replaces the cluster's certificate authority.
 //!
 //! **Invariant:** only hashes of tokens are stored. Expiry is recorded here but checked by callers,
 //! which have a clock.
 //!
-//! **Boundary:** names of fields and variants are stored in the Raft log.
+//! **Boundary:** field and variant names are stored in the Raft log, so they must not change.
 
 mod rotation;
 
@@ -17,13 +18,14 @@ use crate::inputs::Digest;
 
 pub use rotation::{Rotation, RotationStep};
 
-/// Includes revoked users. Bounded because every user request scans the list.
+/// The user limit, which includes revoked users. It exists because every user request scans the
+/// list.
 pub const MAX_USERS: usize = 4_096;
 
-/// At the limit, the token that expires first is dropped.
+/// The limit on join tokens. When it is reached, the token that expires first is dropped.
 pub const MAX_JOIN_TOKENS: usize = 256;
 
-/// Bounded because agents receive the whole list in one message.
+/// The limit on revoked nodes. It exists because agents receive the whole list in one message.
 pub const MAX_REVOKED_NODES: usize = 10_000;
 
 /// What a user may do. Each role includes the ones before it.
@@ -81,11 +83,11 @@ pub struct User {
     pub role: Role,
     pub token_hash: Digest,
     pub expires_unix_s: Option<u64>,
-    /// The record stays, so that the token gets a clear error.
+    /// A revoked user's record is kept, so that using the token gives a clear error.
     pub is_revoked: bool,
 }
 
-/// Lets any number of hosts join until it expires.
+/// A token with which any number of hosts can join the cluster until it expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
     pub role: HostRole,
@@ -119,7 +121,7 @@ impl Revocations {
 /// A change requested by an admin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountChange {
-    /// A revoked name can be added again, and keeps its jobs.
+    /// Adds a user. A revoked name can be added again, and then owns its old jobs.
     AddUser {
         name: UserName,
         user: User,
@@ -129,7 +131,7 @@ pub enum AccountChange {
     },
     AddJoinToken(JoinToken),
     RevokeJoinTokens,
-    /// Also revokes all join tokens, since the host may know one.
+    /// Revokes a node's credentials. Also revokes all join tokens, since the host may know one.
     RevokeNode {
         node: NodeId,
     },
@@ -137,7 +139,8 @@ pub enum AccountChange {
     ReserveCoordinator {
         id: ReplicaId,
     },
-    /// Also replaces a rotation in its first step, in which the new authority has signed nothing.
+    /// Starts a rotation from the authority `old` to `new`, both given as fingerprints. It replaces
+    /// a rotation that is still in its first step, when the new authority has signed nothing yet.
     BeginRotation {
         old: Digest,
         new: Digest,
@@ -248,8 +251,8 @@ impl Accounts {
         self.0.rotation
     }
 
-    /// The fingerprints of replaced authorities. A user's token was hashed with the fingerprint of
-    /// its time.
+    /// The fingerprints of replaced certificate authorities. They are needed to verify older user
+    /// tokens, because a token's hash includes the fingerprint that was current when it was issued.
     #[must_use]
     pub fn former_authorities(&self) -> &[Digest] {
         &self.0.former_authorities

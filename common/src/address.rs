@@ -19,8 +19,8 @@ const HTTPS_PORT: u16 = 443;
 /// Address of a coordinator: `http://host:port`, or `https://host[:port][/path]` for a reverse
 /// proxy.
 ///
-/// Credentials decide whether TLS is used. `https` also trusts the certificate authorities of the
-/// system.
+/// Whether TLS is used depends on the client's credentials, not only on the scheme. With `https`,
+/// the client also trusts the system's certificate authorities.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CoordinatorAddress {

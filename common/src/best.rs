@@ -14,9 +14,9 @@ pub struct RankingMetric {
     pub direction: BestIs,
 }
 
-/// `training.best_by` names a metric that the network does not have.
+/// `training.best_by` names a metric that the model does not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("training.best_by: the model has no metric {name:?}; set one of {known:?}")]
+#[error("training.best_by: the model has no metric {name:?}; use one of {known:?}")]
 pub struct UnknownMetric {
     name: String,
     known: Vec<String>,
@@ -30,14 +30,14 @@ pub fn is_reserved(name: &str) -> bool {
         .any(|reserved| name.eq_ignore_ascii_case(reserved))
 }
 
-/// The warning for a spec that may leave the direction of a script's own `metric` to the default.
-/// `names` are the script's metrics, if they are known.
+/// The warning for a job that ranks epochs by a script's custom `metric`, but may not have said
+/// whether higher or lower is better. `names` are the script's metrics, if they are known.
 #[must_use]
 pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) -> String {
     let names = [names, &[metric.to_owned()]].concat();
     let default = match RankingMetric::from_spec(spec, &names) {
         Ok(ranking) if ranking.direction == BestIs::Highest => " (assuming that higher is better)",
-        // The default for names such as `mae` depends on the other metrics.
+        // Don't state a default here: for names such as `mae`, it depends on the other metrics.
         Ok(_) | Err(_) => "",
     };
     let best_by = match spec.best_by {

@@ -1,23 +1,25 @@
-//! What specs, coordinators and commands share about checkpoints in buckets.
+//! Names and texts for checkpoints in object storage (S3 or GCS buckets), shared by job specs,
+//! coordinators and the CLI.
 //!
-//! **Invariant:** these texts never change, since commands of other builds look for them.
+//! **Invariant:** these texts never change, because CLIs of other Convoy versions look for them.
 
 use crate::limits::MAX_MESSAGE_BYTES;
 
-/// The job annotation in which the leader notes that the newest checkpoint is uploaded: the address
-/// of the job's folder, followed by [`uploaded_note`].
+/// The job annotation in which the leading coordinator records that the newest checkpoint is
+/// uploaded. Its value is the URL of the job's folder, followed by [`uploaded_note`].
 pub const UPLOADED_ANNOTATION: &str = "uploaded";
 
-/// How the warning of a job whose uploads fail begins.
+/// The start of the warning that a job shows while its uploads fail.
 pub const UPLOAD_WARNING: &str = "checkpoints can't be uploaded";
 
 /// The job annotation with a digest of the data files, if the submitter had them.
 pub const DATA_ANNOTATION: &str = "data-digest";
 
-/// A job's record must fit into one message together with its spec and a manifest.
+/// The size limit of a job's *record*: the history in the bucket from which a new job can continue
+/// it. The record must fit into one message together with the spec and a checkpoint manifest.
 pub const MAX_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 2;
 
-/// Describes a job by its newest checkpoint.
+/// The end of the upload annotation, which describes the job's newest uploaded checkpoint.
 #[must_use]
 pub fn uploaded_note(generation: u64, step: u64, is_finished: bool) -> String {
     match is_finished {
@@ -38,6 +40,7 @@ pub fn is_bucket(address: &str) -> bool {
     address.starts_with("s3://") || address.starts_with("gs://")
 }
 
+/// A garde validator: accepts `s3://` or `gs://`, a bucket, and optional plain folder names.
 pub(crate) fn bucket_address(address: &str, (): &()) -> garde::Result {
     let mut parts = address.trim_end_matches('/').split('/').skip(2).peekable();
     let is_plain = |part: &str| !["", ".", ".."].contains(&part) && !part.contains(['?', '%']);

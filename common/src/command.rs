@@ -1,7 +1,8 @@
-//! What the leader, agents and supervisors agree on about *commands*: jobs without steps.
+//! Constants and types that the leading coordinator, node agents and workers share for *commands*:
+//! jobs that run an arbitrary program instead of Convoy's training steps.
 //!
-//! A *run* is one start of all of a command's workers. Each worker is a supervisor, whose child
-//! processes are the *ranks*.
+//! A *run* is one start of all of a command's workers. Each worker is a *supervisor*: it starts the
+//! program's processes on its node, which are the *ranks*.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,20 +12,22 @@ use serde::{Deserialize, Serialize};
 /// The time between SIGTERM and SIGKILL for ranks, as in torchrun.
 pub const STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// An agent that has had no leader for this long stops the commands that may be restarted.
+/// An agent that has been out of contact with the leader for this long stops its restartable
+/// commands, because the leader may start them elsewhere.
 pub const LEASE: Duration = Duration::from_secs(60);
 
 /// The workers on a lost node count as ended after this long. It exceeds [`LEASE`] plus
 /// [`STOP_GRACE`], so that the ranks of two runs never overlap.
 pub const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A command's exit code at its time limit, as in `timeout`.
+/// A command's exit code when it reaches its time limit; the same as that of `timeout(1)`.
 pub const TIME_LIMIT_EXIT_CODE: u8 = 124;
 
-/// In the job's checkpoint folder: the copy of its code, in which the ranks run.
+/// The subfolder of the job's checkpoint folder that holds the copy of its code, in which the ranks
+/// run.
 pub const WORKING_FOLDER: &str = "working-folder";
 
-/// What each worker of a run must know.
+/// What each worker of a run needs to start its ranks and connect them to the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rendezvous {
     pub workers: u32,
@@ -43,14 +46,15 @@ pub struct Rendezvous {
 /// **Boundary:** stored in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankFailure {
-    /// By the clock of the rank's node.
+    /// When the rank failed, by the clock of its node.
     pub unix_ms: u64,
-    /// 128 plus the signal's number for a rank that was killed.
+    /// The rank's exit code, or 128 plus the signal's number if it was killed.
     pub exit_code: u8,
 }
 
-/// The modification time that marks the file `name` of [`WORKING_FOLDER`] as unchanged code. It
-/// depends on the name, since `mv` and `cp -p` keep the time of a file.
+/// The modification time given to the code file `name` in [`WORKING_FOLDER`]. A file that still has
+/// this time is unchanged code, not output. The time is a hash of the name, because `mv` and `cp
+/// -p` keep a file's time, and a renamed or copied file must count as changed.
 #[must_use]
 pub fn unchanged_code_unix_s(name: &Path) -> u64 {
     /// The year 1990. Zip archives can't store times before 1980.

@@ -54,8 +54,8 @@ pub const MEMBER_VARIABLES: [&str; 28] = [
     "PYTORCH_CUDA_ALLOC_CONF",
 ];
 
-/// The beginnings of further variables for a script, which always runs in a sandbox. The agent
-/// reads none of them.
+/// Prefixes of further variables that members may set for a Python script. These are safe because a
+/// member's script always runs in a sandbox, and the agent itself reads none of them.
 pub const SCRIPT_PREFIXES: [&str; 8] = [
     "JOB_",
     "COMET_",
@@ -115,7 +115,8 @@ pub enum MemberSpecError {
 /// # Errors
 /// If it has a variable in `[env]` whose name or value is not allowed.
 pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
-    // A command has no downloads, and only its ranks get its variables, inside the sandbox.
+    // A command job (an arbitrary program) may set any variable: the agent downloads nothing for
+    // it, and only the program's processes get the variables, inside the sandbox.
     if spec.command.is_some() {
         return Ok(());
     }
@@ -143,7 +144,8 @@ pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
     Ok(())
 }
 
-/// Web addresses count too, since those of the Hub get the token that lies in `HF_HOME`.
+/// Whether the agent downloads weights or data for this job. Any URL counts, because requests to
+/// the Hugging Face Hub's URLs carry the token stored in `HF_HOME`.
 fn has_remote_inputs(spec: &JobSpec) -> bool {
     let has_remote_weights = match &spec.model.init {
         Some(WeightsSource::Hub(_)) => true,

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Increment on every change to Convoy's code that alters any bit of a result.
+/// Identifies how this build computes. Increment it on every change to Convoy's code that alters
+/// any bit of a training result.
 pub const NUMERICS_VERSION: u32 = 2;
 
 /// xxh3-128 of a replica's state: parameters, buffers, optimizer, averages, magnitudes and counts.

@@ -1,5 +1,5 @@
-//! Classifies why a worker process exited. The agent determines the cause, and the coordinator acts
-//! on it.
+//! Classifies why a worker process exited. The agent on the worker's node determines the cause, and
+//! the coordinator acts on it.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ pub enum ExitCause {
     /// An external `SIGKILL` or `SIGTERM`, or the agent exited.
     Killed,
     OutOfMemory(MemoryLimit),
-    /// It had too many processes, or was filling a disk. That fails its job.
+    /// The worker had too many processes, or was filling a disk. This fails its job.
     OverLimit,
 }
 
@@ -73,7 +73,8 @@ impl MemoryLimit {
         known.find_map(|(candidate, limit)| (i32::from(candidate) == code).then_some(limit))
     }
 
-    /// The exit code for this limit; `None` if the limit kills the worker.
+    /// The exit code with which a worker reports this limit; `None` for limits that kill the worker
+    /// from outside.
     #[must_use]
     pub fn exit_code(self) -> Option<u8> {
         let mut known = EXIT_CODES.into_iter();
@@ -82,7 +83,8 @@ impl MemoryLimit {
 }
 
 impl ExitCause {
-    /// Whether the process failed by itself, so that the same data may crash its replacement.
+    /// Whether the process failed on its own, in which case its replacement may fail on the same
+    /// data.
     #[must_use]
     pub fn is_crash(self) -> bool {
         match self {

@@ -22,7 +22,8 @@ pub struct TimeSpent {
     pub evaluation_us: u64,
     /// Training was blocked by a checkpoint.
     pub checkpoints_us: u64,
-    /// Lost to a worker failure: the interrupted step, detection, and forming the next generation.
+    /// Time lost to a worker failure: the interrupted step, detecting the failure, and forming the
+    /// next generation (group of workers).
     pub recovery_us: u64,
     /// Waiting for workers that were missing or still loading.
     pub waiting_us: u64,
@@ -58,7 +59,7 @@ pub struct TimeAccount {
     /// Start time by a worker's clock; 0 until training starts.
     pub began_unix_ms: u64,
     pub spent: TimeSpent,
-    /// The reference rate. The field keeps this name because it is stored.
+    /// The reference rate. The field is still named `pace`, because that name is in stored data.
     pub pace: ReferenceRate,
 }
 

@@ -38,16 +38,16 @@ number_id! {
     Incarnation(u64)
 }
 number_id! {
-    /// Numbers a committed set of workers that train together. Strictly increasing within a job; 0
-    /// before the first.
+    /// Identifies a fixed set of workers that train together. Every loss, join or departure of a
+    /// worker starts a new generation. Strictly increasing within a job; 0 before the first.
     Generation(u64)
 }
 number_id! {
-    /// A worker's index in the all-reduce ring of one attempt, `0..world`.
+    /// A worker's index in the all-reduce ring of one `Attempt`, from 0 to below the world size.
     Rank(u32)
 }
 number_id! {
-    /// A logical stream of samples, `0..data_shards`.
+    /// The index of a data shard, one of the fixed parts of each batch: `0..data_shards`.
     ShardIndex(u32)
 }
 number_id! {
@@ -68,7 +68,8 @@ number_id! {
 }
 
 number_id! {
-    /// Orders a recovered cluster after those that it replaces; 0 for one that was never recovered.
+    /// Increases whenever a cluster is recovered after losing its coordinators, so that the
+    /// recovered cluster is ordered after those that it replaces. 0 if it was never recovered.
     ClusterEpoch(u64)
 }
 
@@ -87,7 +88,8 @@ macro_rules! text_id {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        // Inline up to 24 bytes: the leader compares and clones ids by the thousand.
+        // Ids of up to 24 bytes need no allocation, which matters because the leader compares and
+        // clones them by the thousand.
         pub struct $name(compact_str::CompactString);
 
         impl $name {

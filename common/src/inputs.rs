@@ -1,5 +1,6 @@
-//! Identifiers for a job's *inputs*: its network, starting weights and data. A job *pins* each
-//! input to a content digest, and nodes *stage* (fetch) the inputs before starting workers.
+//! Identifiers for a job's *inputs*: its network (the model's definition or code), starting weights
+//! and data. A job *pins* each input to a content digest, and nodes *stage* (fetch) the inputs
+//! before starting workers.
 
 mod orders;
 mod status;

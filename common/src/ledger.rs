@@ -1,11 +1,12 @@
-//! Audits a job's *ledger* to prove that every sample was trained on exactly once per epoch.
+//! Audits a job's *ledger*, its record of worker sets and epochs, to prove that every sample was
+//! trained on exactly once per epoch.
 //!
 //! The *history* is the chain of generations (fixed worker sets) from the start of the job to the
 //! latest one. Each contributes the steps up to the start of its successor. Every step also
 //! accumulates its sample count and the hashes of its sample indexes
 //! ([`crate::order::sample_hash`]). Both sums are recorded at the end of an epoch and must equal
-//! those of the whole dataset. A job with full batches counts draws instead of samples; see
-//! [`crate::sample_plan`].
+//! those of the whole dataset. A job that uses only full batches does not see each sample once per
+//! epoch, so it counts batch positions (*draws*) instead; see [`crate::sample_plan`].
 
 mod recovery;
 
@@ -56,7 +57,9 @@ pub struct LedgerEpoch {
 /// Explains to users how a move to other hardware at `step` limits reproducibility.
 #[must_use]
 pub fn comparability_note(step: StepIndex) -> String {
-    format!("bits are comparable only up to step {step}, after which it moved to other hardware")
+    format!(
+        "results are bitwise reproducible only up to step {step}, when training moved to other hardware"
+    )
 }
 
 /// The input of an audit.

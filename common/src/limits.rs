@@ -1,25 +1,27 @@
 //! Limits on external input, each with its rationale.
 
-/// Ids become file names, which are limited to 255 bytes including suffixes.
+/// Length of an id. Ids become file names, which are limited to 255 bytes including suffixes.
 pub const MAX_ID_BYTES: usize = 128;
 
-/// Job specs are written by hand, so a larger file is almost certainly not one.
+/// Size of a job spec. Specs are written by hand, so a larger file is almost certainly not one.
 pub const MAX_SPEC_BYTES: usize = 1 << 20;
 
-/// Each data shard costs a forward and backward pass in every step.
+/// Data shards (fixed parts of a batch) per job. Each costs a forward and backward pass in every
+/// step.
 pub const MAX_DATA_SHARDS: u32 = 4_096;
 
-/// The spare workers of one job: enough to stand in for the largest node.
+/// Spare (standby) workers per job: enough to replace all workers of the largest node.
 pub const MAX_SPARES: u32 = MAX_SLOTS;
 
-/// Device slots of one node: one process each.
+/// Device slots per node. Each slot runs one worker process.
 pub const MAX_SLOTS: u32 = 256;
 
 /// Coordinator addresses per cluster: at most five are active, plus some that are joining or
 /// leaving.
 pub const MAX_COORDINATORS: usize = 16;
 
-/// Size of a session message: enough for a spec and its envelope. Equals tonic's default.
+/// Size of a gRPC message to or from a coordinator: enough for a spec and its envelope. Equals
+/// tonic's default.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
 /// Log lines included in a worker's exit report.
@@ -52,11 +54,12 @@ pub const MAX_METRICS: usize = 16;
 
 pub const MAX_METRIC_NAME_BYTES: usize = 64;
 
-/// Jobs cleaned by one `CleanNode` call, which keeps the directive and its response small.
+/// Jobs cleaned by one `CleanNode` call. The limit keeps the request to the agent and its response
+/// small.
 pub const MAX_CLEANED_JOBS: usize = 64;
 
-/// Jobs listed in one `CleanNode` call: more than the coordinators retain, and at most half a
-/// message.
+/// Jobs listed in one `CleanNode` call. This is more jobs than the coordinators retain, and their
+/// ids fill at most half of `MAX_MESSAGE_BYTES`.
 pub const MAX_NAMED_JOBS: usize = 16_000;
 
 /// Limit for each of `checkpoints.keep_last` and `checkpoints.keep_best`. The coordinators track
@@ -74,7 +77,7 @@ pub const MAX_ENV_VARIABLE_BYTES: usize = 128 << 10;
 /// tags.
 pub const MAX_ASSIGNMENT_BYTES: usize = 512;
 
-/// Duration of an injected fault, so that none is left after an hour.
+/// Duration of a fault injected by a chaos test, so that a forgotten fault ends within an hour.
 pub const MAX_FAULT_MS: u64 = 3_600_000;
 
 /// Skipped steps listed individually: enough to see where a divergence started. A diverged job
@@ -84,21 +87,21 @@ pub const MAX_LISTED_SKIPPED_STEPS: usize = 100;
 /// Classes of a network: each costs a row of its last layer.
 pub const MAX_CLASSES: u32 = 100_000;
 
-/// Inputs that an agent reports as held: the pinned ones of all open jobs, and the most recently
-/// used.
+/// Inputs (code, weights or datasets) that an agent reports as stored on its node: those of all
+/// unfinished jobs, and the most recently used others.
 pub const MAX_REPORTED_INPUTS: usize = 4_096;
 
 /// Nodes offered to an agent as sources of an input, and nodes queried by `convoy submit`.
 pub const MAX_INPUT_SOURCES: usize = 16;
 
-/// Copies of each input of an open job, so that it survives the loss of one disk.
+/// Copies of each input of an unfinished job, so that the input survives the loss of one disk.
 pub const INPUT_COPIES: usize = 2;
 
 /// Evaluations retained per job, so that a job view fits in a message. Older ones are in the
 /// workers' logs. Changing this needs a new cluster version.
 pub const MAX_EVALUATIONS: usize = 1_000;
 
-/// The GPU count of the largest nodes.
+/// GPUs per worker: the GPU count of the largest nodes.
 pub const MAX_GPUS_PER_WORKER: u32 = 16;
 
 /// Size of a model file: 8 billion weights, which fill four 80 GB GPUs in training.

@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::ids::StepIndex;
 use crate::limits::MAX_METRIC_NAME_BYTES;
 
-/// The names that a job may log. The coordinators store a curve for each.
+/// How many different names a job may log. The coordinators store a curve for each.
 pub const MAX_LOGGED_NAMES: usize = 32;
-/// Reports of a script's progress have its learning rate too.
+/// Values per progress report: the logged ones, plus the learning rate.
 pub const MAX_REPORTED_VALUES: usize = MAX_LOGGED_NAMES + 1;
-/// No script can log a value of this name.
+/// The name under which the learning rate is reported. It is reserved, so scripts can't log it.
 pub const LEARNING_RATE: &str = "learning_rate";
 
-/// The latest finite value of one name. The field names are part of the log format.
+/// The latest finite value logged under one name. The field names are stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoggedValue {
     pub name: String,
-    /// The step that logged it, from 1.
+    /// The step that logged the value, counted from 1.
     pub step: StepIndex,
     pub value: f64,
 }

@@ -16,7 +16,7 @@ pub const NO_ACCURACY: f64 = -1.0;
 /// Sentinel for an unmeasured loss. Not NaN, which means divergence.
 pub const NO_LOSS: f64 = f64::NEG_INFINITY;
 
-/// One metric of an evaluation. The field names are part of the log format.
+/// One metric of an evaluation. The field names are stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Metric {
     /// The name used in `training.best_by`.
@@ -28,7 +28,7 @@ pub struct Metric {
     pub validation: Option<f64>,
 }
 
-/// Exact counts over a split. The field names are part of the log format.
+/// Exact counts over a split. The field names are stored in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EvaluationCounts {
     pub samples: u64,
@@ -47,7 +47,8 @@ pub struct Metrics {
     pub ranking: Option<RankingMetric>,
 }
 
-/// An evaluation in its log and wire format, where accuracy and loss have dedicated fields.
+/// An evaluation as it is sent and stored in the Raft log, where accuracy and loss have dedicated
+/// fields.
 #[derive(Debug)]
 pub struct EncodedEvaluation {
     pub test: EvaluationCounts,
@@ -68,7 +69,8 @@ impl From<EncodedEvaluation> for Metrics {
 }
 
 impl Metrics {
-    /// Keeps a loss of [`NO_LOSS`], as events must: coordinators of all builds store the same.
+    /// Like `from`, but keeps an unmeasured loss ([`NO_LOSS`]). Events need this, because
+    /// coordinators of all versions must store the same event text.
     #[must_use]
     pub fn with_unmeasured(encoded: EncodedEvaluation) -> Self {
         let from_counts = |name: &str, value: fn(EvaluationCounts) -> f64| Metric {
@@ -113,7 +115,8 @@ impl Metrics {
     }
 }
 
-/// False for the loss of a script that evaluates none.
+/// Whether `value` is a real measurement. It is not for the loss of a script whose evaluation
+/// computes no loss.
 #[must_use]
 pub fn is_measured(name: &str, value: f64) -> bool {
     name != LOSS || value != NO_LOSS

@@ -1,28 +1,31 @@
-//! Why a step was not finite, as coordinators store it and users read it.
+//! The explanation of a training step that was skipped because its loss or gradients were NaN or
+//! infinite. A worker finds the cause, the coordinators store it, and users read it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{JobId, NodeId, StepIndex};
 
-/// Workers explain the first few skipped steps and then ever fewer, so no job comes near this.
+/// The number of explanations stored per job. Workers explain the first few skipped steps and then
+/// fewer and fewer, so no job comes near this limit.
 pub const MAX_NOT_FINITE_STEPS: usize = 32;
 
-/// A worker stops searching at this many.
+/// The number of failing samples per step. A worker stops searching once it has found this many.
 const MAX_SAMPLES: usize = 4;
-/// Of the cause, the layer, a file name, the line of code and the hint.
+/// The length limit for each of the cause, layer, file name, source line and hint.
 const MAX_FIELD_BYTES: usize = 200;
-/// The summary repeats the other fields.
+/// The summary has a higher limit, because it repeats the other fields.
 const MAX_SUMMARY_BYTES: usize = 1_000;
 
-/// The only cause that lies with a node, not with the job.
+/// The cause given when repeating the step yields finite values. It is the only cause that points
+/// to a faulty node instead of the job.
 const NOT_REPRODUCED: &str = "not_reproduced";
 
 /// A worker's explanation of a step that was skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotFiniteStep {
-    /// From 1: the completed steps after it.
+    /// The step's number, counted from 1.
     pub step: StepIndex,
-    /// Text, so that newer workers may know more causes.
+    /// The kind of cause. It is a string, not an enum, so that newer workers can add causes.
     pub cause: String,
     pub samples: Vec<FailingSample>,
     /// The first layer whose output or gradient is not finite.
@@ -31,21 +34,21 @@ pub struct NotFiniteStep {
     pub source: Option<String>,
     /// One sentence with cause, samples, layer and line.
     pub summary: String,
-    /// What helps.
+    /// How to fix the problem, as a clause that follows "To fix it, ".
     pub hint: String,
-    /// That of the worker; set when the step is committed.
+    /// The node of the worker that reported the step. It is set when the report is committed.
     pub node: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingSample {
-    /// In the training split.
+    /// The sample's index in the training split.
     pub index: u64,
     pub file: Option<String>,
 }
 
 impl NotFiniteStep {
-    /// Limits each field by itself, so that long file names never displace the hint.
+    /// Truncates each field separately, so that long file names never displace the hint.
     #[must_use]
     pub fn truncated(mut self) -> Self {
         self.samples.truncate(MAX_SAMPLES);
@@ -58,7 +61,7 @@ impl NotFiniteStep {
         self
     }
 
-    /// The message of the event and of all views.
+    /// The message shown in the job's event and in its status.
     #[must_use]
     pub fn describe(&self, job: &JobId) -> String {
         let (step, summary, hint) = (self.step, &self.summary, &self.hint);
@@ -71,7 +74,8 @@ impl NotFiniteStep {
     }
 }
 
-/// Cuts out the middle, since paths and summaries end with what matters most.
+/// Makes `text` one line of at most `max_bytes`. Cuts out the middle, because the end of a path or
+/// summary matters most.
 fn one_line(text: &str, max_bytes: usize) -> String {
     const GAP: &str = "...";
     let text = text.replace(char::is_control, " ");

@@ -8,18 +8,21 @@ use std::path::{Component, Path};
 
 use crate::limits::MAX_LOG_PART_BYTES;
 
-/// Beside the checkpoints: a folder for each drained node, with a script's files from there.
+/// A folder next to the checkpoints. When a node is *drained* (emptied of its jobs), a script's
+/// files from that node are copied into a subfolder named after the node.
 pub const DRAINED_NODES_FOLDER: &str = "drained-nodes";
-/// Has a folder for each step with images.
+/// The folder of a job's images. It has a subfolder for each step with images.
 pub const IMAGES_FOLDER: &str = "images";
 
-/// With the longest paths, this keeps the list of a drain below 100 MB.
+/// The length limit of a path. Even if all paths are this long, the file list for a drain stays
+/// below 100 MB.
 pub const MAX_PATH_BYTES: usize = 900;
-/// The content of one reply. The rest of [`MAX_LOG_PART_BYTES`] is for a path and its metadata.
+/// File content per reply. The rest of [`MAX_LOG_PART_BYTES`] is left for a path and its metadata.
 pub const MAX_OUTPUT_PART_BYTES: usize = MAX_LOG_PART_BYTES - 2048;
-/// Coordinators and exporters hold a whole image in memory.
+/// The size limit of an image file. Coordinators and exporters hold a whole image in memory.
 pub const MAX_IMAGE_BYTES: u64 = 8 << 20;
-/// In pixels. A small file can otherwise make a browser allocate gigabytes.
+/// The limit on width and height, in pixels. Without it, a small file could make a browser allocate
+/// gigabytes.
 const MAX_IMAGE_SIDE: u32 = 4096;
 const MAX_IMAGE_NAME_BYTES: usize = 64;
 
@@ -30,13 +33,13 @@ const PNG_START: &[u8] = b"\x89PNG\r\n\x1a\n\0\0\0\x0dIHDR";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageId {
     pub step: u64,
-    /// As the script gave it: any printable text.
+    /// The name that the script gave the image: any printable text.
     pub name: String,
 }
 
 impl ImageId {
-    /// `None` unless `path` is spelled exactly as workers spell it, or is a drain's copy of such a
-    /// path.
+    /// Parses an image's path. Returns `None` unless `path` is exactly in the form that workers
+    /// write, or is a copy of such a file from a drained node.
     #[must_use]
     pub fn from_path(path: &Path) -> Option<Self> {
         let (_, original) = split_drained(path);
@@ -56,8 +59,8 @@ pub fn parse_image_step(folder: &str) -> Option<u64> {
     (folder == format!("step-{step:08}")).then_some(step)
 }
 
-/// For a drain's copy, returns the node that wrote the file and its path there. Any other path is
-/// returned as it is.
+/// For a file copied from a drained node, returns that node and the file's original path. Any other
+/// path is returned unchanged, without a node.
 #[must_use]
 pub fn split_drained(path: &Path) -> (Option<&OsStr>, &Path) {
     let Ok(inside) = path.strip_prefix(DRAINED_NODES_FOLDER) else {
@@ -72,8 +75,9 @@ pub fn split_drained(path: &Path) -> (Option<&OsStr>, &Path) {
     }
 }
 
-/// Whether `path` is relative, stays inside its folder, and has no other spelling. Rules about
-/// names hold only for such paths: `spec.json/` would open `spec.json`.
+/// Whether `path` is relative, stays inside its folder, and is in canonical form. Checks on file
+/// names are only sound for such paths: for example, `spec.json/` differs from `spec.json` as text,
+/// but would open that file.
 #[must_use]
 pub fn is_plain_path(path: &Path) -> bool {
     let bytes = path.as_os_str().as_encoded_bytes();

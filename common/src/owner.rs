@@ -1,7 +1,8 @@
 //! Folder ownership: a token distinguishes the files of two jobs that have the same id.
 //!
-//! A job id is unique only within one history of one cluster. Another cluster, `convoy run`, or a
-//! cluster that was recovered from a backup can give out the same id again.
+//! A job's folders are named after its id, but the id is unique only within one cluster. Another
+//! cluster, `convoy run`, or a cluster that was recovered from a backup can give out the same id
+//! again.
 
 use std::fmt;
 
@@ -42,7 +43,7 @@ impl fmt::Display for OwnerToken {
 }
 
 /// Whether a job may take over a non-empty folder that has its name but no recorded owner. Older
-/// builds leave such folders, for this job or for another.
+/// Convoy versions leave such folders, which may belong to this job or to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adoption {
     /// The job has written nothing there, so the files are another job's.

@@ -2,7 +2,7 @@
 //! shards to workers. A *position* is an index into the epoch's sample order.
 //!
 //! Batch sizes differ by at most one sample, as do shard sizes, so nothing is dropped or padded and
-//! there is no tiny last batch. [`crate::sample_plan`] has the jobs that need full batches instead.
+//! there is no tiny last batch. [`crate::sample_plan`] covers jobs that need full batches instead.
 
 use std::ops::Range;
 

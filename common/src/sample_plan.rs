@@ -1,9 +1,9 @@
-//! Says which samples each step of a job takes, where its epochs end, and what each epoch must add
-//! up to.
+//! Determines which samples each step of a job takes, where its epochs end, and the sample count
+//! and hash sum that `convoy audit` expects for each epoch.
 //!
-//! A *pass* goes through the training split once, in an order of its own. An *epoch* is the steps
-//! between two evaluations. The two are the same unless the job trains by steps. A *draw* is one
-//! position of one step.
+//! A *pass* goes through the training split once, in its own shuffled order. An *epoch* is the
+//! steps between two evaluations. The two are the same unless the job trains for a number of steps
+//! instead of epochs. A *draw* is one position in one step's batch.
 
 use std::ops::Range;
 
@@ -38,7 +38,8 @@ pub struct SamplePlan {
 }
 
 impl SamplePlan {
-    /// `epochs` is ignored if the job trains by steps.
+    /// Plans a job whose training split has `samples` samples. `epochs` is ignored with
+    /// `Batching::BySteps`.
     ///
     /// # Errors
     /// If there are too few samples.
@@ -73,7 +74,7 @@ impl SamplePlan {
     /// The plan of a job whose training split has `samples` samples.
     ///
     /// # Errors
-    /// If these are too few.
+    /// If there are too few samples.
     pub fn from_spec(spec: &JobSpec, samples: u64) -> Result<Self, PlanError> {
         let training = &spec.training;
         let batch = training.global_batch.into();
@@ -92,7 +93,7 @@ impl SamplePlan {
         }
     }
 
-    /// The steps of each epoch but perhaps the last.
+    /// The steps per epoch. Only the last epoch may be shorter.
     #[must_use]
     pub fn steps_per_epoch(&self) -> u64 {
         self.steps_per_epoch
@@ -115,7 +116,7 @@ impl SamplePlan {
         self.pass.shard(step.0 % self.pass.steps(), shard)
     }
 
-    /// The samples of all steps before `step`.
+    /// The number of samples consumed by all steps before `step`.
     #[must_use]
     pub fn samples_before(&self, step: StepIndex) -> u64 {
         let passes = step.0 / self.pass.steps();
@@ -128,7 +129,7 @@ impl SamplePlan {
         start_of(epoch.0.into())..start_of(u64::from(epoch.0) + 1)
     }
 
-    /// The epochs that have ended after `step` steps.
+    /// The number of epochs that have ended after `step` steps.
     #[must_use]
     pub fn complete_epochs(&self, step: StepIndex) -> u64 {
         if step.0 >= self.total_steps {
@@ -143,15 +144,16 @@ impl SamplePlan {
         self.samples_before(StepIndex(end)) - self.samples_before(StepIndex(start))
     }
 
-    /// The sum of the hashes of what [`Self::audited_entry`] returns in `epoch`. Takes time in
-    /// proportion to its samples.
+    /// The sum of the hashes of all values that [`Self::audited_entry`] returns in `epoch`. The
+    /// running time is proportional to the epoch's samples.
     #[must_use]
     pub fn epoch_hash_sum(&self, epoch: EpochIndex) -> u64 {
         dataset_hash_sum(self.epoch_samples(epoch))
     }
 
-    /// The number under which the audit counts the `sample` at a position of `step`. If an epoch
-    /// does not have each sample once, that is the number of the draw within the epoch.
+    /// The number that the audit hashes for `sample`, which is at `position` in `step`. Normally
+    /// this is the sample's index. If epochs don't contain each sample exactly once, it is the
+    /// index of the draw within the epoch instead.
     #[must_use]
     pub fn audited_entry(&self, step: StepIndex, position: u64, sample: u64) -> u64 {
         if !self.counts_draws {

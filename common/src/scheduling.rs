@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 /// The label that names a node's GPU model. Agents set it unless their configuration does.
 pub const GPU_LABEL: &str = "gpu";
 
-/// The label that agents set if they run members' jobs in a sandbox, and its value. A member's
-/// script, or a network with operators that are not listed, requires it.
+/// The name and value of the label that an agent sets if it runs the jobs of members (non-admin
+/// users) in a sandbox. A member's job requires this label if it has a script, or a model with
+/// operators outside the allowlist.
 pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
 
-/// The label of a node whose machine may vanish with its disk at any time, and its value.
+/// The name and value of the label for a node whose machine may vanish with its disk at any time.
 pub const EPHEMERAL_LABEL: (&str, &str) = ("convoy/ephemeral", "yes");
 
-/// Begins the label that a node has for each of its named Python environments.
+/// The prefix of the labels that a node has for its named Python environments.
 pub const ENVIRONMENT_LABEL_PREFIX: &str = "convoy/environment/";
 
 /// The label of the nodes that have the Python environment `name`, and its value.
@@ -152,7 +153,8 @@ impl fmt::Display for WorkerRange {
 pub struct JobRequest {
     /// See [`WorkerRange::min`].
     pub min_workers: Option<u32>,
-    /// The priority set by the user. Aging raises it only inside the scheduler.
+    /// The priority set by the user. The scheduler treats a long-waiting job as more urgent, but
+    /// does not change this field.
     pub priority: Priority,
     /// Labels that each of its nodes must have.
     pub required_labels: BTreeMap<String, String>,
@@ -162,7 +164,7 @@ pub struct JobRequest {
 }
 
 impl JobRequest {
-    /// Clusters before version 5 support only the default request.
+    /// Whether nothing special is requested. Clusters before version 5 support only such requests.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
@@ -195,6 +197,7 @@ impl JobRequest {
     }
 }
 
+/// Whether every word of `required` is also a word of `text`, ignoring case.
 fn has_words(text: &str, required: &str) -> bool {
     let words = |text| str::split(text, [' ', '-', '_']);
     words(required).all(|required| words(text).any(|word| word.eq_ignore_ascii_case(required)))

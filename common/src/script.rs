@@ -1,37 +1,47 @@
-//! What workers report about a job's Python script.
+//! What workers report about a job's Python script: a fingerprint of its code and environment, and
+//! the result of checking it.
+//!
+//! Workers may train together only if they have the same *canary*, a digest of a trial computation.
+//! The fingerprint explains why two canaries differ.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-/// A job's state holds its [`ScriptFingerprint`], so workers join further files into patterns.
+/// The limit on files in a [`ScriptFingerprint`], which is stored in the job's state. Workers
+/// combine further files into patterns.
 pub const MAX_FINGERPRINT_FILES: usize = 128;
-/// Workers leave out further packages, which their canary still covers.
+/// The limit on package versions. Workers omit further packages, but their canary still covers
+/// them.
 pub const MAX_FINGERPRINT_VERSIONS: usize = 128;
-/// Of files, packages and versions. Workers send the end of a longer one.
+/// The length limit for file names, package names and versions. Workers send only the end of a
+/// longer one.
 pub const MAX_FINGERPRINT_NAME_BYTES: usize = 200;
 
-/// The job annotation that names the changed code with which a job has continued.
+/// The job annotation that identifies the new code, if a job has continued with changed code.
 pub const CHANGED_CODE_ANNOTATION: &str = "changed-code";
-/// Part of the reason for each worker that is rejected for its code.
+/// This text is part of the reason given whenever a worker is rejected because its code differs.
 pub const CHANGED_CODE: &str = "has changed code";
 
-/// Tells whether two workers of a script differ in their code or in their hardware. It is no part
-/// of their canary. The names are stored.
+/// Shows whether two workers of a script differ in their code or in their hardware. It is not part
+/// of their canary. The field names are stored, so they must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScriptFingerprint {
-    /// The pinned files, and the modules that are neither pinned nor installed.
+    /// The files that were submitted with the job, and the imported modules that are neither among
+    /// them nor from an installed package.
     pub files: BTreeMap<String, FileFingerprint>,
-    /// A digest of a fixed computation, and of the model of GPU.
+    /// A digest of the result of a fixed computation, and of the GPU model.
     pub kernels: u64,
     /// A digest of the CPU's name.
     pub cpu_model: u64,
-    /// Of Python and of the imported packages, by name.
+    /// The versions of Python and of the imported packages, by name.
     pub versions: BTreeMap<String, String>,
-    /// A digest of the initial state and the first shard. The canary also covers `versions`.
+    /// A digest of the initial state and of the result on the first data shard. Unlike the canary,
+    /// it does not cover `versions`.
     pub results: u64,
-    /// For a script with ranks: how many data shards fit into the worker's memory, unless all do.
+    /// For a `torch.distributed` script, which has one replica per data shard: how many data shards
+    /// fit into the worker's memory. `None` if all do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_shards: Option<NonZeroU32>,
 }
@@ -40,7 +50,7 @@ pub struct ScriptFingerprint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileFingerprint {
     pub digest: u64,
-    /// Whether the script used it while it loaded.
+    /// Whether the script used the file while it was loading.
     pub is_used: bool,
 }
 
@@ -66,7 +76,7 @@ pub struct ScriptReport {
     pub metrics: Vec<String>,
     /// Versions of Python, torch and the imported packages.
     pub environment: String,
-    /// The values that the script needs for the keys that the check was asked to choose. If there
+    /// Values that the script requires for spec keys that the caller left to the check. If there
     /// are any, the check has ended early, and the other fields are empty.
     #[serde(default)]
     pub needed_keys: BTreeMap<String, String>,

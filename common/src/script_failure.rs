@@ -1,11 +1,12 @@
-//! The parts of a failed job's reason that say where its script failed. Workers and coordinators
-//! write them, and commands read them.
+//! Writes and parses the parts of a job's failure message that say where its script failed. Workers
+//! and coordinators write them, and CLI commands parse them.
 
 use crate::ids::{ShardIndex, StepIndex};
 
-/// Precedes a script's exception; see `worker/python/convoy_worker/errors.py`.
+/// The text before a script's exception; see `worker/python/convoy_worker/errors.py`.
 pub const EXCEPTION_MARKER: &str = "the script raised ";
-/// Precedes the number of hangs that have failed a job.
+/// The text before the number of hangs, in the message of a job that failed because its workers
+/// hung.
 pub const HANG_MARKER: &str = "workers hung ";
 
 const STEP_MARKER: &str = "\nIn step ";
@@ -14,15 +15,15 @@ const SHARD_MARKER: &str = ", data shard ";
 /// A training step in which a script raised an exception.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailedStep {
-    /// From 1.
+    /// The step's number, counted from 1.
     pub step: StepIndex,
-    /// `None` if it failed in the update.
+    /// The data shard (part of the batch) that failed. `None` if the optimizer update failed.
     pub shard: Option<ShardIndex>,
 }
 
 impl FailedStep {
-    /// Adds a line with this step and `samples` below the first line of `message`, unless that is
-    /// no exception or names a step already.
+    /// Inserts a line that names this step and `samples` below the first line of `message`. Returns
+    /// `message` unchanged if it is not about an exception, or already names a step.
     #[must_use]
     pub fn added_to(self, message: String, samples: Option<&str>) -> String {
         let mut line = format!("{STEP_MARKER}{}", self.step);
@@ -38,6 +39,7 @@ impl FailedStep {
         with_second_line(message, line.trim_start())
     }
 
+    /// Parses the line that `added_to` inserts from a job's failure message.
     #[must_use]
     pub fn from_reason(reason: &str) -> Option<Self> {
         let (_, exception) = reason.split_once(EXCEPTION_MARKER)?;
@@ -63,6 +65,7 @@ pub fn with_second_line(message: String, line: &str) -> String {
     }
 }
 
+/// Splits off the number at the start of `text`.
 fn split_number(text: &str) -> Option<(u64, &str)> {
     let rest = text.trim_start_matches(|character: char| character.is_ascii_digit());
     let number = text.strip_suffix(rest)?.parse().ok()?;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How many samples one epoch and its evaluation skipped, and how many each split has. The field
-/// names are part of the log format.
+/// How many samples one epoch and its evaluation skipped (`train`), and how many each split has
+/// (`train_samples`). The field names are stored in the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkippedSamples {
     pub train: u64,
@@ -34,7 +34,7 @@ impl SkippedSamples {
     }
 }
 
-/// `3 of 48 training and 1 of 12 test samples`
+/// Formats as `3 of 48 training and 1 of 12 test samples`.
 impl fmt::Display for SkippedSamples {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_lower_bound {

@@ -243,13 +243,14 @@ impl JobSpec {
             .unwrap_or(self.elastic.max_workers)
     }
 
-    /// See [`PythonSpec::has_ranks`].
+    /// Whether the job is a script whose data shards are `torch.distributed` ranks; see
+    /// [`PythonSpec::has_ranks`].
     #[must_use]
     pub fn has_ranks(&self) -> bool {
         self.python.as_ref().is_some_and(PythonSpec::has_ranks)
     }
 
-    /// Whether a script chooses the samples of each pass.
+    /// Whether the job's script chooses the samples of each epoch with its own sampler.
     #[must_use]
     pub fn has_sampler(&self) -> bool {
         self.python.as_ref().is_some_and(|python| python.sampler)
@@ -261,7 +262,7 @@ impl JobSpec {
         self.training.drop_last || self.has_ranks() || self.has_sampler()
     }
 
-    /// The fewest samples that a data shard may have.
+    /// The fewest samples that a data shard (micro-batch) may have.
     #[must_use]
     pub fn min_shard_samples(&self) -> u64 {
         if self.python.is_some() && self.has_equal_shards() {
@@ -295,7 +296,7 @@ impl JobSpec {
             .map_or_else(Vec::new, DataFiles::locations)
     }
 
-    /// `None` unless the job's data are streamed.
+    /// The streaming settings, or `None` if the job's data is not streamed.
     #[must_use]
     pub fn streaming(&self) -> Option<StreamSpec> {
         let DataFiles::Images(images) = self.data_files()? else {
@@ -304,7 +305,7 @@ impl JobSpec {
         images.streaming()
     }
 
-    /// The job's inputs, in staging order.
+    /// The kinds of input that the job needs, in the order in which nodes fetch them.
     #[must_use]
     pub fn input_kinds(&self) -> Vec<InputKind> {
         let is_used = |kind: &InputKind| match kind {

@@ -1,4 +1,5 @@
-//! The stacks of a job's processes, and how equal ones are grouped for people.
+//! Stack traces of a job's workers and their data loader processes, which show where a job is
+//! stuck. Identical stacks are grouped for display.
 
 pub mod python;
 #[cfg(test)]
@@ -12,20 +13,23 @@ use serde::Serialize;
 use crate::ids::WorkerId;
 use crate::units::id_ranges;
 
-/// For each worker. With the limits below, they fit into one heartbeat.
+/// The number of processes reported per worker. With the limits below, their stacks fit into one
+/// heartbeat message.
 const MAX_PROCESSES: usize = 12;
-/// Enough for a line of code with its file, or for a list of samples.
+/// The length of an activity or location: enough for a line of code with its file, or for a list of
+/// samples.
 const MAX_LINE_BYTES: usize = 400;
-/// About forty calls.
+/// The length of a process's frames: about forty calls.
 const MAX_FRAMES_BYTES: usize = 4 << 10;
-/// Workers with equal stacks may still have different samples.
+/// The activities listed per group. Workers with identical stacks may still be working on different
+/// samples.
 const MAX_ACTIVITIES: usize = 4;
 
-/// Where a worker, or one of the processes that load its data, stands.
+/// What a worker, or one of its data loader processes, is currently executing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStack {
     pub is_loader: bool,
-    /// Continues "it is", such as "reading training sample 17".
+    /// What the process is doing, as a phrase that follows "it is": "reading training sample 17".
     pub activity: String,
     /// The innermost line of the job's own code, or else of any Python code. May be empty.
     pub location: String,
@@ -34,7 +38,7 @@ pub struct ProcessStack {
 }
 
 impl ProcessStack {
-    /// A worker of which only its `activity` is known.
+    /// A worker for which only the `activity` is known.
     #[must_use]
     pub fn without_frames(activity: impl Into<String>) -> Self {
         Self {
@@ -81,7 +85,7 @@ pub fn truncated(text: &str, max_bytes: usize) -> String {
 /// Processes with equal stacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StackGroup {
-    /// The workers that the processes are or belong to.
+    /// The workers that these processes are, or whose data loaders they are.
     pub workers: Vec<u32>,
     pub are_loaders: bool,
     /// The first few different activities.
@@ -97,6 +101,7 @@ pub fn group<'a>(
     let mut groups = Vec::new();
     let mut indexes = BTreeMap::new();
     for (WorkerId(worker), stack) in stacks {
+        // Stacks without Python frames are grouped by their activity.
         let distinction = if stack.frames.is_empty() {
             &stack.activity
         } else {

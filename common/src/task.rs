@@ -277,7 +277,7 @@ impl Task {
     /// Checks the limits, and that each prediction matches its target.
     ///
     /// # Errors
-    /// A clause to append to a message about the network.
+    /// What is wrong, as a clause to append to an error message about the model.
     pub fn check(&self) -> Result<(), String> {
         let count = self.fields().count().max(self.predictions.len());
         if count > MAX_FIELDS {

@@ -9,7 +9,7 @@ use crate::ids::{EpochIndex, Phase, StepIndex};
 pub struct JobTimeline {
     pub steps_per_epoch: u64,
     pub epochs: u32,
-    /// Ends the last epoch early, for a job that trains by steps.
+    /// The total number of steps, for a job that trains by steps. It may end the last epoch early.
     pub max_steps: Option<u64>,
     /// Epochs between two checkpoints.
     pub checkpoint_every_epochs: u32,
@@ -95,7 +95,7 @@ impl JobTimeline {
         }
     }
 
-    /// The number of epochs of full length after `step` steps.
+    /// The number of full-length epochs completed after `step` steps.
     #[must_use]
     pub fn epochs_after(&self, step: StepIndex) -> EpochIndex {
         epoch_index(step.0 / self.steps_per_epoch)

@@ -1,11 +1,13 @@
-//! Which members of a group are connected. All form a ring, and large groups add *shortcuts*, over
-//! which an all-reduce takes a logarithmic number of hops.
+//! Determines which workers of a training group are connected to each other. All form a ring, and
+//! large groups add *shortcuts*: extra connections over which an all-reduce takes a logarithmic
+//! number of hops.
 //!
-//! The ranks are halved again and again. Going back up, two halves *merge* like a zip: the members
-//! of the lower half take the even positions, those of the upper half the odd ones. Members at
-//! adjacent positions are *partners*, and have a shortcut.
+//! To find the shortcuts, the range of ranks is halved recursively. On the way back up, each pair
+//! of halves is *merged* by interleaving them: the members of the lower half take the even
+//! positions, those of the upper half the odd ones. Members at adjacent positions are *partners*,
+//! and have a shortcut.
 //!
-//! **Invariant:** coordinators and workers of all builds compute the same partners.
+//! **Invariant:** coordinators and workers of all Convoy versions compute the same partners.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,9 +24,9 @@ pub const MAX_PARTNERS: usize = 2 * u32::BITS as usize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partner {
     pub rank: Rank,
-    /// The number of members in both halves together.
+    /// The number of members in the merge, that is, in both halves together.
     pub merged_size: u32,
-    /// The partner's position among them.
+    /// The partner's position in the merge.
     pub position: u32,
     pub own_position: u32,
 }
@@ -36,8 +38,8 @@ pub fn ring_neighbours(rank: Rank, world: u32) -> [Rank; 2] {
     [Rank((rank.0 + 1) % world), Rank(previous)]
 }
 
-/// The partners of `rank`, from the smallest merge to the largest. If all members meet their
-/// partners in this order, or all in the reverse one, none waits in a cycle.
+/// The partners of `rank`, from the smallest merge to the largest. If all members exchange data
+/// with their partners in this order, or all in the reverse order, they can't deadlock.
 #[must_use]
 pub fn partners(rank: Rank, world: u32) -> Vec<Partner> {
     let mut partners = Vec::new();
@@ -56,13 +58,14 @@ pub fn neighbourhood(rank: Rank, world: u32) -> BTreeSet<Rank> {
     ranks
 }
 
-/// Adds the partners of `rank` within `ranks`, and returns its position there.
+/// Adds the partners of `rank` within `ranks`, and returns its position in the merge of `ranks`.
 fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u32 {
     let merged_size = ranks.end - ranks.start;
     if merged_size == 1 {
         return 0;
     }
     let [lower, upper] = halves(&ranks);
+    // `first` and `second` are the positions on either side of this rank's own.
     let (own_position, first, second) = if lower.contains(&rank.0) {
         let even = 2 * add_partners(rank, lower, partners);
         (even, even + 1, even.checked_sub(1))
@@ -70,7 +73,7 @@ fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u
         let odd = 2 * add_partners(rank, upper, partners) + 1;
         (odd, odd - 1, Some(odd + 1))
     };
-    // Equal halves pair up exactly.
+    // Halves of equal size pair up exactly, so only an odd-sized merge has a second partner.
     let second = second.filter(|_| merged_size % 2 == 1);
     for position in [first].into_iter().chain(second) {
         if position < merged_size {
@@ -85,6 +88,7 @@ fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u
     own_position
 }
 
+/// The rank at `position` in the merge of `ranks`.
 fn rank_at(position: u32, ranks: &Range<u32>) -> Rank {
     match position {
         0 => Rank(ranks.start),

@@ -37,7 +37,7 @@ pub struct TrainedTask {
 }
 
 impl TrainedTask {
-    /// None for classifiers and exported networks.
+    /// Returns `None` for classifiers and exported models.
     #[must_use]
     pub fn from_spec(model: &ModelSpec) -> Option<Self> {
         (model.task != TaskName::Classification).then_some(Self {
@@ -63,8 +63,8 @@ impl TrainedModel {
             task: task.map(|task| task.name).unwrap_or_default(),
             input_shape: task.and_then(|task| task.input_shape),
             ignore_index: task.and_then(|task| task.ignore_index),
-            // The job's limit is not stored. It matters only to the training loss, so allow the
-            // maximum.
+            // The job's `max_boxes` is not stored. It matters only to the training loss, so allow
+            // the maximum.
             max_boxes: Some(MAX_BOXES),
             ..ModelSpec::new(name, classes)
         }
@@ -144,7 +144,7 @@ pub enum PredictReply {
         /// `targets` is empty when evaluating anything but a classifier.
         predicted: SamplePrediction,
     },
-    /// Before the last line of an evaluation with `--review`.
+    /// Sent before the last line of an evaluation with `--review`.
     Review(Review),
     /// The last line, with an evaluation's metrics: standard, then custom, then box and mask
     /// metrics at the original image size.

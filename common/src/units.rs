@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-/// Output for people lists this many workers or nodes one by one, and summarises more. It is the
+/// Messages list up to this many workers or nodes individually, and count the rest. It is the
 /// number of GPUs in a large node.
 pub const MAX_LISTED: usize = 8;
-/// Shorter runs of ids are easier to read as a list.
+/// The shortest run of consecutive ids that is written as a range. Shorter runs are easier to read
+/// as a list.
 const MIN_RANGE: usize = 5;
 
 /// Formats a size in decimal units: `44.7 MB`.
@@ -46,7 +47,8 @@ pub fn id_ranges(ids: &[u32]) -> String {
     }))
 }
 
-/// Each part comes with the number of items that it stands for.
+/// Joins the first [`MAX_LISTED`] parts, and counts the items in the rest. Each part is a text and
+/// the number of items that it stands for.
 fn join_counted(mut parts: impl Iterator<Item = (String, usize)>) -> String {
     let listed = Vec::from_iter(parts.by_ref().take(MAX_LISTED).map(|(text, _)| text)).join(", ");
     match parts.map(|(_, items)| items).sum() {

@@ -1,4 +1,5 @@
-//! The limits that an admin sets for one user, or as the default for all.
+//! The limits that an admin sets for one user, or as the default for all users. A *slot* is a
+//! node's capacity for one worker, and a *command* is a job that runs an arbitrary program.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use crate::scheduling::Priority;
 use crate::units;
 
-/// `None` leaves a limit to the default. A number of 0 means no limit.
+/// One set of limits. `None` means that the default applies, and 0 means no limit.
 ///
-/// **Boundary:** stored in the Raft log and snapshots.
+/// **Boundary:** stored in the Raft log and snapshots, so the field names must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserLimits {
     /// The slots that all of a user's jobs may hold together.
     pub max_slots: Option<u32>,
-    /// The highest priority that a member may ask for.
+    /// The highest priority that a non-admin user may ask for.
     pub max_priority: Option<Priority>,
     /// The time limit of a command that is submitted without one.
     pub command_time_limit_s: Option<u64>,
@@ -32,7 +33,7 @@ impl UserLimits {
         }
     }
 
-    /// `None` without a limit.
+    /// The slot limit, or `None` if there is no limit.
     #[must_use]
     pub fn slot_cap(self) -> Option<u32> {
         self.max_slots.filter(|slots| *slots > 0)
@@ -43,7 +44,7 @@ impl UserLimits {
         self.max_priority.unwrap_or(Priority::High)
     }
 
-    /// `None` without a limit.
+    /// The default time limit for commands, or `None` if there is no limit.
     #[must_use]
     pub fn command_time_limit(self) -> Option<Duration> {
         let seconds = self.command_time_limit_s.filter(|seconds| *seconds > 0);

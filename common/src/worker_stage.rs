@@ -1,20 +1,23 @@
 //! The stages of a worker's life, and their names in gRPC and JSON.
+//!
+//! A *generation* is a fixed set of workers that train together. Its members share the *data
+//! shards* (the parts of each batch).
 
-/// A worker's lifecycle stage. Its name in lowercase is published, and never changes.
+/// A worker's lifecycle stage. The lowercase names are part of the API, and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum WorkerStage {
-    /// It has a slot.
+    /// The scheduler has given it a slot on a node.
     Assigned,
     /// Its process runs.
     Started,
-    /// It has a session with the leader.
+    /// It is connected to the leading coordinator.
     Attached,
-    /// It is ready for a generation.
+    /// It is ready to join a generation.
     Ready,
     /// It is a member of the current generation, with data shards.
     Training,
-    /// It is a member without data shards.
+    /// It is a standby member of the current generation, without data shards.
     Spare,
     /// Its process is gone.
     Exited,

@@ -1,5 +1,9 @@
-//! Locates and verifies the files of a job's pinned file list on this machine, either in the input
-//! store or at their original paths.
+//! Locates and verifies the files of a job's input on this machine, either in the input store or at
+//! their original paths.
+//!
+//! An *input* is a job's code, model, starting weights or data. The job *pins* it as a list of
+//! files with their hashes. `Stored` entries of that list are copied into each node's store, and
+//! `InPlace` entries are read from their original paths if they are unchanged there.
 
 use std::borrow::Cow;
 use std::env;
@@ -125,8 +129,9 @@ impl PinnedFiles {
         Ok(self.path_of(entry, content))
     }
 
-    /// Where to cache the decompressed form of file `name`: at `sibling_path`, translated to this
-    /// node, unless the file is in the store or nothing can be created beside it.
+    /// Where to cache the decompressed form of file `name`. Normally that is `sibling_path`, a path
+    /// next to the file, translated to this node. If the file is in the store, or its folder is
+    /// read-only, it is a path in the store.
     #[must_use]
     pub fn unpacked_path(&self, name: &Path, sibling_path: &Path) -> PathBuf {
         let sibling = self.list.origin().location(sibling_path, &self.base);
@@ -185,6 +190,7 @@ impl PinnedFiles {
                 EntryKind::Folder | EntryKind::Unread => {}
             }
         }
+        // Hash the files that are read in place. Those that don't match must come from the store.
         let path = |position: usize| {
             Cow::Owned(
                 self.list

@@ -30,6 +30,7 @@ struct Stage {
     total_bytes: u64,
     started: Instant,
     source: Option<NodeId>,
+    /// Why the stage is waiting, if it is.
     obstacle: Option<String>,
 }
 
@@ -61,7 +62,7 @@ impl Progress {
         }
     }
 
-    /// There is no status until the next stage starts.
+    /// Ends the current stage. There is no status until the next stage starts.
     pub fn end_stage(&self) {
         *self.stage() = None;
     }
@@ -112,7 +113,7 @@ impl Progress {
         self.ticks.load(Ordering::Relaxed)
     }
 
-    /// None between stages.
+    /// The progress of the current stage, or `None` between stages.
     #[must_use]
     pub fn status(&self) -> Option<StagingStatus> {
         let stage = self.stage();

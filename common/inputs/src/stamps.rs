@@ -23,7 +23,7 @@ use crate::{ContentId, Digest, InputError, Progress, digest_of};
 /// Files read concurrently, to hide a file server's latency of milliseconds per file.
 const THREADS: usize = 32;
 const BUFFER_BYTES: u64 = 256 << 10;
-/// A stamp, a length, a digest and their CRC-32C.
+/// The size of a cache record: a stamp, a file length, a digest and their CRC-32C.
 const RECORD_BYTES: usize = 16 + 8 + 32 + 4;
 /// Records are appended in groups; an interruption loses at most this many.
 const MAX_BUFFERED_RECORDS: usize = 64;
@@ -77,9 +77,9 @@ pub struct Stamps {
 /// Encoded cache records, of `RECORD_BYTES` each.
 #[derive(Debug, Default)]
 struct Records {
-    /// All that were looked up or inserted since the cache was opened.
+    /// All records that were looked up or inserted since the cache was opened.
     used: Vec<u8>,
-    /// The inserted ones that are not on disk yet.
+    /// The inserted records that are not on disk yet.
     unwritten: Vec<u8>,
 }
 
@@ -302,7 +302,7 @@ pub(crate) fn copy(
     }
 }
 
-/// Rejects other file types, because opening a pipe would block.
+/// Returns a regular file's metadata. Rejects other file types, because opening a pipe would block.
 pub(crate) fn regular_file_metadata(path: &Path) -> io::Result<Metadata> {
     let file = fs::metadata(path)?;
     match file.is_file() {

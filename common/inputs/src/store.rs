@@ -1,7 +1,9 @@
 //! The on-disk store of job inputs: a folder of objects named by their digests, shared safely by
 //! threads and processes.
 //!
-//! An *object* is one file's content. A *claim* is the reservation of the objects of one input.
+//! An *input* is a job's code, model, starting weights or data: a list of files, identified by the
+//! list's digest (`ID` below). An *object* is one file's content. A *claim* is the reservation of
+//! the objects of one input.
 //!
 //! | path | content |
 //! |---|---|
@@ -47,9 +49,9 @@ const OBJECTS: &str = "objects";
 const UNPACKED: &str = "unpacked";
 const VIEWS: &str = "views";
 
-/// The extension of an empty file among the unpacked ones that reports a damaged object.
+/// The extension of a damage report: an empty file in `unpacked/`, named after a damaged object.
 const DAMAGED: &str = "damaged";
-/// Each report costs reading the object.
+/// The most damage reports checked in one call, because each check reads the whole object.
 const MAX_DAMAGE_REPORTS: usize = 100;
 
 /// A cloneable handle to a store. Nothing is created on disk until the first write.
@@ -105,7 +107,7 @@ impl Store {
         *self.pinned.lock().unwrap_or_else(PoisonError::into_inner) = Some(inputs);
     }
 
-    /// The object may not exist.
+    /// Where the object with this digest is stored. The file may not exist.
     #[must_use]
     pub fn object_path(&self, digest: &Digest) -> PathBuf {
         let name = digest.to_string();
@@ -117,7 +119,7 @@ impl Store {
         self.folder.join(OBJECTS)
     }
 
-    /// The only folder that workers need to write to.
+    /// The folder for decompressed objects. It is the only folder that workers need to write to.
     #[must_use]
     pub fn unpacked_folder(&self) -> PathBuf {
         self.folder.join(UNPACKED)
@@ -147,11 +149,11 @@ impl Store {
         FileList::parse(bytes).map(Some)
     }
 
-    /// Deletes an object that was found damaged, so that it is fetched again. A process that may
-    /// not leaves a report for [`Store::discard_reported`].
+    /// Deletes an object that was found damaged, so that it is fetched again. If this process can't
+    /// delete it, for example in a sandbox, it leaves a report for [`Store::discard_reported`].
     pub fn discard(&self, digest: &Digest) {
         let path = self.object_path(digest);
-        tracing::warn!(path = %path.display(), "deleting a damaged object");
+        tracing::warn!(path = %path.display(), "deleting a damaged file from the input store");
         if fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             let _ = File::create(self.unpacked_path(digest).with_extension(DAMAGED));
         }
@@ -175,7 +177,7 @@ impl Store {
         }
     }
 
-    /// Reads an object, and deletes it if it has another hash.
+    /// Reads an object, and deletes it if its content does not match its digest.
     pub fn discard_if_damaged(&self, digest: &Digest, progress: &Progress) {
         let path = self.object_path(digest);
         let actual = Stamps::default().hash_file(&path, "checking its inputs", progress);
@@ -231,7 +233,8 @@ impl Store {
         }
         let unpacked = store.unpacked_path(&digest);
         if !fs::read_link(link).is_ok_and(|target| target == unpacked) {
-            // Older builds left a copy there. Another process may be making the same link.
+            // Older releases left a full copy at `link`. Errors are ignored, because another
+            // process may be making the same link.
             let _ = fs::remove_file(link);
             let _ = std::os::unix::fs::symlink(&unpacked, link);
         }
@@ -252,7 +255,8 @@ impl Store {
         claimed.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Acquires the lease for downloading the origin `key`, waiting for any holder on any node.
+    /// Acquires the lease (a lock that works across nodes) for the download or build identified by
+    /// `key`. Waits while another process holds it.
     ///
     /// # Errors
     /// If the store can't be written, or `progress` is cancelled.

@@ -1,8 +1,9 @@
-//! Writes objects into the input store. Each is verified, fsynced as part of a group, and only then
-//! *published*: renamed to its final path.
+//! Writes objects (file contents, named by their digests) into the input store. Each is verified,
+//! fsynced as part of a group, and only then *published*: renamed to its final path.
 //!
-//! Partial files are never truncated or opened for appending. If two processes share one despite
-//! the lock and the lease, they write the same bytes to the same offsets.
+//! A file lock and a lease normally allow only one writer per input. In case both fail, partial
+//! files are never truncated or opened for appending: two processes that share a partial file then
+//! write the same bytes to the same offsets.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

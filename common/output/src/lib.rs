@@ -1,7 +1,8 @@
 //! Prints lines to stdout and stderr, ignoring write errors. `println!` would panic on a closed
 //! pipe (`convoy schema | head`) or a full disk.
 //!
-//! **Invariant:** a line may quote any job, so a terminal gets it through a [`TerminalWriter`].
+//! **Invariant:** any line may contain untrusted text from a job, so all output goes through a
+//! [`TerminalWriter`], which filters escape sequences.
 
 mod terminal;
 

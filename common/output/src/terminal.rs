@@ -6,12 +6,14 @@ use std::io::{self, IsTerminal, Write};
 const ESCAPE: u8 = 0x1b;
 const RESET_COLOURS: &[u8] = b"\x1b[0m";
 const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
-/// Enough for two 24-bit colours and several attributes.
+/// The longest colour sequence that is accepted: enough for two 24-bit colours and several
+/// attributes.
 const MAX_COLOUR_BYTES: usize = 64;
 const MAX_CHARACTER_BYTES: usize = 4;
 
-/// On a terminal, replaces invalid UTF-8 and all control characters except newline, tab, carriage
-/// return and colours, and ends colours with their line. Pipes and files get the bytes unchanged.
+/// A writer that makes text safe for a terminal. It replaces invalid UTF-8 and all control
+/// characters except newline, tab, carriage return and colour sequences, and resets the colours at
+/// the end of each line. Pipes and files get the bytes unchanged.
 #[derive(Debug)]
 pub struct TerminalWriter<W: Write> {
     out: W,
@@ -21,7 +23,7 @@ pub struct TerminalWriter<W: Write> {
     is_coloured: bool,
 }
 
-/// What some bytes begin with, and its length.
+/// The kind of the first token in a byte string, with its length in bytes.
 enum Token {
     Text(usize),
     Colour(usize),
@@ -97,7 +99,8 @@ impl<W: Write> Write for TerminalWriter<W> {
 
 impl<W: Write> Drop for TerminalWriter<W> {
     fn drop(&mut self) {
-        // A closed terminal needs neither.
+        // Mark an incomplete token and reset the colours. Write errors are ignored, because neither
+        // matters once the terminal is closed.
         if !self.pending.is_empty() {
             let _ = self.out.write_all(REPLACEMENT);
         }
@@ -115,7 +118,8 @@ fn first_token(bytes: &[u8]) -> Token {
     }
 }
 
-/// A colour is `ESC [`, numbers and their separators, and `m` (ECMA-48, 8.3.117).
+/// Classifies a sequence that begins with `ESC [`. It is a colour if only numbers and their
+/// separators follow, up to an `m` (ECMA-48, 8.3.117).
 fn first_sequence(bytes: &[u8]) -> Token {
     for (index, byte) in bytes.iter().enumerate().skip(2) {
         match byte {

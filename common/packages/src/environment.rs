@@ -1,4 +1,7 @@
 //! The Python environment of a job on this machine: where it is cached, and how processes use it.
+//!
+//! An environment has up to two *layers*, each a cached folder: a virtual environment with the
+//! third-party dependencies, and a folder with the packages that are part of the job's own code.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -13,7 +16,8 @@ use crate::layer::{LayerKind, VENV_FOLDER};
 use crate::lock::{LOCK_FILE, MAX_LOCK_BYTES};
 use crate::{Layer, Lock, PackagesError, Uv};
 
-/// A build gets only the job's variables with these prefixes, since each is part of its cache key.
+/// Only the job's variables with these prefixes are passed to a build. The set is kept small,
+/// because every variable passed becomes part of the build's cache key.
 const BUILD_VARIABLE_PREFIXES: [&str; 2] = ["UV_", "SETUPTOOLS_SCM_"];
 
 /// How this machine builds environments.
@@ -23,13 +27,14 @@ pub struct Installer {
     pub store: Store,
     /// The machine's own Python, which is used if it has the job's version.
     pub python: Option<PathBuf>,
-    /// Builds outside a sandbox may use the node's credentials, so the two kinds share nothing.
+    /// Whether builds run in a sandbox. Builds outside one may use the node's credentials, so
+    /// sandboxed and unsandboxed builds never share a cached folder.
     pub is_sandboxed: bool,
     /// Use uv's own cache and Pythons, outside the store, as a user's other commands do.
     pub uses_uv_cache: bool,
 }
 
-/// Its folders are not evicted until this is dropped.
+/// A job's Python environment. Its folders are not evicted from the store until this is dropped.
 #[derive(Debug)]
 pub struct JobEnvironment {
     dependencies: Arc<Layer>,
@@ -38,7 +43,8 @@ pub struct JobEnvironment {
 }
 
 impl JobEnvironment {
-    /// Claims the folders for the lock file in `code`. They may still have to be built. Blocks.
+    /// Reserves the store folders for the environment that the lock file in `code` describes. They
+    /// may still have to be built. This call blocks.
     ///
     /// # Errors
     /// If the lock file is missing or invalid, or the store can't be written.
@@ -84,19 +90,20 @@ impl JobEnvironment {
         Ok(environment)
     }
 
-    /// In the order in which they must be built.
+    /// The layers, in the order in which they must be built.
     pub fn layers(&self) -> impl Iterator<Item = &Arc<Layer>> {
         std::iter::once(&self.dependencies).chain(&self.local)
     }
 
-    /// A build makes this link, so after one in a sandbox it may lead anywhere.
+    /// The path of the environment's Python. It is a symlink that the build creates, so after a
+    /// sandboxed (untrusted) build it may point anywhere.
     #[must_use]
     pub fn python(&self) -> PathBuf {
         self.venv().join("bin/python")
     }
 
-    /// Activates the environment for a process that has `job_variables`. The machine's own
-    /// `PYTHONPATH` is dropped, since it would override the pinned versions.
+    /// The variables that activate the environment for a process that also has `job_variables`. The
+    /// machine's own `PYTHONPATH` is dropped, since it would override the pinned versions.
     #[must_use]
     pub fn variables(&self, job_variables: &Environment) -> Environment {
         let venv = self.venv().display().to_string();
@@ -126,7 +133,8 @@ impl JobEnvironment {
 }
 
 impl Installer {
-    /// A virtual environment stops working if it, or the Python that it links to, is moved.
+    /// The installer's part of a cache key. It includes the paths of the store and of Python,
+    /// because a virtual environment stops working if either is moved.
     fn cache_key(&self) -> String {
         let python = self
             .python

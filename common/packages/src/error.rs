@@ -13,7 +13,7 @@ pub enum PackagesError {
     Store(#[from] InputError),
     #[error("the program {} was not found: install it with `pip install uv`, or set CONVOY_UV to its path", .0.display())]
     NoUv(PathBuf),
-    #[error("there is no file {}; its path is relative to the folder of the job's code", .0.display())]
+    #[error("the packages file {} does not exist; its path is relative to the job's code folder", .0.display())]
     NoFile(PathBuf),
     #[error("{} has no line that is exactly `# /// script`: check for trailing spaces, add its packages with `uv add --script`, or name a requirements.txt", .0.display())]
     NoMetadata(PathBuf),

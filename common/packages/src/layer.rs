@@ -1,4 +1,6 @@
-//! One cached folder of a job's environment, and the uv commands that build it.
+//! A *layer* is one cached folder of a job's Python environment: either its dependencies, or the
+//! packages in the job's own code. This module prepares a layer's build, and creates the uv
+//! commands for it.
 
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
@@ -21,7 +23,7 @@ pub struct Layer {
     pub(crate) kind: LayerKind,
     pub(crate) lock: Lock,
     pub(crate) installer: Installer,
-    /// May hold secrets.
+    /// The job's environment variables for uv. They may hold secrets, so `Debug` omits them.
     pub(crate) variables: Environment,
 }
 
@@ -48,7 +50,7 @@ impl Layer {
         self.claim.built_folder()
     }
 
-    /// What a build does, for people.
+    /// Describes the build in progress messages.
     #[must_use]
     pub fn activity(&self) -> String {
         match self.kind {
@@ -60,7 +62,8 @@ impl Layer {
         }
     }
 
-    /// Returns `None` if the layer is built. Blocks, also while another job builds it.
+    /// Starts a build, or returns `None` if the layer is already built. This call blocks, and waits
+    /// while another job builds the same layer.
     ///
     /// # Errors
     /// If the store can't be written, or `progress` is cancelled.
@@ -71,7 +74,8 @@ impl Layer {
         let Some(folder_build) = self.claim.begin_build(progress)? else {
             return self.check_interpreter().map(|()| None);
         };
-        // The estimate may be too high, so only the real size can fail a build.
+        // Make room for the estimated size. A failure is ignored, because the estimate may be too
+        // high; `finish` checks the real size.
         let bytes = self
             .lock
             .download_bytes()
@@ -90,7 +94,8 @@ impl Layer {
         self.folder().join("site-packages")
     }
 
-    /// Other nodes may share the folder and still have that Python, so this deletes nothing.
+    /// Fails if the Python that the layer was built with is missing on this machine. The layer is
+    /// not deleted, because other nodes may share the folder and still have that Python.
     fn check_interpreter(&self) -> Result<(), PackagesError> {
         let link = self.folder().join(VENV_FOLDER).join("bin/python");
         if !self.installer.is_sandboxed && link.is_symlink() && !link.exists() {
@@ -107,7 +112,8 @@ impl Layer {
         self.temporary_folder().join("source")
     }
 
-    /// Build backends write beside their sources, so they get a copy.
+    /// Writes the lock file into `folder`, with a copy of the job's code for a local layer. The
+    /// copy is needed because build backends write next to their sources.
     fn write_sources(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
         if let LayerKind::Local { code, .. } = &self.kind {
@@ -125,7 +131,7 @@ impl Layer {
                 write_code_file(&folder.join(entry.name), &bytes)?;
             }
         } else {
-            // Otherwise uv would take the settings of a project that the store lies in.
+            // An empty `uv.toml` stops uv from using the settings of a project in a parent folder.
             fs::write(folder.join("uv.toml"), "")?;
         }
         fs::write(folder.join(LOCK_FILE), self.lock.to_toml())
@@ -159,12 +165,14 @@ impl std::fmt::Debug for Layer {
 }
 
 impl Build {
-    /// Run these in order. They write to the layer's folder, and read those of earlier layers.
+    /// The commands that build the layer, to be run in order. They write to the layer's folder, and
+    /// read the folders of earlier layers.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
         let layer = &self.layer;
         let mut install = layer.uv_command();
-        // A sandbox can't write bytecode, so each start would compile all of torch again.
+        // Compile bytecode now: a sandboxed worker can't write it, and would recompile all of torch
+        // at every start.
         install.args([
             "pip",
             "install",
@@ -199,7 +207,7 @@ impl Build {
         }
     }
 
-    /// Call when all commands have succeeded. Blocks.
+    /// Marks the layer as built. Call this once all commands have succeeded. This call blocks.
     ///
     /// # Errors
     /// If the layer does not fit into the store.

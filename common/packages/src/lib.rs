@@ -1,10 +1,10 @@
 //! A job's own Python packages. [`pin`] resolves them once with uv, and adds the result to the
 //! job's code as a lock file (PEP 751). Each machine builds a [`JobEnvironment`] from that file.
 //!
-//! **Invariant:** all that a job contributes to a build is part of the build's cache key. So no job
-//! can change the environment that another one gets.
+//! **Invariant:** everything that a job contributes to a build is part of the build's cache key.
+//! One job therefore can't alter the environment that another job gets.
 //!
-//! **Absent:** sandboxes. Callers run the commands of a [`Build`].
+//! This crate does no sandboxing: a [`Build`] only supplies the commands, and the caller runs them.
 
 mod environment;
 mod error;

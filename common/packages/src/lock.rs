@@ -14,9 +14,10 @@ use url::Url;
 
 use crate::PackagesError;
 
-/// The lock's name in the job's code. `worker/python/convoy_worker/pins.py` has it too.
+/// The lock file's name in the job's code. It must match the name in
+/// `worker/python/convoy_worker/pins.py`.
 pub(crate) const LOCK_FILE: &str = "pylock.convoy.toml";
-/// The lock file of a large project has 2 MB.
+/// A generous limit: the lock file of a large project is about 2 MB.
 pub(crate) const MAX_LOCK_BYTES: u64 = 16_000_000;
 
 /// The keys of a package that say where it comes from.
@@ -34,7 +35,7 @@ impl Lock {
     /// Parses what [`Self::to_toml`] wrote.
     ///
     /// # Errors
-    /// If it is no lock file, or names no Python version.
+    /// If the bytes are not a lock file, or don't name a Python version.
     pub fn parse(bytes: &[u8]) -> Result<Self, PackagesError> {
         let table = parse_table(bytes)?;
         let python_version = || table.get("tool")?.get("convoy")?.get("python")?.as_str();
@@ -86,8 +87,8 @@ impl Lock {
         self.packages.len()
     }
 
-    /// Makes the lock valid on other machines, and fit for other users to read. `relocate` maps
-    /// each local path to the one that nodes use.
+    /// Makes the lock valid on other machines, and removes credentials, since other users can read
+    /// it. `relocate` maps each local path to the path that nodes use.
     pub(crate) fn make_portable(
         &mut self,
         relocate: impl Fn(&Path) -> Result<PathBuf, PackagesError>,
@@ -107,7 +108,8 @@ impl Lock {
         Ok(())
     }
 
-    /// The first address that has a query, without it.
+    /// Finds the first URL with a query string, which may hold a token. Returns the URL without the
+    /// query.
     pub(crate) fn address_with_query(mut self) -> Option<String> {
         self.packages
             .iter_mut()
@@ -118,7 +120,8 @@ impl Lock {
             })
     }
 
-    /// Moves the packages that lie in the job's code to a lock of their own.
+    /// Removes the packages that are part of the job's code (those with relative paths), and
+    /// returns them as a separate lock.
     pub(crate) fn split_off_local(&mut self) -> Self {
         let is_local = |source: &mut Table| {
             let path = source.get("path").and_then(Value::as_str);
@@ -134,7 +137,8 @@ impl Lock {
         }
     }
 
-    /// An estimate: uv chooses among the wheels of a package, and not all indexes state sizes.
+    /// Estimates the download size from the largest wheel of each package. It is inexact, because
+    /// uv may choose another wheel, and not all indexes state sizes.
     pub(crate) fn download_bytes(&self) -> u64 {
         let largest_wheel = |package: &Table| {
             let wheels = package.get("wheels")?.as_array()?.iter();
@@ -160,6 +164,7 @@ fn invalid(reason: impl ToString) -> PackagesError {
     PackagesError::InvalidLock(reason.to_string())
 }
 
+/// The tables that say where a package comes from: one per wheel, archive, directory or repository.
 fn sources(package: &mut Table) -> impl Iterator<Item = &mut Table> {
     let entries = package
         .iter_mut()
@@ -174,7 +179,7 @@ fn sources(package: &mut Table) -> impl Iterator<Item = &mut Table> {
     values.filter_map(Value::as_table_mut)
 }
 
-/// Removes credentials from the source's address, and turns a file's address into its path.
+/// Removes credentials from an HTTP URL, and turns a `file:` URL into a path.
 fn normalize_url(source: &mut Table) {
     let text = source.get("url").and_then(Value::as_str);
     let Some(mut url) = text.and_then(|text| Url::parse(text).ok()) else {

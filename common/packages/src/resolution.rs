@@ -1,4 +1,5 @@
-//! Resolves `packages.file` to exact versions, on the machine that pins the job's code.
+//! Resolves the job spec's `packages.file` to exact versions with uv. This happens once, on the
+//! machine that collects the job's code, and the resulting lock file is added to that code.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,11 +17,12 @@ use crate::lock::{LOCK_FILE, MAX_LOCK_BYTES};
 use crate::uv::capture;
 use crate::{Lock, PackagesError, Uv};
 
-/// The oldest systems on which Convoy and PyTorch run. Nodes may be older than this machine.
+/// Packages are resolved for the oldest systems on which Convoy and PyTorch run, because nodes may
+/// be older than this machine.
 const PLATFORM: &str = "manylinux_2_28";
 /// The first line of a script's inline metadata.
 const METADATA_START: &str = "# /// script";
-/// The files of other package managers.
+/// File name endings of other package managers' files, which uv can't read.
 const UNSUPPORTED_ENDINGS: [&str; 4] = [".lock", ".yml", ".yaml", "Pipfile"];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -41,12 +43,12 @@ struct Resolver<'a> {
     format: Format,
     /// An absolute path.
     file: PathBuf,
-    /// Where the relative paths in `file` start.
+    /// The folder against which the relative paths in `file` are resolved.
     folder: PathBuf,
 }
 
-/// Adds the job's lock file to `code`, if the job brings its packages. Blocks while uv runs.
-/// Returns a warning if that file is empty, or may have a secret.
+/// Adds the job's lock file to `code`, if the job specifies its own packages. Blocks while uv runs.
+/// Returns a warning if the lock lists no packages, or may contain a secret.
 ///
 /// # Errors
 /// If uv is missing, or finds no versions that fit.
@@ -61,7 +63,7 @@ pub fn pin(
     let file = code.folder().join(name);
     let format = Format::from_file(&file)?;
     let folder = match format {
-        // As for `pip install -r`.
+        // Like `pip install -r`, resolve paths against the working folder, not the file's folder.
         Format::Requirements => code.folder().to_owned(),
         Format::UvLock | Format::Pylock | Format::Script => file.with_file_name(""),
     };
@@ -169,9 +171,10 @@ impl Resolver<'_> {
         }
     }
 
-    /// The version decides which packages fit, so all nodes must use the same.
+    /// Chooses the Python version: from the spec, else from `.python-version`, else by asking uv.
+    /// All nodes must use this version, because it determines which packages are compatible.
     fn python_version(&self) -> Result<String, String> {
-        // uv also reads this file, but finds only versions that are installed here.
+        // Read this file directly: uv would read it too, but only finds installed versions.
         let from_file = || minor_version(&read_text(&self.folder.join(".python-version"))?);
         if let Some(version) = self.packages.python_version.clone().or_else(from_file) {
             return Ok(version);
@@ -192,7 +195,7 @@ impl Resolver<'_> {
     }
 }
 
-/// For example, `3.12` for `3.12.4`.
+/// The major and minor version on the first line that is not a comment: `3.12` for `3.12.4`.
 fn minor_version(text: &str) -> Option<String> {
     let line = text
         .lines()
@@ -203,7 +206,8 @@ fn minor_version(text: &str) -> Option<String> {
     is_python_version(&version).then_some(version)
 }
 
-/// Relative for a part of the code. Any other archive must be on the nodes, at the same path.
+/// The path at which nodes find a local package. It is relative if the package is part of the job's
+/// code. Any other archive must exist on the nodes, at the same absolute path.
 fn path_for_nodes(path: &Path, code: &CodeFiles) -> Result<PathBuf, PackagesError> {
     let real = fs::canonicalize(path).map_err(|source| FileError::new("find", path, source))?;
     // Symlink targets are copied into the job's code, so also try the unresolved path.
@@ -214,7 +218,8 @@ fn path_for_nodes(path: &Path, code: &CodeFiles) -> Result<PathBuf, PackagesErro
     if let Some(name) = name {
         return Ok(Path::new(".").join(name));
     }
-    // A folder has no hash, so nodes would keep an old build after it has changed.
+    // Reject a folder outside the code: it has no hash, so nodes would keep using an old build
+    // after it changed. Also reject a file in the code folder that was excluded from the code.
     if real.is_dir() || real.starts_with(code.folder()) {
         return Err(PackagesError::OutsideCode(real));
     }
@@ -230,7 +235,7 @@ fn read_text(file: &Path) -> Option<String> {
     Some(decode_text(&bytes, "").ok()?.into_owned())
 }
 
-/// Stops just past the limit of a lock file.
+/// Reads at most one byte more than `MAX_LOCK_BYTES`, so that callers can detect an oversized file.
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
     let result =

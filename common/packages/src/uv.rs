@@ -1,4 +1,4 @@
-//! Finds and runs the program uv.
+//! Finds and runs uv, the Python package manager.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(3_600);
 pub struct Uv(PathBuf);
 
 impl Uv {
-    /// Takes `CONVOY_UV`. Otherwise looks beside this program, beside `python` and on `PATH`.
+    /// Finds the program that `CONVOY_UV` names, or else `uv`. Looks next to this program, next to
+    /// `python` and on `PATH`.
     ///
     /// # Errors
     /// If there is no such program.

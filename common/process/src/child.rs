@@ -148,8 +148,9 @@ impl Child {
         self.stop_with(grace, kill_process_group);
     }
 
-    /// Like [`Self::begin_stop`], for a child that passes SIGTERM on. The rest of its group gets
-    /// none directly: the kernel could merge the two signals, and hide the sender of one.
+    /// Like [`Self::begin_stop`], for a child that forwards SIGTERM to its own children. Only the
+    /// child gets SIGTERM, not its process group: otherwise the kernel could merge the direct and
+    /// the forwarded signal, and the receiver would see only one of the senders.
     pub fn begin_relayed_stop(&self, grace: Duration) {
         self.stop_with(grace, kill_process);
     }
@@ -173,6 +174,7 @@ impl Child {
                     let _ = child.signal(Signal::KILL);
                 }
             });
+        // Without a thread to time the grace period, kill the child at once.
         if killer.is_err() {
             let _ = self.signal(Signal::KILL);
         }

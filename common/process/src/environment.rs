@@ -1,12 +1,13 @@
-//! The environment variables that determine how a worker computes. Agents and the commands that
-//! replay or check a job all take them from here, so that their workers give the same results.
+//! The environment variables that determine how a worker (a training process) computes. Node agents
+//! and the CLI commands that replay or check a job all take them from here, so that their workers
+//! give the same results.
 
 use std::collections::BTreeMap;
 
 /// Variables that a process gets in addition to those that it inherits.
 pub type Environment = BTreeMap<String, String>;
 
-/// The variables of any worker, with or without a job.
+/// The variables that every worker gets, whether or not it belongs to a job.
 #[must_use]
 pub fn default_environment(on_gpu: bool) -> Environment {
     let mut environment = Environment::new();

@@ -7,28 +7,29 @@ use std::os::unix::fs::MetadataExt;
 use nvml_wrapper::Device;
 use nvml_wrapper::enums::device::UsedGpuMemory;
 
-/// More than an idle CUDA context takes, or a desktop's compositor.
+/// By default, another program's process makes a GPU busy if it uses this much GPU memory. An idle
+/// CUDA context or a desktop's compositor uses less.
 pub const DEFAULT_BUSY_MIB: u64 = 1_000;
 
-/// The server of the Multi-Process Service, as the kernel shortens its name. It holds memory even
-/// without clients, which are listed themselves.
+/// The process name of NVIDIA's Multi-Process Service (MPS) server, as truncated by the kernel. The
+/// server is ignored: it holds memory even when idle, and the driver lists its clients separately.
 const MPS_SERVER: &str = "nvidia-cuda-mps";
 
 /// A process that computes on a GPU.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GpuProcess {
-    /// As the driver reports it: in a container, that of the host.
+    /// The pid that the driver reports. In a container, this is the pid on the host.
     pub pid: u32,
-    /// `None` if this process can't see it.
+    /// The program's name, or `None` if the process is not visible in `/proc`.
     pub name: Option<String>,
-    /// `None` if this process can't see it.
+    /// The process's owner, or `None` if the process is not visible in `/proc`.
     pub user: Option<String>,
     /// Its memory on the GPU.
     pub memory_mib: u64,
 }
 
-/// The largest compute process on `device` that has at least `min_mib` of its memory, and is
-/// neither the MPS server nor a descendant of this process.
+/// The compute process that uses the most memory on `device`, if that is at least `min_mib`. The
+/// MPS server and descendants of this process are ignored.
 #[must_use]
 pub fn largest_other_process(device: &Device<'_>, min_mib: u64) -> Option<GpuProcess> {
     let processes = device.running_compute_processes().ok()?;
@@ -84,7 +85,8 @@ fn parent(pid: u32) -> Option<u32> {
     value.trim().parse().ok()
 }
 
-/// The number itself for a user of a directory service.
+/// Looks up `uid` in `/etc/passwd`. Returns the number itself if it is not there, as for LDAP
+/// users.
 fn user_name(uid: u32) -> String {
     let uid = uid.to_string();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();

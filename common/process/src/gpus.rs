@@ -1,4 +1,5 @@
-//! Lists the GPUs and MIG slices that this process may use, from NVML and `CUDA_VISIBLE_DEVICES`.
+//! Lists the GPUs and MIG (Multi-Instance GPU) slices that this process may use, from NVML and
+//! `CUDA_VISIBLE_DEVICES`.
 
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;

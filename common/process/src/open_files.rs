@@ -2,8 +2,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit on open files to the hard limit and returns it. Children started later
-/// inherit it. The default is only low for old programs that use `select`, which Convoy does not.
+/// Raises the soft limit on open files to the hard limit, and returns the new limit. Children
+/// started later inherit it. This is safe: the default is low only for the sake of programs that
+/// use `select`, and Convoy does not use it.
 ///
 /// # Errors
 /// If `setrlimit` fails, which is not expected.

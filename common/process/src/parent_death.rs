@@ -21,9 +21,9 @@ pub enum ParentDeathError {
 /// Makes the kernel send `signal` to this process when its parent dies. Call it first in `main`, on
 /// the main thread, because the setting is per thread.
 ///
-/// `expected_parent` is the value of [`PARENT_PID_FLAG`](crate::PARENT_PID_FLAG). Comparing it
-/// after the request avoids a race: the comparison catches an earlier death, and the kernel a later
-/// one.
+/// `expected_parent` is the value of [`PARENT_PID_FLAG`](crate::PARENT_PID_FLAG). It is compared
+/// with the actual parent after the signal has been requested, which avoids a race: the comparison
+/// detects a parent that died before the request, and the kernel reports one that dies after it.
 ///
 /// # Errors
 /// If the parent is already gone; the caller should return from `main` at once.

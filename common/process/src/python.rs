@@ -8,19 +8,22 @@ use std::process::Command;
 use crate::sibling::is_executable;
 use crate::{SiblingError, sibling_binary};
 
-/// Names the Python to use if no flag or configuration key does.
+/// The environment variable that selects the Python, unless a flag or configuration key does.
 pub const PYTHON_VARIABLE: &str = "CONVOY_PYTHON";
 
-/// The worker for Python scripts, which is installed next to the programs.
+/// The extension module that runs a worker for Python scripts. It is installed next to Convoy's
+/// programs.
 pub const EXTENSION_FILE: &str = "libconvoy_python.so";
 
-/// The name of a worker's child process that shares its address space, and frees it in the end.
+/// The name of a child process that shares a worker's address space, and frees that memory after
+/// the worker has exited.
 pub const TEARDOWN_PROCESS_NAME: &CStr = c"convoy-teardown";
 
 const LIBRARY_PATH_VARIABLE: &str = "LD_LIBRARY_PATH";
 
-/// Loads the extension named by the first argument. The working folder is taken off `sys.path`
-/// first: it holds the user's files as they are now, and not as the job pinned them.
+/// Python code that loads the extension named by the first argument. It first removes the working
+/// folder from `sys.path`, because that folder holds the user's current files, not the copy that
+/// was taken when the job was submitted.
 const BOOTSTRAP: &str = "import sys; \
     sys.path[:] = [folder for folder in sys.path if folder]; \
     sys.version_info >= (3, 10) or sys.exit(\
@@ -44,8 +47,8 @@ pub struct PythonNotFound {
 }
 
 /// The absolute path of `explicit`, else of `CONVOY_PYTHON`, else of `python3`. Each may be a
-/// program on `PATH`, a path, or the folder of a virtual environment. Links are not resolved,
-/// because that would leave the virtual environment.
+/// program on `PATH`, a path, or the folder of a virtual environment. Symlinks are not resolved,
+/// because a virtual environment's Python links to an interpreter outside the environment.
 ///
 /// # Errors
 /// If there is no such program.
@@ -77,6 +80,7 @@ fn locate(name: &Path, search_path: &OsStr) -> Option<PathBuf> {
         1 => Vec::from_iter(env::split_paths(search_path).map(|folder| folder.join(name))),
         _ => vec![name.to_path_buf()],
     };
+    // `name` may also be the folder of a virtual environment.
     candidates.push(name.join("bin/python3"));
     let program = candidates.iter().find(|path| is_executable(path))?;
     std::path::absolute(program).ok()
@@ -99,7 +103,8 @@ pub fn python_worker_command(python: &Path) -> Result<Command, SiblingError> {
     Ok(command)
 }
 
-/// Python's torch finds its own libraries; another libtorch on the path would replace them.
+/// Removes the folders that contain a libtorch from `library_path`. Otherwise that libtorch would
+/// be loaded instead of the one in Python's torch package.
 fn without_libtorch(library_path: &OsStr) -> OsString {
     let folders = env::split_paths(library_path);
     let others = folders.filter(|folder| !folder.join("libtorch_cpu.so").exists());

@@ -74,8 +74,9 @@ pub struct ShutdownRequest {
 }
 
 impl ShutdownRequest {
-    /// Whether a child of `parent` should obey: the parent sent the signal, or has died. The signal
-    /// requested by [`die_with_parent`](crate::die_with_parent) also has the parent as its sender.
+    /// Whether this process, as a child of `parent`, should obey the signal. It should if the
+    /// parent sent the signal or has died, or if no parent is given. The signal requested by
+    /// [`die_with_parent`](crate::die_with_parent) also has the parent as its sender.
     #[must_use]
     pub fn applies_to_child_of(&self, parent: Option<u32>) -> bool {
         let Some(parent) = parent else {
@@ -85,7 +86,8 @@ impl ShutdownRequest {
         current_parent != parent || self.sender == Some(parent)
     }
 
-    /// The kernel sends exactly one such signal per key press.
+    /// Whether the signal came from Ctrl-C. The kernel sends exactly one per key press, so it is
+    /// never a duplicate.
     fn is_ctrl_c(&self) -> bool {
         self.signal == ShutdownSignal::Interrupt && self.sender.is_none()
     }

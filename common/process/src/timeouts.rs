@@ -4,16 +4,16 @@ use std::env;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Applies to each phase of a cold start: loading the CUDA libraries, and connecting NCCL. Each can
-/// take minutes when all nodes read from one file server, or on thousands of GPUs.
+/// The timeout for each phase of a cold start: loading the CUDA libraries, and connecting NCCL.
+/// Each can take minutes when all nodes read from one file server, or on thousands of GPUs.
 pub const STARTUP_TIMEOUT: TimeoutVariable = TimeoutVariable {
     name: "CONVOY_STARTUP_TIMEOUT_S",
     default_s: 600,
     allowed_s: 1..=86_400,
 };
 
-/// `convoy run` considers a node or worker lost after this long without a heartbeat. Less than the
-/// default would not leave enough time to find a new leader.
+/// `convoy run` considers a node or worker lost after this long without a heartbeat. The default is
+/// also the minimum, because nodes need that long to find a new leader among the coordinators.
 pub const HEARTBEAT_TIMEOUT: TimeoutVariable = TimeoutVariable {
     name: "CONVOY_HEARTBEAT_TIMEOUT_S",
     default_s: 3,
@@ -41,7 +41,8 @@ pub struct InvalidTimeout {
 }
 
 impl TimeoutVariable {
-    /// The default if the variable is unset, empty or invalid; see [`check_timeouts`].
+    /// Reads the variable. Returns the default if it is unset, empty or invalid; [`check_timeouts`]
+    /// reports invalid values.
     #[must_use]
     pub fn get(&self) -> Duration {
         Duration::from_secs(self.parse().unwrap_or(self.default_s))

@@ -147,6 +147,7 @@ pub fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// The error message for a program that could not be started. `subject` names the step.
 pub fn spawn_error_message(command: &Command, subject: &str) -> String {
     format!(
         "{subject}: cannot start {}",

@@ -16,12 +16,14 @@ use crate::staging::{self, Staging};
 use crate::{commands, fetch, installed, progress};
 
 const PACKAGE: &str = "dataset-fashion-mnist";
-/// The repository of the authors; what it serves is pinned by the hashes below.
+/// The repository of the dataset's authors. Downloads from it are verified against the hashes
+/// below.
 const UPSTREAM: &str =
     "https://raw.githubusercontent.com/zalandoresearch/fashion-mnist/master/data/fashion";
 const DOWNLOAD_BYTES: u64 = 30_900_000;
 /// Space for the package, its unpacked content and the installed files.
 const REQUIRED_SPACE_BYTES: u64 = 120_000_000;
+/// Recorded in the installation's manifest, to recognize what the folder holds.
 const IDENTITY: &str = "Fashion-MNIST, as published";
 
 struct DatasetFile {
@@ -79,6 +81,7 @@ pub fn ensure_installed(destination: &Path) -> Result<()> {
 /// returns that folder.
 type Source<'a> = (&'a str, &'a dyn Fn(&Staging) -> Result<PathBuf>);
 
+/// Tries the sources in order, and installs the files of the first one that passes verification.
 fn fetch_from_any(destination: &Path, sources: &[Source<'_>]) -> Result<()> {
     let mut reasons = String::new();
     for (name, source) in sources {
@@ -99,7 +102,8 @@ fn fetch_from_any(destination: &Path, sources: &[Source<'_>]) -> Result<()> {
         }
     }
     bail!(
-        "Fashion-MNIST could not be fetched; nothing was left behind, so run the same command to retry{reasons}"
+        "Fashion-MNIST could not be fetched; no partial files remain, so run the same command to \
+         retry{reasons}"
     )
 }
 

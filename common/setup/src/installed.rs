@@ -45,6 +45,8 @@ pub fn find_mismatch(folder: &Path, identity: &str) -> Option<String> {
     })
 }
 
+/// Adds the size of every file under `folder/relative` to `files`, keyed by its path relative to
+/// `folder`.
 fn collect_sizes(folder: &Path, relative: &Path, files: &mut Map<String, Value>) -> Result<()> {
     let current: PathBuf = folder.join(relative);
     for entry in

@@ -1,5 +1,5 @@
-//! Finds the libtorch for workers to load. The process that starts a worker passes it on in
-//! `LD_LIBRARY_PATH`.
+//! Finds the libtorch (PyTorch's C++ library) for workers to load. The process that starts a worker
+//! passes the library's folder in `LD_LIBRARY_PATH`.
 
 pub mod external;
 pub mod wheels;
@@ -47,7 +47,7 @@ pub fn find() -> Result<Option<LibtorchInstall>> {
     Ok(default_for(&env::current_exe().unwrap_or_default()))
 }
 
-/// Searches the default locations for the binary at `program`.
+/// Searches the default libtorch locations that apply to the Convoy binary at `program`.
 #[must_use]
 pub fn default_for(program: &Path) -> Option<LibtorchInstall> {
     search(

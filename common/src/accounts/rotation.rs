@@ -1,7 +1,8 @@
-//! The progress of replacing the cluster's certificate authority.
+//! Tracks a *rotation*: the replacement of the cluster's certificate authority, in three steps.
 //!
-//! **Invariant:** only fingerprints are stored. A step begins once all hosts have completed the one
-//! before it, so any two hosts trust each other's credentials.
+//! **Invariant:** only the authorities' fingerprints are stored, never their keys. A step begins
+//! once all hosts have completed the previous one, so any two hosts always trust each other's
+//! credentials.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,7 @@ pub enum RotationStep {
 }
 
 impl Rotation {
-    /// The authorities that hosts trust in this step. The first one signs.
+    /// The authorities that hosts trust in this step. The first one signs new certificates.
     #[must_use]
     pub fn trusted(self) -> Vec<Digest> {
         match self.step {
@@ -39,7 +40,7 @@ impl Rotation {
         }
     }
 
-    /// `None` after the last step.
+    /// The rotation at its next step, or `None` after the last step.
     pub(super) fn next(self) -> Option<Self> {
         let step = match self.step {
             RotationStep::Trust => RotationStep::Sign,

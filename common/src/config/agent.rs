@@ -1,4 +1,8 @@
-//! The agent's configuration file: `convoy-agent --config FILE`.
+//! The configuration file of the agent, the daemon that runs workers on a node: `convoy-agent
+//! --config FILE`.
+//!
+//! *Members* are non-admin users who may submit jobs. The doc comments on the fields are the users'
+//! reference.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -42,7 +46,7 @@ pub struct AgentConfig {
     /// Addresses of the coordinators; any one is enough to discover the others.
     #[garde(length(min = 1, max = MAX_COORDINATORS))]
     pub coordinators: Vec<CoordinatorAddress>,
-    /// Device slots: how many workers may run here at once. Default, with `gpus`: one for each GPU.
+    /// Device slots: how many workers may run here at once. Default with `gpus`: one per GPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_SLOTS))]
     pub slots: Option<u32>,
@@ -51,8 +55,8 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(skip)]
     pub gpus: bool,
-    /// A GPU gets no worker while a compute process of another program has this many MiB of its
-    /// memory. 0 turns that off. Default: 1,000.
+    /// A GPU gets no worker while another program's compute process uses at least this many MiB of
+    /// its memory. 0 disables this check. Default: 1,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(max = MAX_MEMORY_MIB))]
     pub gpu_busy_mib: Option<u64>,
@@ -126,8 +130,8 @@ pub struct AgentConfig {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[garde(skip)]
     pub member_nvlink: bool,
-    /// Run members' jobs in a sandbox if this node can build one. Without it, the node takes only
-    /// their networks of listed operators.
+    /// Run members' jobs in a sandbox if this node can create one. Without a sandbox, the node
+    /// accepts a member's job only if its model uses only allow-listed operators.
     #[serde(default = "default_sandbox", skip_serializing_if = "Clone::clone")]
     #[garde(skip)]
     pub sandbox: bool,
@@ -140,8 +144,8 @@ pub struct AgentConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub python: Option<PathBuf>,
-    /// Further Pythons or virtual environments, by the names with which jobs choose them. Default:
-    /// none.
+    /// Additional Pythons or virtual environments, by the names that jobs use to select them.
+    /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[garde(custom(rules::environments))]
     pub environments: BTreeMap<String, PathBuf>,
@@ -277,7 +281,8 @@ impl Document for AgentConfig {
 }
 
 impl AgentConfig {
-    /// `labels`, and the one that marks an ephemeral node.
+    /// The configured `labels`, plus one per named Python environment and one that marks an
+    /// ephemeral node.
     #[must_use]
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();

@@ -138,7 +138,8 @@ pub struct TimingsConfig {
     /// How long workers have to exit after their job ends, before the agent terminates them.
     #[garde(range(min = 100, max = 3_600_000))]
     pub finish_ms: u64,
-    /// How long a job waits for a node with its kind of hardware before it moves to another kind.
+    /// How long a job waits for a node with its current type of hardware before it moves to another
+    /// type.
     #[garde(range(min = 1_000, max = 604_800_000))]
     pub other_hardware_ms: u64,
     /// Minimum time between two resizes of a job, unless a more urgent job needs its slots.

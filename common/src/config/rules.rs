@@ -15,10 +15,12 @@ use crate::nearest::nearest;
 /// Linux's IFNAMSIZ, without the closing NUL.
 const MAX_INTERFACE_BYTES: usize = 15;
 
-/// Bounded because labels are sent in every agent hello and node view.
+/// The length limit of a label's name and value. Labels are sent whenever an agent connects or a
+/// node is listed.
 const MAX_LABEL_BYTES: usize = 128;
 
-/// With fewer, one late heartbeat could depose a healthy leader.
+/// The minimum number of heartbeats per election timeout. With fewer, one late heartbeat could
+/// depose a healthy leader.
 const MIN_HEARTBEATS_PER_ELECTION: u32 = 3;
 
 /// Time that agents and workers need to find the next leader once they notice that the old one is
@@ -53,6 +55,7 @@ pub(super) fn check_access(
     keys.into_iter().filter_map(conflict).collect()
 }
 
+/// `site_certificate` and `site_key` must be set together, and they need `credentials`.
 pub(super) fn check_site_certificate(config: &CoordinatorConfig) -> Option<Finding> {
     let (key, missing) = match (
         &config.site_certificate,

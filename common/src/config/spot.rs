@@ -1,4 +1,4 @@
-//! The clouds whose notices for spot machines can be watched.
+//! The cloud providers whose spot termination notices Convoy can watch for.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +25,7 @@ pub struct UnknownCloud;
 impl SpotCloud {
     pub const ALL: [Self; 3] = [Self::Aws, Self::Azure, Self::Gcp];
 
-    /// The reason that a node gives for leaving after a notice.
+    /// The reason that a node reports when it leaves the cluster after a termination notice.
     pub const NOTICE: &str = "the cloud is about to reclaim this spot machine";
 }
 

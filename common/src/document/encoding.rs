@@ -8,8 +8,8 @@ use super::problem::{DocumentErrors, Problem, SourceLocation};
 /// The text of a file without its byte-order mark. `file_name` is only for messages.
 ///
 /// # Errors
-/// Unless the file is UTF-8, or UTF-16 with a byte-order mark. The error includes the line and a
-/// hint.
+/// If the file is neither UTF-8 nor UTF-16 with a byte-order mark. The error includes the line and
+/// a hint.
 pub fn decode_text<'a>(bytes: &'a [u8], file_name: &str) -> Result<Cow<'a, str>, DocumentErrors> {
     let decoded: Result<Cow<'a, str>, EncodingError> = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(EncodingError::at_start("UTF-32")),

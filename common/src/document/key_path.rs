@@ -16,7 +16,8 @@ pub(crate) enum Segment {
 pub struct KeyPath(Vec<Segment>);
 
 impl KeyPath {
-    /// Parses garde's path syntax. Our field names contain neither '.' nor '['.
+    /// Parses a path such as `a.b[0]`, as the garde validation crate writes it. This is unambiguous
+    /// because our field names contain neither '.' nor '['.
     pub fn parse(text: &str) -> Self {
         let parts = text.split(['.', '[']).filter(|part| !part.is_empty());
         Self(parts.map(parse_segment).collect())

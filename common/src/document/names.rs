@@ -1,5 +1,5 @@
 //! Accepts alternative spellings of enum values in TOML: "CIFAR-10" is `cifar10`, and "one-cycle"
-//! is `one_cycle`.
+//! is `one_cycle`. The document's `Shape` (its schema) says which values are enums.
 
 use toml::de::{DeTable, DeValue};
 

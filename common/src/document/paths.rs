@@ -6,7 +6,8 @@ use super::Document;
 use super::finding::quoted;
 use super::problem::DocumentErrors;
 
-/// Resolves relative paths against `folder`, the document's folder; they become absolute if it is.
+/// Resolves relative paths against `folder`, the document's folder. An absolute `folder` makes them
+/// absolute.
 /// Purely lexical: a leading `..` removes the folder's last component, ignoring symlinks.
 pub fn resolve_paths(document: &mut impl Document, folder: &Path) {
     for path in document.paths_mut() {

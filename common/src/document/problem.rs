@@ -156,7 +156,7 @@ fn write_problem(f: &mut fmt::Formatter<'_>, file_name: &str, problem: &Problem)
     let mut margin = 1;
     if let Some(location) = &problem.location
         && !location.excerpt.trim().is_empty()
-        // The line may have a secret address that belongs in a `url_file`.
+        // Don't show source lines of `[[webhooks]]`: they may contain a secret URL by mistake.
         && !problem.path.starts_with("webhooks")
     {
         let number = location.line.to_string();

@@ -201,7 +201,9 @@ fn parse_cases(schema: &Value) -> Vec<Case<'_>> {
         .collect()
 }
 
-/// The keys that nested `if`s ask for, up to the `else` that requires `name`. Empty if none does.
+/// The keys that can stand in for the required key `name`. The schema expresses this as a chain of
+/// `if: {required: [other]}` and `else`, whose last `else` requires `name`. Empty if there is no
+/// such chain.
 fn alternatives_to(name: &str, mut schema: &Value) -> Vec<String> {
     let mut alternatives = Vec::new();
     while let Some(otherwise) = schema.get("else") {

@@ -1,6 +1,7 @@
-//! Messages between the leader and an agent about staging job inputs. An input is *pinned* once its
-//! digest is committed. Each message carries the full state, so the next one recovers from a lost
-//! message or a leader change.
+//! Messages between the leading coordinator and a node's agent about *staging* job inputs: getting
+//! a job's code, weights and data onto the node. An input is *pinned* once the coordinators have
+//! committed the digest of its content. Each message carries the full state, so the next one makes
+//! up for a lost message or a leader change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::owner::JobOwner;
 pub struct InputOrders {
     /// Orders for the jobs that have workers on the node.
     pub jobs: BTreeMap<JobId, JobInputOrder>,
-    /// Inputs of open jobs that the node holds or must fetch. It must not evict them.
+    /// Inputs of unfinished jobs that the node holds or must fetch. It must not evict them.
     pub pinned: BTreeSet<Digest>,
     /// An input to replicate, possibly for a job that does not run on this node.
     pub repair: Option<Repair>,
@@ -34,12 +35,12 @@ pub struct JobInputOrder {
     pub sources: Arc<[InputSource]>,
     /// Whether every node has reported its inputs. If so, an input that no source has is lost.
     pub all_nodes_reported: bool,
-    /// For the pinner: other nodes of the job, which help to index streamed data.
+    /// Only for the node that pins: the job's other nodes, which help it to index streamed data.
     pub index_peers: Vec<InputSource>,
-    /// Whether the job has had a generation, which shows that its data could be read.
+    /// Whether the job has started training before, which shows that its data could be read.
     pub has_trained: bool,
-    /// If the job continues others from a bucket: when the first of them began, which identifies
-    /// their folders there.
+    /// If the job continues earlier jobs from a bucket: when the first of them began. That time
+    /// identifies their folders in the bucket.
     pub continued_training_unix_ms: Option<u64>,
 }
 
@@ -67,8 +68,9 @@ pub struct JobFilesOrder {
     /// Distinguishes this order from earlier ones for the same files, which may have changed since.
     pub id: u64,
     pub spec_json: Arc<str>,
-    /// The job's owner on the receiving node.
+    /// Identifies the job as the owner of its folders on the receiving node.
     pub owner: JobOwner,
+    /// Whether the job belongs to a member (a non-admin user), whose paths are restricted.
     pub is_confined: bool,
 }
 
@@ -129,7 +131,7 @@ pub struct InputReport {
     pub staging: BTreeMap<JobId, JobStaging>,
     /// The assigned repair and its error, if it failed.
     pub failed: Option<(RepairSubject, String)>,
-    /// Whether the agent serves and copies [`RepairSubject::JobFiles`]. Older ones don't.
+    /// Whether the agent serves and copies [`RepairSubject::JobFiles`]. Older agents don't.
     pub copies_job_files: bool,
     /// Set once the assigned repair has copied a job's files.
     pub copied: Option<Box<CopiedJobFiles>>,

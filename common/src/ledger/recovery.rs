@@ -1,5 +1,5 @@
-//! Finds the epoch records that a cluster recovery lost, so that the audit does not count them as
-//! violations.
+//! Finds the epoch records that were lost when a cluster was recovered after losing its
+//! coordinators, so that `convoy audit` does not count them as violations.
 //!
 //! A recovered job adopts the latest checkpoint on any node. The epochs between the recovered state
 //! and that checkpoint were recorded only by the lost cluster.
@@ -49,7 +49,7 @@ impl Ledger {
     }
 }
 
-/// `lost` must be in ascending order.
+/// The audit finding about the `lost` epochs, if there are any. They must be in ascending order.
 pub(super) fn describe_lost_epochs(lost: &[u64]) -> Option<String> {
     let epochs = match lost {
         [] => return None,

@@ -106,7 +106,8 @@ pub struct AugmentSpec {
 }
 
 impl AugmentSpec {
-    /// Whether whole images are positioned at random, which only networks with targets support.
+    /// Whether `scale_jitter` or `mosaic` places whole images at random positions. Only models with
+    /// targets such as boxes or masks support that.
     #[must_use]
     pub fn has_random_placement(&self) -> bool {
         self.scale_jitter.is_some() || self.mosaic > 0.0

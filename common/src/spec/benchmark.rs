@@ -4,7 +4,7 @@
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
-/// More than the gradients of a model with 200 million parameters.
+/// The largest buffer to benchmark: more than the gradients of a model with 200 million parameters.
 pub const MAX_ALLREDUCE_BYTES: u64 = 1 << 30;
 
 /// Makes the job's first worker group benchmark all-reduce before training.

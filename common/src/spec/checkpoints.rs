@@ -16,7 +16,7 @@ use crate::limits::MAX_KEPT_CHECKPOINTS;
 #[serde(deny_unknown_fields)]
 pub struct CheckpointSpec {
     /// Folder for checkpoints. Each job creates its own subfolder. An `s3://` or `gs://` address
-    /// here sets `bucket`, with the folder `checkpoints`.
+    /// here is taken as `bucket`, and the local folder is then `checkpoints`.
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub folder: PathBuf,
@@ -33,7 +33,7 @@ pub struct CheckpointSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub every_steps: Option<u32>,
-    /// The most minutes between two checkpoints, such as 10 or 0.5. It changes no result. Default:
+    /// Maximum minutes between two checkpoints, such as 10 or 0.5. Results are unaffected. Default:
     /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 100_000.0))]

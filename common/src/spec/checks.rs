@@ -17,9 +17,9 @@ pub struct ChecksSpec {
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub digest_every_steps: u32,
     /// Every this many steps, a second worker recomputes one data shard, and the results are
-    /// compared before the update. That needs `training.reproducibility = "bitwise"`. 0 disables
-    /// the check, and makes a script's loaders compare only their first batch and warn instead of
-    /// ending the job.
+    /// compared before the update. This needs `training.reproducibility = "bitwise"`. 0 disables
+    /// the check. A script's data loaders are then compared only on their first batch, and a
+    /// mismatch is a warning instead of an error.
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub recompute_every_steps: u32,
 }

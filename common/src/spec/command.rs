@@ -1,5 +1,5 @@
-//! The job spec's `[command]` table: any program, which Convoy supervises without knowing its
-//! steps.
+//! The job spec's `[command]` table. A *command* is a job that runs an arbitrary program, which
+//! Convoy starts and supervises without knowing about its training steps.
 
 use std::path::PathBuf;
 
@@ -13,14 +13,15 @@ use super::{CheckpointSpec, JobSpec, TrainingSpec};
 use crate::document::file_path;
 use crate::limits::MAX_SLOTS;
 
-/// Ends the message of everything that a command can't do.
+/// Appended to every error about a feature that commands don't support.
 pub const PORTING_HINT: &str = "to port its script to Convoy, see docs/how-to/port-a-ddp-script.md";
 
-/// Both are far above what real command lines have.
+/// This limit and the next are far above what real commands need.
 const MAX_ROLE_BYTES: usize = 200;
 const MAX_RESTARTS: u32 = 1_000_000;
 
-/// The keys that apply only to jobs with steps. A command's spec never has them, in TOML or JSON.
+/// The keys that apply only to jobs whose steps Convoy runs. A command's spec never has them, in
+/// TOML or JSON.
 pub(super) const TRAINING_KEYS: [&str; 19] = [
     "benchmark",
     "checkpoints.bucket",
@@ -50,7 +51,7 @@ pub struct CommandSpec {
     /// The program and its arguments, as in `["python", "evaluate.py"]`. No shell reads them.
     #[garde(length(min = 1, max = MAX_ARGUMENTS))]
     pub arguments: Vec<String>,
-    /// The command runs in a copy of this folder, without what `.gitignore` names.
+    /// The command runs in a copy of this folder, without the files that `.gitignore` excludes.
     #[serde(default = "current_folder")]
     #[garde(custom(file_path))]
     pub folder: PathBuf,
@@ -58,8 +59,8 @@ pub struct CommandSpec {
     #[serde(default = "one")]
     #[garde(range(min = 1, max = MAX_SLOTS))]
     pub slots: u32,
-    /// Start one process for each slot, with torchrun's variables. Otherwise each worker starts
-    /// one process.
+    /// Start one process per slot, with torchrun's environment variables. Otherwise each worker
+    /// starts one process.
     #[serde(default)]
     #[garde(skip)]
     pub torchrun: bool,
@@ -67,7 +68,7 @@ pub struct CommandSpec {
     #[serde(default = "default_role")]
     #[garde(length(min = 1, max = MAX_ROLE_BYTES))]
     pub role: String,
-    /// How often all processes are started again after one has failed.
+    /// How many times all processes may be restarted after one of them fails.
     #[serde(default)]
     #[garde(range(min = 0, max = MAX_RESTARTS))]
     pub max_restarts: u32,
@@ -104,7 +105,7 @@ impl CommandSpec {
         if self.torchrun { self.slots } else { 1 }
     }
 
-    /// Whether the leader may start the command again without a user's request.
+    /// Whether the coordinator may restart the command without a user's request.
     #[must_use]
     pub fn may_restart(&self) -> bool {
         self.resumable || self.max_restarts > 0
@@ -136,7 +137,8 @@ fn default_role() -> String {
     "default".to_owned()
 }
 
-/// Fills the field in a command's spec. Every other spec must have the table.
+/// A placeholder for `JobSpec::training` in a command's spec, which has no `[training]` table.
+/// Every other spec must have that table.
 pub(super) fn unused_training() -> TrainingSpec {
     let table = serde_json::json!({"epochs": 1, "global_batch": 2});
     serde_json::from_value(table).expect("the table has all required keys")

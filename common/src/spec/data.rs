@@ -1,7 +1,7 @@
 //! The job spec's `[data]` table: the dataset.
 //!
 //! In TOML the table is flat, and its valid keys depend on `format`. [`DataTable`] mirrors that
-//! form, and its JSON schema lets the shape check locate missing or misplaced keys. [`DataSpec`] is
+//! form, and its JSON schema lets validation locate missing or misplaced keys. [`DataSpec`] is
 //! the parsed form, in which invalid combinations can't be represented.
 
 mod format;

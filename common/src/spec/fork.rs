@@ -9,7 +9,7 @@ use super::JobSpec;
 
 /// Upper bound for step and sample counts, far above any real job.
 const MAX_COUNT: u64 = 1_000_000_000_000;
-/// A longer line of forks drops its oldest entries.
+/// The limit on `earlier_code`. A longer chain of forks drops its oldest entries.
 pub const MAX_EARLIER_CODE: usize = 100;
 
 /// The point in the parent job at which a fork starts.
@@ -45,7 +45,7 @@ pub struct EarlierCode {
     /// That job's id.
     #[garde(length(min = 1, max = 96))]
     pub job: String,
-    /// The first step that it trained, from 1.
+    /// The first step that this code trained, counted from 1.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub first_step: u64,
     /// The digest of its code, as `convoy describe` shows it.

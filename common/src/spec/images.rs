@@ -56,7 +56,8 @@ pub struct ImagesSpec {
     /// Whether images are fetched during training. See [`ImagesSpec::streaming`].
     pub stream: bool,
     pub stream_sizes: StreamSpec,
-    /// Whether streamed shards are pinned by their numbers of samples wherever that is possible.
+    /// Whether a streamed dataset's shards are recorded only by their sample counts where possible,
+    /// and indexed later.
     pub lazy_index: bool,
     /// For the training, test and validation splits, in that order.
     pub folders: Box<[SplitFolders; 3]>,
@@ -76,7 +77,7 @@ pub struct StreamSpec {
 }
 
 impl StreamSpec {
-    /// Holds two windows of the default size for each of 32 data shards.
+    /// Enough for 32 data shards to each cache two shuffle windows of the default `shuffle_mb`.
     const DEFAULT_CACHE_MB: u32 = 20_000;
 
     #[must_use]
@@ -154,7 +155,7 @@ impl ImagesSpec {
         }
     }
 
-    /// `None` unless the images are streamed.
+    /// The streaming settings, or `None` if the images are not streamed.
     #[must_use]
     pub fn streaming(&self) -> Option<StreamSpec> {
         self.stream.then_some(self.stream_sizes)

@@ -22,6 +22,7 @@ impl JobSpec {
         json.map_err(|error| SpecErrors::whole_file(ORIGIN, error.to_string()))
     }
 
+    /// Serializes the spec of a `[command]` job, without the training keys, which it must not have.
     fn command_json(&self) -> serde_json::Result<String> {
         let mut json = serde_json::to_value(self)?;
         for key in TRAINING_KEYS {

@@ -106,8 +106,8 @@ pub struct LabelsSpec {
     /// With one column per class, an empty cell or NaN means absent rather than unknown.
     #[serde(skip_serializing_if = "is_default")]
     pub blank_is_absent: bool,
-    /// Labels that stand for a missing target, such as `["NA", "-1"]`. An empty list says that all
-    /// labels are classes, and turns off the warning about such labels.
+    /// Labels that stand for a missing target, such as `["NA", "-1"]`. With an empty list, every
+    /// label is a class, and there is no warning about labels that look like missing values.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     pub missing_values: Option<Vec<String>>,

@@ -18,8 +18,8 @@ pub struct LoggingSpec {
     #[schemars(length(min = 1))]
     #[garde(inner(custom(file_path)))]
     pub tensorboard: Option<PathBuf>,
-    /// Record each sample's loss in each epoch, for `convoy samples`. That takes about 8 bytes for
-    /// each sample and epoch in `checkpoints.folder`, and changes no result. Default: true.
+    /// Record each sample's loss in each epoch, for `convoy samples`. This takes about 8 bytes per
+    /// sample per epoch in `checkpoints.folder`, and results are unaffected. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(skip)]
     pub sample_losses: Option<bool>,

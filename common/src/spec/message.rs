@@ -1,5 +1,5 @@
-//! Checks that a job spec fits in the message that assigns workers to an agent, which holds one
-//! copy of the spec per worker.
+//! Checks that a job spec fits in the message with which the coordinator assigns workers to a
+//! node's agent. That message holds one copy of the spec per worker.
 
 use crate::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES};
 

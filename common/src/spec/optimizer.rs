@@ -4,7 +4,8 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Further digits would be lost to rounding in the repeated products of a long job.
+/// The largest beta of adamw. Further digits would be lost to rounding in the repeated products of
+/// a long job.
 pub(super) const MAX_BETA: f64 = 0.999_999;
 /// PyTorch's defaults of `torch.optim.AdamW`.
 const ADAMW_BETAS: [f64; 2] = [0.9, 0.999];

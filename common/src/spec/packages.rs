@@ -10,10 +10,10 @@ use super::JobSpec;
 use super::rules::job_name;
 use crate::document::file_path;
 
-/// Far more than any project has.
+/// The limit on `extras`, far more than any project has.
 const MAX_EXTRAS: usize = 100;
 
-/// Either `file` or `environment`.
+/// The job's Python environment. Set either `file` or `environment`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct PackagesSpec {
@@ -22,8 +22,8 @@ pub struct PackagesSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub file: Option<PathBuf>,
-    /// With `file`, a version such as `"3.12"`. Default: that of `.python-version`, or else of the
-    /// submitter's Python.
+    /// With `file`, a version such as `"3.12"`. Default: the version in `.python-version`, or else
+    /// that of the submitter's Python.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(minor_version)))]
     pub python_version: Option<String>,
@@ -39,13 +39,13 @@ pub struct PackagesSpec {
 }
 
 impl JobSpec {
-    /// `None` unless the job brings its own packages.
+    /// The file that lists the job's own packages, if it has one.
     #[must_use]
     pub fn packages_file(&self) -> Option<&PathBuf> {
         self.packages.as_ref()?.file.as_ref()
     }
 
-    /// `None` unless the job runs in one of the nodes' named environments.
+    /// The name of the preinstalled environment that the job runs in, if it selects one.
     #[must_use]
     pub fn environment_name(&self) -> Option<&str> {
         self.packages.as_ref()?.environment.as_deref()

@@ -32,9 +32,11 @@ impl Document for JobSpec {
     }
 
     /// Lowers the default `elastic.max_workers` to the number of data shards, since each worker
-    /// needs one, but not below `elastic.min_workers`. Also derives epochs from steps.
+    /// needs one, but not below `elastic.min_workers`. Also derives epochs from steps, and moves a
+    /// URL in `checkpoints.folder` to `checkpoints.bucket`.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
-        // Older builds would take an address in `folder` for a path, but reject `bucket`.
+        // Older versions would mistake a URL in `folder` for a local path. They reject the unknown
+        // key `bucket`, which is the safer outcome.
         let checkpoints = &mut self.checkpoints;
         if let Some(address) = checkpoints
             .folder

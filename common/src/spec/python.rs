@@ -10,18 +10,19 @@ use serde::{Deserialize, Serialize};
 use super::is_default;
 use crate::document::file_path;
 
-/// Far more than any command line has.
+/// The limit on command-line arguments, far more than any real command has.
 pub(super) const MAX_ARGUMENTS: usize = 1_000;
 
 /// Your own PyTorch code.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct PythonSpec {
-    /// The Python file. Its folder, without what `.gitignore` names, is the job's code.
+    /// The Python file. Its folder is the job's code, except for the files that `.gitignore`
+    /// excludes.
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub script: PathBuf,
-    /// A folder above the script, to be the job's code and working directory instead. Default: the
+    /// A parent folder of the script, to use as the job's code and working directory. Default: the
     /// script's folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
@@ -73,7 +74,7 @@ pub struct PythonSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ScriptForm {
-    /// `model()`, `optimizer()` and `loss()`. Convoy makes the update.
+    /// `model()`, `optimizer()` and `loss()`. Convoy runs the backward pass and the update.
     #[default]
     Loss,
     /// `setup()` and `step()`, the body of a DDP loop; or Lightning's manual optimization.
@@ -81,24 +82,26 @@ pub enum ScriptForm {
 }
 
 impl PythonSpec {
-    /// Whether each data shard is a rank, with a replica of the script's state.
+    /// Whether each data shard (micro-batch) is a `torch.distributed` rank, with its own replica of
+    /// the script's state.
     #[must_use]
     pub fn has_ranks(&self) -> bool {
         self.ranks || self.form == ScriptForm::Step
     }
 
-    /// The folder that is pinned as the job's code.
+    /// The folder whose files are submitted as the job's code.
     #[must_use]
     pub fn code_folder(&self) -> &Path {
         let folder = self.project.as_deref().or(self.script.parent());
         folder.unwrap_or(&self.script)
     }
 
-    /// Makes `folder` the job's code. The script keeps its path within it.
+    /// Makes `folder` the job's code folder. The script keeps its path relative to the code folder.
     pub fn move_to(&mut self, folder: &Path) {
         let inside = self.script.strip_prefix(self.code_folder()).ok();
         let name = Path::new(self.script.file_name().unwrap_or_default());
-        // A project may be written as "." beside a script such as "tools/train.py".
+        // With the project "." and the script "tools/train.py", `strip_prefix` fails, but the
+        // script's path is already relative to the project.
         let relative = Some(self.script.as_path()).filter(|script| script.is_relative());
         let in_dot = relative.filter(|_| self.code_folder() == Path::new("."));
         self.script = folder.join(inside.or(in_dot).unwrap_or(name));

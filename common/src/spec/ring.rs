@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct RingSpec {
-    /// Whether workers of different nodes use TLS, if the cluster has it. Without it, gradients and
-    /// weights can be read and changed on the way. NCCL's traffic is never encrypted.
+    /// Whether workers on different nodes use TLS, if the cluster has it. Without TLS, gradients
+    /// and weights can be read and changed in transit. NCCL traffic is never encrypted.
     #[garde(skip)]
     pub encrypt: bool,
 }

@@ -70,7 +70,7 @@ fn check_training_job(spec: &JobSpec) -> Vec<Finding> {
 }
 
 fn check_without_script(spec: &JobSpec) -> Vec<Finding> {
-    // JSON has no shape check, which reports missing tables in TOML.
+    // For TOML, the schema check reports missing tables. A JSON spec has no such check.
     let missing = |table| Finding::value(path(table), "this table is missing");
     let mut findings = Vec::new();
     findings.extend(spec.data.is_none().then(|| missing("data")));
@@ -306,7 +306,7 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
         ));
     }
     if value == MASK {
-        let reason = "the value was masked, since only the job's owner and admins may see it";
+        let reason = "this is a placeholder: the real value was masked, since only the job's owner and admins may see it";
         return Some(
             Finding::value(key_path, reason).note("write your own value, or remove the variable"),
         );

@@ -4,7 +4,7 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// PyTorch's default of `MultiStepLR`.
+/// The default `gamma` of PyTorch's `MultiStepLR`.
 const DEFAULT_GAMMA: f64 = 0.1;
 
 /// How the learning rate changes: linear warm-up, then one of several curves.

@@ -8,7 +8,7 @@ use crate::limits::MAX_DATA_SHARDS;
 /// A spec's limits on the number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerBounds {
-    /// Each worker needs at least one data shard.
+    /// The number of micro-batches per step. Each worker needs at least one.
     pub data_shards: u32,
     /// With fewer workers, the job waits.
     pub min_workers: u32,
@@ -69,8 +69,9 @@ impl WorkerBounds {
         Ok(())
     }
 
-    /// The speed with `workers` equal workers, as a fraction of that with `requested`. A step takes
-    /// as long as the worker with the most data shards. 0 if the job would wait.
+    /// The job's speed with `workers` equally fast workers, as a fraction of its speed with
+    /// `requested` workers. A step takes as long as the worker with the most data shards needs.
+    /// Returns 0 if the job would wait for more workers.
     #[must_use]
     pub fn relative_speed(&self, workers: u32, requested: u32) -> f64 {
         let max_shards = |workers: u32| f64::from(self.data_shards.div_ceil(workers.max(1)).max(1));
@@ -85,6 +86,7 @@ impl JobSpec {
     /// The spec's limits on the number of workers.
     #[must_use]
     pub fn worker_bounds(&self) -> WorkerBounds {
+        // A command has no data shards or `[elastic]` table, so only the global limit applies.
         if self.command.is_some() {
             return WorkerBounds {
                 data_shards: MAX_DATA_SHARDS,

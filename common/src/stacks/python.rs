@@ -1,18 +1,18 @@
-//! Reads the stacks that Python's `faulthandler` prints.
+//! Parses the stack dumps that Python's `faulthandler` prints, to show where a stalled worker is.
 
 use std::fmt::Write;
 
 use super::{MAX_LINE_BYTES, truncated};
 
-/// Files below such a folder are named from there on, so that stacks are equal across nodes.
+/// File paths are shortened to the part after such a folder, so that stacks match across nodes.
 const PACKAGE_FOLDERS: [&str; 2] = ["/site-packages/", "/dist-packages/"];
 
 /// The calls of one Python process, without those of Convoy and of the import system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PythonStack {
-    /// As in [`super::ProcessStack`], which describes the main thread.
+    /// The main thread's innermost line in the job's own code, or else in any Python code.
     pub location: String,
-    /// The main thread first. Equal threads appear once.
+    /// One line per call, with the main thread first. Identical threads appear once.
     pub frames: String,
     /// Whether `location` is in the job's own code.
     pub is_in_job_code: bool,
@@ -24,8 +24,8 @@ struct Frame {
     is_job_code: bool,
 }
 
-/// Parses a dump of all threads. `read_line` gets the path of a file below `code_folder`, relative
-/// to it, and the number of a line, and returns that line if it can.
+/// Parses a dump of all threads. `read_line` supplies source lines: it takes a path relative to
+/// `code_folder` and a line number, and returns that line if it can.
 pub fn parse_dump(
     dump: &str,
     code_folder: &str,
@@ -65,6 +65,7 @@ fn parse_frame(
 ) -> Option<Frame> {
     let (path, rest) = line.strip_prefix("  File \"")?.rsplit_once("\", line ")?;
     let (number, function) = rest.split_once(" in ")?;
+    // Skip code without a file, such as `<frozen importlib._bootstrap>`.
     if path.starts_with('<') {
         return None;
     }
@@ -96,7 +97,7 @@ fn format_frames(frames: &[Frame]) -> String {
     text
 }
 
-/// `faulthandler` prints only ASCII.
+/// Escapes `path` as `faulthandler` does, which prints only ASCII.
 fn escaped(path: &str) -> String {
     let escape = |character: char| match u32::from(character) {
         0x20..0x7f => character.to_string(),

@@ -1,4 +1,5 @@
-//! Checks that a job spec is compatible with the inputs and targets that its network declares.
+//! Checks that a job spec is compatible with its model's *task*: the inputs and targets that the
+//! model declares.
 
 use super::{Field, FieldKind, Task};
 use crate::spec::{Balance, DataFiles, JobSpec, OnBroken};

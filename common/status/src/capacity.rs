@@ -1,4 +1,5 @@
-//! The status API type for a job's spares, and for what lost workers cost it.
+//! The status API type for a job's spares (standby workers), and for how much losing workers slows
+//! the job down.
 
 use std::fmt;
 
@@ -6,16 +7,17 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A training job's spares and relative speed. Speeds follow from the counts of data shards.
+/// A training job's spare workers and relative speed. Speeds are estimated from the number of data
+/// shards per worker.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Capacity {
     /// Spare workers that the job should have.
     pub spares_wanted: u32,
     /// Spare workers that can take over at once.
     pub spares_ready: u32,
-    /// The speed as a fraction of that with `workers_wanted` workers.
+    /// The current speed, as a fraction of the speed with `workers_wanted` workers.
     pub speed: f64,
-    /// The same after one more worker is lost; 0 if the job would wait.
+    /// `speed` if one more worker were lost; 0 if the job would then have to wait.
     pub speed_after_loss: f64,
 }
 
@@ -30,7 +32,7 @@ impl From<v1::Capacity> for Capacity {
     }
 }
 
-/// `100% capacity, 50% if a worker is lost; 0 of 2 spares ready`
+/// Formats as `100% capacity, 50% if a worker is lost; 0 of 2 spares ready`.
 impl fmt::Display for Capacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (now, after) = (100.0 * self.speed, 100.0 * self.speed_after_loss);

@@ -13,7 +13,7 @@ pub struct Checkpoint {
     pub step: u64,
     /// The number of completed epochs.
     pub epoch: u32,
-    /// The generation that wrote it.
+    /// The generation (set of workers) that wrote it.
     pub generation: u64,
     /// Its size on disk.
     pub bytes: u64,
@@ -28,7 +28,7 @@ pub struct Checkpoint {
     /// Whether this is the job's final checkpoint.
     pub is_final: bool,
     /// Whether this is the best retained checkpoint by `training.best_by`. The job's
-    /// `best_not_kept` reports if there was a better model.
+    /// `best_not_kept` reports whether a better model was not kept.
     pub is_best: bool,
 }
 

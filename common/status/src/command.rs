@@ -1,4 +1,5 @@
-//! Status API type for commands: jobs without steps.
+//! The status API type for *commands*: jobs that run an arbitrary program instead of Convoy's
+//! training steps.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,7 @@ use utoipa::ToSchema;
 /// The restarts and the result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CommandStatus {
-    /// How often it was started again after a failure.
+    /// How many times it was restarted after a failure.
     pub restarts: u32,
     /// A failure after this many restarts fails the job.
     pub max_restarts: u32,
@@ -15,7 +16,8 @@ pub struct CommandStatus {
     pub resumable: bool,
     /// The slots that each worker takes on its node.
     pub slots_per_worker: u32,
-    /// That of the first rank that failed, 0 on success, or 124 at the time limit; otherwise null.
+    /// The exit code of the first process that failed, 0 on success, or 124 at the time limit;
+    /// otherwise null.
     pub exit_code: Option<u32>,
 }
 

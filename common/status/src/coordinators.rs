@@ -25,7 +25,7 @@ pub struct Cluster {
     pub snapshot_index: u64,
     /// The size of the log on disk.
     pub log_bytes: u64,
-    /// The committed cluster version: which commands all coordinators know.
+    /// The committed cluster version: the feature level that all coordinators support.
     pub cluster_version: u32,
     /// A one-sentence summary: whether there is a quorum, and how many failures it tolerates.
     pub health: String,
@@ -142,6 +142,7 @@ fn coordinator(member: &v1::CoordinatorMember, status: &v1::StatusReply) -> Coor
 
 const SILENT: &str = "silent";
 
+/// Summarizes whether the voters have a quorum, and how many more failures they tolerate.
 fn health(status: &v1::StatusReply, coordinators: &[Coordinator]) -> String {
     let voters = coordinators
         .iter()

@@ -1,10 +1,10 @@
-//! The place of a copy of a job's files, as shown in the status API.
+//! The status API type for the location of a copy of a job's files.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A whole copy of a checkpoint, or of the output files of drained nodes.
+/// A complete copy of a checkpoint, or of the output files from drained nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Copy {
     /// The node that keeps it.
@@ -13,6 +13,7 @@ pub struct Copy {
     pub folder: String,
 }
 
+/// Lists the holders that have a copy of a script's output files.
 pub(crate) fn output_copies(holders: Vec<v1::FileHolder>) -> Vec<Copy> {
     let copy = |holder: v1::FileHolder| {
         Some(Copy {

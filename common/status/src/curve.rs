@@ -18,7 +18,7 @@ pub struct Curve {
 /// One value of a script over time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ValueCurve {
-    /// As the script logs it.
+    /// The name under which the script logs it.
     pub name: String,
     /// Sorted by step.
     pub points: Vec<ValuePoint>,
@@ -36,7 +36,7 @@ pub struct ValuePoint {
 /// The latest finite value that a script has logged under one name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LoggedValue {
-    /// As the script logs it.
+    /// The name under which the script logs it.
     pub name: String,
     /// The step that logged it, from 1.
     pub step: u64,

@@ -7,11 +7,11 @@ use utoipa::ToSchema;
 /// How much a job waits for its data, and why.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DataWait {
-    /// The share of recent steps spent waiting for batches, on the worker where it is largest.
+    /// The fraction of recent step time spent waiting for batches, on the worker that waits most.
     pub share: f64,
-    /// What would help; null if the share is below a tenth.
+    /// Advice on reducing the wait; null if `share` is below 0.1.
     pub advice: Option<String>,
-    /// Which workers wait for a store at the moment, and why; null if none does.
+    /// Which workers are currently waiting for remote storage, and why; null if none is.
     pub reason: Option<String>,
 }
 

@@ -7,9 +7,10 @@ use utoipa::ToSchema;
 /// How a job uses its GPUs, as their driver reports every two seconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobGpus {
-    /// The recent mean of the workers' GPUs, from 0 to 1; null without workers.
+    /// The recent mean utilization of the workers' GPUs, from 0 to 1; null without workers.
     pub utilization: Option<f64>,
-    /// The most memory that one GPU had in use. A resumed job and a new leader start again from 0.
+    /// The peak memory use of any one GPU. It is reset when the job is resumed or the leader
+    /// changes.
     pub peak_memory_bytes: u64,
     /// Why workers on one node can't use NVLink; null if nothing in Convoy prevents that.
     pub no_nvlink: Option<String>,

@@ -55,8 +55,8 @@ pub struct Epoch {
     pub step: u64,
     /// The number of samples consumed.
     pub samples: u64,
-    /// The number of draws that the epoch must have, if the job takes full batches or has a
-    /// sampler. Null if it must have each of `train_samples` once.
+    /// The number of samples that the epoch must consume, if the job uses only full batches or has
+    /// a sampler. Null if the epoch must use each of the `train_samples` once.
     #[serde(default)]
     pub planned_draws: Option<u64>,
 }
@@ -94,7 +94,8 @@ impl From<v1::LedgerReply> for History {
     }
 }
 
-/// `None` for a job whose epochs have every sample once.
+/// The job's sample plan, which gives the expected sample count of each epoch. `None` for a job
+/// whose epochs have every sample once.
 fn plan_of_draws(ledger: &v1::LedgerReply) -> Option<SamplePlan> {
     let spec = JobSpec::from_masked_json(&ledger.spec_json).ok()?;
     if spec.batching() == Batching::EverySample {

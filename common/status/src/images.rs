@@ -1,9 +1,9 @@
-//! The images that a job's script has reported.
+//! Status API types for the images that a job's script has reported, such as sample predictions.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The images of a job, as far as its nodes could be asked.
+/// The images of a job, from those of its nodes that could be reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Images {
     /// Sorted by name.
@@ -12,7 +12,7 @@ pub struct Images {
     pub warnings: Vec<String>,
 }
 
-/// The images of one name.
+/// The images that share one name, over the steps of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImageSeries {
     /// Any printable text, chosen by the script.

@@ -45,15 +45,15 @@ pub struct Job {
     /// Scheduling options and queue position; null if the leader runs an older version.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
-    /// Null unless the job is a command, which has no steps.
+    /// Null unless the job is a command (an arbitrary program without training steps).
     pub command: Option<CommandStatus>,
-    /// Spares, and what a lost worker costs; null unless the job is training.
+    /// Spare workers, and the slowdown if a worker is lost; null unless the job is training.
     pub capacity: Option<Capacity>,
-    /// Null until a worker has reported a step or a wait.
+    /// Time spent waiting for data; null until a worker has reported a step or a wait.
     pub data_wait: Option<DataWait>,
-    /// Null on CPUs, and until an agent has reported.
+    /// GPU usage; null on CPUs, and until an agent has reported.
     pub gpus: Option<JobGpus>,
-    /// Null unless the job makes no progress.
+    /// Where the job is stuck; null unless it is making no progress.
     pub stall: Option<Stall>,
     /// Whether traffic between its workers is encrypted; null unless the job is training.
     pub ring: Option<Ring>,
@@ -83,15 +83,15 @@ pub struct Job {
     /// Broken samples that were skipped; null if there are none, or before the first evaluation.
     #[serde(default)]
     pub skipped_samples: Option<SkippedSamples>,
-    /// The skipped steps that workers have explained, by step: the first few, and then ever fewer.
+    /// Explanations of skipped steps, in order. After the first few, ever fewer are explained.
     #[serde(default)]
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// The checkpoints, newest last.
     pub checkpoints: Vec<Checkpoint>,
-    /// What a total loss would cost now; null before training, and once the job has ended.
+    /// The work lost if all workers failed now; null before training, and once the job has ended.
     #[serde(default)]
     pub unsaved: Option<UnsavedWork>,
-    /// Where drains have put the script's output files. Each has a folder for each drained node.
+    /// Copies of the script's output files from drained nodes. Each has a subfolder per node.
     #[serde(default)]
     pub output_copies: Vec<Copy>,
     /// Problems that need attention while the job continues, such as checkpoints that can't be
@@ -100,10 +100,10 @@ pub struct Job {
     /// Whether a worker can't write a checkpoint; `warnings` has the reason.
     #[serde(default)]
     pub cannot_save: bool,
-    /// The inputs that have been pinned so far.
+    /// The job's inputs whose content hashes have been recorded so far.
     #[serde(default)]
     pub inputs: Vec<Input>,
-    /// Progress of staging the inputs; null unless a node is doing so.
+    /// Progress of fetching the inputs to the nodes; null unless a node is doing so.
     pub staging: Option<Staging>,
     /// Nodes excluded from this job, oldest first.
     pub barred_nodes: Vec<BarredNode>,
@@ -152,7 +152,7 @@ pub struct Progress {
     pub other_seconds: f64,
     /// The number of steps skipped because their gradients were not finite.
     pub skipped: u64,
-    /// The first 100 skipped steps, numbered from 0, unlike all other steps.
+    /// The first 100 skipped steps. They are numbered from 0, whereas other steps start at 1.
     pub skipped_steps: Vec<u64>,
     /// How often training waited for a coordinator.
     pub coordinator_waits: u64,

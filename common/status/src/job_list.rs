@@ -45,7 +45,7 @@ pub struct JobSummary {
     /// Scheduling options and queue position; null if the leader runs an older version.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
-    /// Spares, and what a lost worker costs; null unless the job is training.
+    /// Spare workers, and the slowdown if a worker is lost; null unless the job is training.
     pub capacity: Option<Capacity>,
     /// Workers that hold a slot, without spares.
     pub workers_live: u32,
@@ -57,7 +57,7 @@ pub struct JobSummary {
     pub step: Option<u64>,
     /// The total number of steps.
     pub steps: Option<u64>,
-    /// What a total loss would cost now; null before the first step and after the end.
+    /// The work lost if all workers failed now; null before the first step and after the end.
     pub unsaved: Option<UnsavedWork>,
     /// The current epoch, from 0; equals `epochs` once the job is finished.
     pub epoch: Option<u32>,
@@ -71,7 +71,7 @@ pub struct JobSummary {
     pub test_accuracy: Option<f64>,
     /// The latest evaluation; null if there is none or the leader runs an older version.
     pub evaluation: Option<Evaluation>,
-    /// Progress of staging the inputs; null unless a node is doing so.
+    /// Progress of fetching the inputs to the nodes; null unless a node is doing so.
     pub staging: Option<Staging>,
     /// When it was submitted.
     pub submitted_unix_ms: Option<u64>,

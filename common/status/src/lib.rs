@@ -4,7 +4,7 @@
 //! their unit, and unknown values are null. Within an API version, fields may be added but never
 //! change their meaning.
 //!
-//! **Absent:** networking, clocks, decisions.
+//! This crate does no networking, reads no clocks and makes no decisions.
 
 mod capacity;
 mod checkpoint;

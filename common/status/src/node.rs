@@ -42,8 +42,8 @@ pub struct Node {
     pub address: String,
     /// Labels set by the node's operator.
     pub labels: BTreeMap<String, String>,
-    /// Why it can't run members' jobs in a sandbox, and so gets none of their scripts. Null if it
-    /// can, or if its agent does not say.
+    /// Why it can't run non-admin users' jobs in a sandbox, and so gets none of their scripts. Null
+    /// if it can, or if its agent does not report this.
     #[serde(default)]
     pub sandbox_error: Option<String>,
     /// The agent's build version.
@@ -52,14 +52,14 @@ pub struct Node {
     pub protocol_version: u32,
     /// Memory that each worker may use; null without a limit.
     pub worker_memory_bytes: Option<u64>,
-    /// Time since the agent's last message; null without a session.
+    /// Time since the agent's last message; null if the agent is not connected.
     pub silent_ms: Option<u64>,
-    /// Resource usage; null without a session.
+    /// Resource usage; null if the agent is not connected.
     pub load: Option<NodeLoad>,
 }
 
 impl Node {
-    /// The words under which a summary counts the node.
+    /// The category under which a summary of many nodes counts this one.
     #[must_use]
     pub fn category(&self) -> String {
         let is_slow = !self.slow_for_jobs.is_empty() || self.used.iter().any(|slot| slot.slow);
@@ -112,7 +112,7 @@ pub struct Slot {
     pub worker: u32,
     /// Identifies the worker's process; changes with each restart.
     pub incarnation: u64,
-    /// Whether the worker is a spare, which gives way to any job.
+    /// Whether the worker is a spare (standby), which gives up its slot if any job needs it.
     #[serde(default)]
     pub spare: bool,
     /// Whether the worker is marked as slow.

@@ -1,17 +1,18 @@
-//! Status API types for the explanation of a step that was not finite.
+//! Status API types that explain why a training step produced NaN or infinite values.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Why a step was not finite, and so was skipped.
+/// Why a step produced NaN or infinite values, and so was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NotFiniteStep {
     /// The step, from 1, as `convoy replay --step` takes it.
     pub step: u64,
     /// `bad_sample`, `diverged`, `operation` or `not_reproduced`. More may be added.
     pub cause: String,
-    /// Samples that fail alone. Unless the cause is a bad sample, at most one, as an example.
+    /// Samples that fail even when computed alone. For causes other than `bad_sample`, at most one
+    /// is listed, as an example.
     pub samples: Vec<FailingSample>,
     /// The first layer whose output or gradient is not finite; null if unknown.
     pub layer: Option<String>,
@@ -19,7 +20,7 @@ pub struct NotFiniteStep {
     pub source: Option<String>,
     /// One sentence with cause, samples, layer and line.
     pub summary: String,
-    /// What helps.
+    /// How to fix the problem.
     pub hint: String,
     /// The node of the worker that reported it.
     pub node: String,
@@ -27,7 +28,7 @@ pub struct NotFiniteStep {
     pub text: String,
 }
 
-/// A training sample that is not finite when it is computed alone.
+/// A training sample that produces NaN or infinite values when it is computed alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FailingSample {
     /// Its index in the training split.

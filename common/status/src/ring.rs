@@ -1,4 +1,4 @@
-//! The status API type for the encryption of a job's ring.
+//! The status API type for the encryption of a job's *ring*: the connections between its workers.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 /// The connections over which a job's workers exchange gradients and weights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ring {
-    /// Whether those between nodes use TLS; false if there are none. NCCL never does.
+    /// Whether connections between nodes use TLS; false if there are no such connections. NCCL
+    /// traffic is never encrypted.
     pub encrypted: bool,
     /// What the encryption covers, or why there is none.
     pub reason: String,

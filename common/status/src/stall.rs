@@ -7,9 +7,9 @@ use utoipa::ToSchema;
 /// A job that makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Stall {
-    /// One sentence: for how long, and at which line.
+    /// One sentence that says how long the job has been stalled, and at which line of code.
     pub reason: String,
-    /// The stacks of its workers and loaders when the stall was noticed, as lines of text.
+    /// The stack traces of its workers and data loaders when the stall was noticed, as text.
     pub stacks: String,
 }
 

@@ -1,4 +1,5 @@
-//! The status API type for the work that a total loss would cost a job.
+//! The status API type for a job's work since its last usable checkpoint, which it would have to
+//! repeat if it lost all its workers.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ pub struct UnsavedWork {
 }
 
 impl UnsavedWork {
-    /// `None` before the job has reported progress, and once it has ended.
+    /// Returns `None` before the job has reported progress, and once it has ended.
     #[must_use]
     pub fn from_view(view: &v1::JobView) -> Option<Self> {
         let point = view.recovery_point?;
@@ -37,7 +38,7 @@ impl UnsavedWork {
         Some(Self::new(job.recovery_point?, job.step?, total_seconds))
     }
 
-    /// `total_seconds` is the time of all steps up to `step`, and not finite if that is unknown.
+    /// `total_seconds` is the time of all steps up to `step`. It is NaN or infinite if unknown.
     fn new(point: v1::RecoveryPoint, step: u64, total_seconds: f64) -> Self {
         let steps = step.saturating_sub(point.step);
         let step_seconds = total_seconds / step as f64;

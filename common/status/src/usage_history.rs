@@ -1,4 +1,5 @@
-//! Status API types for the slot time that users and jobs have used.
+//! Status API types for the slot time that users and jobs have used. A *slot* is a node's capacity
+//! for one worker.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -6,14 +7,15 @@ use utoipa::ToSchema;
 
 const MS_PER_HOUR: f64 = 3_600_000.0;
 
-/// What users and jobs have used. Both lists begin with the largest use, and have the same sum.
+/// The usage by user and by job. Both lists are sorted with the largest usage first, and have the
+/// same total.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UsageHistory {
     /// The start of the period, which is midnight UTC.
     pub since_unix_ms: u64,
-    /// One entry for each user.
+    /// One entry per user.
     pub users: Vec<UsageEntry>,
-    /// One entry for each job. On a busy cluster, each user's smallest jobs share one.
+    /// One entry per job. On a busy cluster, each user's smallest jobs are combined into one entry.
     pub jobs: Vec<UsageEntry>,
 }
 
@@ -26,7 +28,7 @@ pub struct UsageEntry {
     pub job: Option<String>,
     /// The slots of its workers, times the hours for which they held them.
     pub slot_hours: f64,
-    /// The mean, from 0 to 1; null if no GPU was measured.
+    /// The mean GPU utilization, from 0 to 1; null if no GPU was measured.
     pub gpu_utilization: Option<f64>,
 }
 

@@ -35,7 +35,7 @@ pub struct Worker {
     pub log: Option<String>,
     /// Why the worker is no longer active; null while it is.
     pub gone: Option<String>,
-    /// Whether it crashed or was evicted, and was not released.
+    /// Whether it crashed or was evicted, as opposed to being released by the scheduler.
     pub lost: bool,
     /// Whether it is marked as slow, and will be replaced when that is possible.
     #[serde(default)]
@@ -51,7 +51,7 @@ impl Worker {
         WorkerStage::parse(&self.state) == Some(WorkerStage::Training)
     }
 
-    /// The word under which a summary counts the worker.
+    /// The category under which a summary of many workers counts this one.
     #[must_use]
     pub fn category(&self, straggler: Option<&Straggler>) -> &str {
         match WorkerStage::parse(&self.state) {

@@ -78,7 +78,8 @@ impl Location {
     }
 
     fn parse_hub(text: &str) -> Option<Self> {
-        // As in Hugging Face's tools, only these revisions may have plain slashes.
+        // A revision can't contain a plain slash, except for these two kinds, as in Hugging Face's
+        // tools. Encode theirs, so that the path is split at the right slash below.
         let text = text
             .replace("@refs/convert/", "@refs%2Fconvert%2F")
             .replace("@refs/pr/", "@refs%2Fpr%2F");

@@ -35,16 +35,19 @@ use listing::{ErrorBody, ListedObject, Page};
 
 pub(crate) use aws::BucketUrl;
 
-/// A page has 1,000 keys of up to 1 KiB, each byte of which may be escaped as six.
+/// The size limit of a listing page. A page has 1,000 keys of up to 1 KiB, each byte of which may
+/// be escaped as six.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
-/// 20 million files: more than all of ImageNet. Their names take a few GB of memory.
+/// The page limit of a listing. It allows 20 million files, more than all of ImageNet. Their names
+/// take a few GB of memory.
 const MAX_PAGES: usize = 20_000;
-/// In the search for one key. Stores send them for ranges of deleted keys.
+/// How many empty listing pages are skipped when looking for one key. Stores return empty pages for
+/// ranges of deleted keys.
 const MAX_EMPTY_PAGES: usize = 100;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 /// Credential errors that S3 reports with status 400.
 const CREDENTIAL_ERRORS: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
-/// What S3 reports for keys that were replaced.
+/// The errors that S3 reports for access keys that have been rotated.
 const STALE_SIGNATURE_ERRORS: [&str; 2] = ["InvalidAccessKeyId", "SignatureDoesNotMatch"];
 const CLOCK_ERROR: &str = "RequestTimeTooSkewed";
 
@@ -185,11 +188,12 @@ impl Bucket {
         )))
     }
 
-    /// The size with which the bucket lists the file `name`, if it does.
+    /// The size of the file `name` according to the bucket's listing, if it is listed.
     fn listed_size(&self, name: &str) -> Result<Option<u64>, AttemptError> {
         let key = format!("{}{name}", self.prefix);
         let mut page = self.page(name, None)?;
-        // A page may be empty. The key comes before all others that start with it.
+        // Skip empty pages. The key sorts before all others that start with it, so it can only be
+        // on the first page that has any keys.
         for _ in 0..MAX_EMPTY_PAGES {
             match &page.next {
                 Some(token) if page.objects.is_empty() => page = self.page(name, Some(token))?,
@@ -224,7 +228,7 @@ impl Bucket {
             tracing::warn!(
                 bucket = self.name,
                 ?key,
-                "skipping a key that escapes its folder"
+                "skipping an object in the bucket, because its key escapes its folder"
             );
             return;
         };
@@ -350,7 +354,7 @@ impl Bucket {
             ));
         }
         let reason = format!("the server returned {answer}; {hint}");
-        // A denial without a code is not the bucket's own, but that of a CDN or a proxy.
+        // A denial without an error code comes from a CDN or a proxy, not from the bucket itself.
         let is_temporary = code.is_none_or(|code| STALE_SIGNATURE_ERRORS.contains(&code));
         if is_temporary || status == StatusCode::UNAUTHORIZED {
             return AttemptError::TemporaryDenial(reason);

@@ -19,12 +19,13 @@ use crate::transfer::Range;
 use crate::upload_body::{MinUploadRate, UploadBody};
 use crate::{Environment, retry};
 
-/// Each attempt takes this long behind a firewall that drops packets.
+/// Kept short, because behind a firewall that drops packets, every attempt takes this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Applies to each read and write, and to all headers of a response together.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A larger body waits for the server's consent. A server that rejects a request may close the
-/// connection without reading the body, and its response would be lost in the failed write.
+/// A larger body is sent with `Expect: 100-continue`, so it waits for the server's consent.
+/// Otherwise a server that rejects the request may close the connection without reading the body,
+/// and its response would be lost in the failed write.
 const MAX_UNANNOUNCED_BYTES: usize = 64 << 10;
 /// Short, because a metadata service is either local or absent. AWS's own tools use the same value.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ const MAX_IDLE_CONNECTIONS: usize = 64;
 /// Variables that name CA bundles to trust in addition to the system's roots.
 const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
 
-/// Does not follow redirects. Clones share the connection pools.
+/// An HTTP client that does not follow redirects. Clones share the connection pools.
 #[derive(Clone)]
 pub(crate) struct Client {
     proxies: Proxies,
@@ -44,7 +45,7 @@ pub(crate) struct Client {
     /// Whether any request has had a response. Until then, connection errors get fewer retries.
     got_response: Arc<AtomicBool>,
     min_upload_rate: Arc<MinUploadRate>,
-    /// For a whole request, from the DNS lookup to the last byte.
+    /// The timeout for a whole request, from the DNS lookup to the last byte.
     pub(crate) request_timeout: Option<Duration>,
 }
 
@@ -230,7 +231,7 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
     if matches!(error, ureq::Error::Io(error) if is_certificate(error))
         || matches!(error, ureq::Error::Rustls(_))
     {
-        // rustls has no variant for this error of webpki.
+        // Match on the text, because rustls has no variant for this webpki error.
         let hint = match error.to_string().contains("CaUsedAsEndEntity") {
             true => {
                 "the server's certificate is marked as a CA certificate, so no bundle can make it \
@@ -239,7 +240,8 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
             }
             false => "specify the server's CA certificate",
         };
-        // Trust is a setting of this machine, so another node may succeed.
+        // Report a settings error: which CAs are trusted depends on the machine, so another node
+        // may succeed.
         return Some(AttemptError::Settings(format!(
             "{error}; {hint} in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
         )));

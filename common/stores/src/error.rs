@@ -27,7 +27,7 @@ pub enum StoreError {
     Forbidden {
         address: String,
         reason: String,
-        /// Whether such a denial often ends, as that of expired keys does.
+        /// Whether this kind of denial is often temporary, as with expired keys.
         is_temporary: bool,
     },
     /// Every attempt failed with a transient error.
@@ -68,7 +68,7 @@ pub(crate) enum AttemptError {
     Settings(String),
     Missing,
     Forbidden(String),
-    /// A denial that often ends: the keys have expired, or a CDN rejects the request.
+    /// A denial that is often temporary: the keys have expired, or a CDN rejects the request.
     TemporaryDenial(String),
     /// The store lacks a feature that the request uses.
     NotImplemented(String),

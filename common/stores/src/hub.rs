@@ -24,7 +24,8 @@ const HUB: &str = "https://huggingface.co";
 /// The Hub's short domain. The storage hosts that large files redirect to don't need or get the
 /// token.
 const HUB_ALIAS: &str = "https://hf.co";
-/// For requests whose caller has a fallback. Firewalls on compute nodes often drop packets.
+/// The timeout for requests whose caller has a fallback. It is short, because firewalls on compute
+/// nodes often drop packets.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The user's token, and the hosts that may see it.
@@ -57,7 +58,7 @@ impl HubToken {
         }
     }
 
-    /// Compares scheme, host and port.
+    /// Whether `url` has the scheme, host and port of the Hub.
     pub(crate) fn is_hub(&self, url: &Url) -> bool {
         self.origins.contains(&url.origin())
     }
@@ -94,7 +95,7 @@ impl HubToken {
 pub struct HubFileInfo {
     /// The final URL, after redirects. Not redacted.
     pub address: String,
-    /// These contain the commit, digest and size.
+    /// The response headers, which contain the commit, digest and size.
     pub headers: HeaderMap,
 }
 
@@ -159,7 +160,8 @@ impl HubClient {
     }
 }
 
-/// Whether a redirect names the commit, and does not merely lead elsewhere on the Hub.
+/// Whether a redirect is the one with the file's metadata: it names the commit, and does not just
+/// lead to another path on the Hub.
 fn has_metadata(response: &Response<Body>) -> bool {
     let text = |name| header_text(response.headers(), name);
     text("x-repo-commit").is_some() && !text("location").is_some_and(is_on_same_host)

@@ -25,7 +25,7 @@ pub struct MockBucket {
     outage_changed: Arc<Condvar>,
 }
 
-/// What happens to every request.
+/// How requests fail during a simulated outage.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outage {
     /// Status 503.
@@ -36,7 +36,8 @@ pub enum Outage {
     Silent,
 }
 
-/// What happens to a request that makes an object visible.
+/// How a request that makes an object visible (a PUT, or the completion of a multipart upload)
+/// misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum WriteFault {
     /// Status 200 with white space, and no object.
@@ -71,9 +72,10 @@ struct State {
     served_parts: usize,
     /// The requests that have met an outage.
     affected_requests: usize,
-    /// Applies to the keys that contain the text.
+    /// A fault, and the text that a key must contain to be affected by it.
     write_fault: Option<(String, WriteFault)>,
-    /// Requests that are signed for another region are redirected before their body is read.
+    /// The bucket's region. Requests signed for another region are redirected before their body is
+    /// read.
     region: Option<String>,
     /// Whether deletions leave a marker, and each write gets an ETag of its own, as with SSE-KMS.
     is_versioned: bool,
@@ -209,7 +211,7 @@ impl Drop for MockBucket {
     fn drop(&mut self) {
         lock(&self.state).is_stopped = true;
         self.set_outage(None);
-        // Wakes the listener.
+        // Wake the listener thread, so that it sees `is_stopped`.
         let _ = TcpStream::connect(self.address);
     }
 }
@@ -218,6 +220,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().expect("no request has panicked")
 }
 
+/// Handles the HTTP/1.1 requests of one connection until the client closes it.
 fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream);
@@ -247,6 +250,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar)
             .and_then(|text| text.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
+        // The path is `/BUCKET/KEY`.
         let key = url_decode(path.splitn(3, '/').nth(2).unwrap_or_default());
         let mut locked = lock(state);
         if locked.outage_of(&key, &fields).is_some() {

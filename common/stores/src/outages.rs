@@ -1,10 +1,11 @@
-//! Publishes why this process is retrying requests to a store, for views of its progress.
+//! Records which requests to buckets and web servers this process is currently retrying, and why,
+//! so that progress messages can show the reason.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 static RETRIES: Mutex<Vec<Weak<Retry>>> = Mutex::new(Vec::new());
 
-/// A request that is being retried, until this is dropped.
+/// A request that is being retried. It stays listed until this is dropped.
 pub(crate) struct Retry {
     address: String,
     reason: String,
@@ -21,9 +22,11 @@ impl Retry {
     }
 }
 
-/// Why a request to the bucket or host of the redacted `address` is being retried, if one is.
+/// Why a request to the same bucket or host as `address` is being retried, if one is. `address`
+/// must be redacted, like the recorded ones.
 #[must_use]
 pub fn retry_reason(address: &str) -> Option<String> {
+    // The first three parts of `scheme://host/path` identify the bucket or host.
     let store = || address.split('/').take(3);
     let retries = RETRIES.lock().unwrap_or_else(PoisonError::into_inner);
     let mut retries = retries.iter().filter_map(Weak::upgrade);

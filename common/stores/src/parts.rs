@@ -1,5 +1,5 @@
-//! Moves the parts of a large file over several connections, since a bucket gives one connection
-//! less than 100 MB/s.
+//! Transfers the parts of a large file over several connections, since a single connection to a
+//! bucket gets less than 100 MB/s.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,11 +14,11 @@ use crate::StoreError;
 /// Enough for a link of 10 Gbit/s.
 pub const MAX_CONNECTIONS: usize = 16;
 
-/// A part is held in memory, and is the most that a broken connection loses.
+/// The size of a part. Each is held in memory, and a broken connection loses at most one.
 pub(crate) const PART_BYTES: u64 = if cfg!(test) { 4 } else { 8 << 20 };
 
-/// How long a transfer in parts waits for a store that stopped answering in the middle of it.
-/// Giving up discards the parts that were moved.
+/// How long a multipart transfer waits for a store that has stopped responding midway. It is long,
+/// because giving up discards the parts already transferred.
 pub(crate) const OUTAGE_TIME_LIMIT: Duration = Duration::from_mins(10);
 
 /// Lets one thread stop the transfers of others. Clones share their state.
@@ -36,10 +36,11 @@ impl Cancellation {
     }
 }
 
-/// Makes room for `additional` bytes, if there is that much memory.
+/// Reserves capacity for `additional` bytes, if there is that much memory.
 ///
-/// glibc keeps freed buffers of up to 32 MiB in each thread's arena, which adds up to hundreds of
-/// MB. A larger one goes back to the system, and its unused pages cost nothing.
+/// Large requests are rounded up to just over 32 MiB. glibc keeps freed buffers up to that size in
+/// each thread's arena, which adds up to hundreds of MB. It returns larger ones to the system, and
+/// their unused pages cost nothing.
 pub(crate) fn reserve(buffer: &mut Vec<u8>, additional: u64) {
     const MIN_LARGE_BYTES: u64 = 6 << 20;
     const MAX_RETAINED_BYTES: u64 = 32 << 20;

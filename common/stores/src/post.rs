@@ -1,4 +1,5 @@
-//! Posts JSON to a secret address, with the proxies and root certificates that downloads use.
+//! Posts JSON to a secret URL, such as a webhook's, with the proxies and root certificates that
+//! downloads use.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,8 +10,8 @@ use crate::client::Client;
 use crate::error::AttemptError;
 use crate::retry::requested_wait;
 
-/// Why a [`post_json`] failed. It has neither the address's path nor the response's body, which
-/// may repeat it.
+/// Why a [`post_json`] failed. It contains neither the URL's path, which is secret, nor the
+/// response's body, which may repeat that path.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     #[error("{0}")]
@@ -26,7 +27,7 @@ pub enum PostError {
 /// Makes one attempt, which takes at most `timeout`, and follows no redirect.
 ///
 /// # Errors
-/// Unless the server answers with a status of success.
+/// If the server does not respond with a success status.
 pub fn post_json(
     url: &str,
     headers: &[(&str, String)],

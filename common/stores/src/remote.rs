@@ -27,7 +27,7 @@ const CONCURRENT_REQUESTS: usize = 8;
 /// `describe` lists one more page, of 1,000 files, for every this many names. If that is not
 /// enough, the folder mostly holds other files and is not worth listing further.
 const NAMES_PER_EXTRA_PAGE: usize = 100;
-/// The pages that a bounded listing may read in any case.
+/// The number of pages that a bounded listing may always read.
 const MIN_PAGES: usize = 10;
 
 /// A folder in a bucket or on a web server. It can be shared between threads, along with its
@@ -328,7 +328,8 @@ impl Remote {
     }
 }
 
-/// Saves listing the whole folder, which can take many minutes, for a file that has vanished.
+/// A cheap test for whether `name` could have a key with `//` or `/./` in it. It avoids listing the
+/// whole folder, which can take many minutes, for a file that was simply deleted.
 fn may_have_irregular_key(bucket: &Bucket, name: &str) -> bool {
     let folders = name.match_indices('/').map(|(slash, _)| &name[..=slash]);
     let mut prefixes = folders

@@ -12,23 +12,27 @@ use crate::error::AttemptError;
 use crate::outages::Retry;
 use crate::{StoreError, redacted};
 
-/// Consecutive attempts without progress. With the delays below they take 25 to 50 seconds.
+/// The limit on consecutive attempts without progress. With the delays below they take 25 to 50
+/// seconds.
 pub(crate) const MAX_ATTEMPTS: usize = 9;
-/// The limit until a server has responded for the first time: 1.5 to 3 seconds.
+/// The attempt limit until a server has responded for the first time. These attempts take 1.5 to 3
+/// seconds.
 const MAX_INITIAL_ATTEMPTS: usize = 5;
-/// Doubles with each attempt. Up to 100 % jitter is added, so that a cluster's nodes don't retry
-/// together.
+/// The first delay, which doubles with each attempt. Up to 100% jitter is added, so that a
+/// cluster's nodes don't all retry at the same moment.
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 /// Delays of this length or more are logged as warnings.
 const WARN_DELAY: Duration = Duration::from_secs(2);
-/// The longest wait that a server can ask for. The Hub counts requests in windows of 5 minutes.
+/// The longest wait that a server can ask for. The Hugging Face Hub counts requests in windows of 5
+/// minutes.
 const MAX_REQUESTED_WAIT: Duration = Duration::from_secs(310);
-/// Before jitter. Limits how long a job stays idle after its store is back.
+/// The longest delay, before jitter, when retrying without limit. It bounds how long a job stays
+/// idle after its store is back.
 const MAX_UNLIMITED_DELAY: Duration = Duration::from_secs(2);
-/// Waits are cut into slices of this length.
+/// Waits are cut into slices of this length, so that they can be cancelled.
 const SLEEP_SLICE: Duration = Duration::from_millis(250);
 
-/// Gets the reason for a wait, and returns whether to go on.
+/// A callback that receives the reason for a wait, and returns whether to keep retrying.
 pub(crate) type OnRetry<'a> = &'a dyn Fn(&str) -> bool;
 
 static ACTIVITY: AtomicU64 = AtomicU64::new(0);
@@ -99,7 +103,7 @@ impl<'a> Retrier<'a> {
         Self { on_retry, ..self }
     }
 
-    /// Gives up sooner if each attempt lasts until a timeout.
+    /// Also gives up after `time_limit`, which matters when every attempt runs into a timeout.
     pub(crate) fn with_time_limit(self, time_limit: Duration) -> Self {
         Self {
             time_limit: Some(time_limit),
@@ -112,7 +116,8 @@ impl<'a> Retrier<'a> {
         mut self,
         mut attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
-        // Stays published during the next attempt, which may take until a timeout.
+        // Holding this keeps the retry's reason visible in progress messages during the next
+        // attempt, which may last until a timeout.
         let mut _retry;
         loop {
             match attempt() {
@@ -159,10 +164,14 @@ impl<'a> Retrier<'a> {
         let retry = Retry::publish(self.address, reason);
         let delay = self.delays.next().unwrap_or(INITIAL_DELAY) + wait.unwrap_or_default();
         let (address, delay_ms) = (redacted(self.address), delay.as_millis());
-        // A long outage must not fill the log.
+        // Warn only for the first few long delays, so that a long outage does not fill the log.
         match delay >= WARN_DELAY && self.failures < MAX_ATTEMPTS {
-            true => tracing::warn!(%address, reason, delay_ms, "a request will be sent again"),
-            false => tracing::debug!(%address, reason, delay_ms, "a request will be sent again"),
+            true => {
+                tracing::warn!(%address, reason, delay_ms, "a request failed and will be retried")
+            }
+            false => {
+                tracing::debug!(%address, reason, delay_ms, "a request failed and will be retried")
+            }
         }
         #[cfg(test)]
         crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));

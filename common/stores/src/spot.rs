@@ -17,18 +17,18 @@ use crate::Environment;
 use crate::client::{Client, read_body};
 use crate::error::{AttemptError, one_line};
 
-/// The longest of the clouds' notices, that of AWS.
+/// The longest time between a notice and the reclaim on any cloud, which is that of AWS.
 pub const MAX_NOTICE: Duration = Duration::from_secs(120);
 
-/// Names another address of the metadata service.
+/// The environment variable that overrides the address of the metadata service.
 const URL_VARIABLE: &str = "CONVOY_METADATA_URL";
 /// All three clouds use this address.
 const DEFAULT_URL: &str = "http://169.254.169.254";
-/// As Azure recommends. Its notice and that of GCP last only 30 s.
+/// The interval that Azure recommends. Azure and GCP give only 30 s of notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A single request may fail while the service is being updated.
 const FAILURES_BEFORE_WARNING: u32 = 3;
-/// Azure's list of events is the longest response.
+/// The size limit of a response. Azure's list of events is the longest.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// The longest lifetime that AWS gives a token: six hours.
 const AWS_TOKEN_SECONDS: &str = "21600";
@@ -76,7 +76,8 @@ pub(crate) struct MetadataService {
     cloud: SpotCloud,
     client: Client,
     url: String,
-    /// Reading this machine's name first shows that the service is that of `cloud`.
+    /// This machine's name. It is read first, which also confirms that the service belongs to
+    /// `cloud`.
     machine: Option<String>,
     aws_token: Option<String>,
 }
@@ -98,7 +99,7 @@ impl MetadataService {
         }
     }
 
-    /// The error is a warning for the user.
+    /// Checks once for a notice. The error is a warning to show to the user.
     pub(crate) fn has_notice(&mut self) -> Result<bool, String> {
         self.poll().map_err(|error| {
             let (cloud, error) = (self.cloud, error.into_error(&self.url, 1));
@@ -201,7 +202,7 @@ struct ScheduledEvents {
 #[serde(rename_all = "PascalCase")]
 struct ScheduledEvent {
     event_type: String,
-    /// Every machine of a scale set gets the events of all.
+    /// The affected machines. Every machine of a scale set also sees the events of the others.
     resources: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Gives up on a connection that delivers too little, which no idle timeout notices.
+//! Aborts a download whose connection is too slow. An idle timeout would not catch that, since data
+//! keeps trickling in.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -6,17 +7,20 @@ use std::time::{Duration, Instant};
 
 /// Downloads are measured over this much time spent waiting for the connection.
 const DOWNLOAD_WINDOW: Duration = Duration::from_secs(5);
-/// 16 kB/s, which the 48 connections of a cache all reach on a link of 7 Mbit/s.
+/// The initial minimum per window: 16 kB/s. A streaming cache's 48 connections can all reach that
+/// on a link of 7 Mbit/s.
 const FIRST_MIN_BYTES: u64 = 80_000;
-/// Just over 100 bytes a second.
+/// The minimum per window never drops below this, just over 100 bytes per second.
 const LOWEST_MIN_BYTES: u64 = 512;
 
-/// S3 sends only white space while it joins the parts of an object, which may take minutes.
+/// The window for API responses. It is long, because S3 sends only white space while it joins the
+/// parts of an object, which may take minutes.
 const DOCUMENT_WINDOW: Duration = Duration::from_mins(5);
 const DOCUMENT_MIN_BYTES: u64 = 100_000;
 
-/// The least that the connections of one transfer must deliver. It halves with each that fails, so
-/// one bad connection is soon replaced, while a transfer over a slow link still completes.
+/// The minimum bytes per window that the connections of one transfer must deliver. It halves
+/// whenever a connection falls short, so one bad connection is soon replaced, while a transfer over
+/// a slow link still completes.
 pub(crate) struct MinThroughput {
     window: Duration,
     bytes: Cell<u64>,
@@ -26,7 +30,8 @@ pub(crate) struct MinThroughput {
 pub(crate) struct MeasuredReader<'a, R> {
     inner: R,
     minimum: &'a MinThroughput,
-    /// In this window. Time between reads is the consumer's, and does not count.
+    /// The time spent blocked in reads during this window. Time between reads is spent by the
+    /// consumer, and does not count.
     waited: Duration,
     bytes: u64,
 }

@@ -19,7 +19,7 @@ use crate::throughput::MinThroughput;
 use crate::{RemoteFile, StoreError};
 
 const BUFFER_BYTES: usize = 128 << 10;
-/// What [`append_range`] discards at most if a server ignores the range.
+/// The most bytes that [`append_range`] discards to reach its range, if a server ignores the range.
 const MAX_SKIPPED_BYTES: u64 = 32_000_000;
 
 /// The requested byte range. A server may send the whole file instead.
@@ -163,7 +163,8 @@ pub(crate) fn read(
     }
 }
 
-/// Requests the part of `range` that `bytes` lacks. After an error, `bytes` has what arrived.
+/// Appends the rest of `range` to `bytes`, which holds the part already received. After an error,
+/// `bytes` keeps whatever arrived.
 pub(crate) fn append_range(
     file: &RemoteFile,
     range: &ops::Range<u64>,
@@ -171,7 +172,7 @@ pub(crate) fn append_range(
     minimum: &MinThroughput,
     bytes: &mut Vec<u8>,
 ) -> Result<(), AttemptError> {
-    // Without a version, two responses may be of different files.
+    // Without a version, start over: two responses could come from different files.
     if file.version.is_none() {
         bytes.clear();
     }

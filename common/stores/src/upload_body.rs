@@ -1,4 +1,4 @@
-//! The body of a write, and how long sending it may take.
+//! The body of an upload request to a bucket, and the time limit for sending it.
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::parts::MAX_CONNECTIONS;
 
-/// The slowest link over which uploads succeed.
+/// The speed of the slowest link over which uploads should still succeed.
 const MIN_LINK_BYTES_PER_SECOND: u64 = 32_000;
 
-/// Reading it fails once the upload is cancelled, which frees the link at once.
+/// A request body. Reading it fails once the upload is cancelled, which ends the request at once.
 #[derive(Clone, Copy)]
 pub(crate) struct UploadBody<'a> {
     pub(crate) bytes: &'a [u8],
@@ -25,8 +25,9 @@ impl Read for UploadBody<'_> {
     }
 }
 
-/// A body that is slower than this is sent again on another connection. The rate halves each time,
-/// because the parts of an upload may share a slow link.
+/// The minimum upload rate. A body that is sent more slowly times out, and is sent again on another
+/// connection. The rate halves after each timeout, because the parts of an upload may share a slow
+/// link.
 pub(crate) struct MinUploadRate {
     bytes_per_second: AtomicU64,
 }

@@ -86,8 +86,8 @@ impl WebClient {
         Err(AttemptError::InvalidResponse(reason))
     }
 
-    /// Whether the denial is about what no retry changes: the user's token, password or signature,
-    /// or the permissions of a bucket behind the server.
+    /// Whether retrying can't fix the denial, because it concerns the user's token, password or
+    /// signature, or the permissions of a bucket behind the server.
     fn is_final_denial(
         &self,
         url: &Url,
@@ -192,7 +192,8 @@ impl WebFolder {
         }
         let url = self.url(name);
         if self.client.hub.is_dataset_file(&url) {
-            // Unlike with `hf://`, the version is the CDN's ETag, as running jobs have pinned it.
+            // Unlike with `hf://`, keep the CDN's ETag as the version, because running jobs have
+            // already recorded that ETag.
             return self.hub_links.get(&self.client, &url, range);
         }
         let public = self

@@ -1,4 +1,5 @@
-//! Converts what agents and the leader exchange about commands to and from protobuf.
+//! Protobuf conversions for *commands*: jobs that run an arbitrary program instead of Convoy's
+//! training steps. Agents and the leading coordinator exchange these messages.
 
 use convoy_common::command::{RankFailure, Rendezvous};
 use convoy_proto::v1;
@@ -25,7 +26,7 @@ pub fn parse_rendezvous(wire: v1::Rendezvous) -> Rendezvous {
     }
 }
 
-/// A number that is no port counts as absent.
+/// A number outside the range of ports counts as absent.
 #[must_use]
 pub fn parse_port(port: Option<u32>) -> Option<u16> {
     u16::try_from(port?).ok()
@@ -39,7 +40,7 @@ pub fn rank_failure(failure: RankFailure) -> v1::RankFailure {
     }
 }
 
-/// The exit code of a failure is never 0.
+/// Maps an exit code of 0 or above 255 to 1, since a failure's exit code must not be 0.
 #[must_use]
 pub fn parse_rank_failure(wire: v1::RankFailure) -> RankFailure {
     RankFailure {

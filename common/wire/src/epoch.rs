@@ -1,10 +1,12 @@
-//! Sends the cluster epoch to agents and workers as gRPC metadata. The epoch orders a recovered
-//! cluster after the clusters that it replaces.
+//! Sends the *cluster epoch* to agents and workers as gRPC metadata. The epoch increases when a
+//! cluster is recovered after losing its coordinators, so that the recovered cluster can be told
+//! from the older ones that it replaces.
 
 use convoy_common::ids::ClusterEpoch;
 use tonic::metadata::MetadataMap;
 
-/// Set on every response to a request that opens a session.
+/// The metadata key. It is set on every response to a request that opens an agent's or worker's
+/// session.
 const EPOCH_KEY: &str = "convoy-epoch";
 
 /// Adds `epoch` to the metadata of a response or status.
@@ -12,7 +14,7 @@ pub fn insert(metadata: &mut MetadataMap, epoch: ClusterEpoch) {
     metadata.insert(EPOCH_KEY, epoch.0.into());
 }
 
-/// Defaults to epoch 0, because older builds send none.
+/// Reads the epoch from the metadata. Defaults to 0, because older versions send none.
 #[must_use]
 pub fn parse(metadata: &MetadataMap) -> ClusterEpoch {
     let text = metadata

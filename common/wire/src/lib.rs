@@ -1,5 +1,6 @@
-//! Protobuf conversions for types that many messages share: ids, attempts, positions and leader
-//! redirects. `x` converts to protobuf and `parse_x` converts back. Also formats transport errors.
+//! Protobuf conversions for types that many messages share: ids, attempts (to form a group of
+//! workers), positions (a worker's training progress) and leader redirects. A function `x` converts
+//! to protobuf, and `parse_x` converts back. Also formats transport errors.
 //!
 //! **Boundary:** conversions only; this crate knows nothing about connections or peers.
 

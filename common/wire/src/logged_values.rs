@@ -1,4 +1,5 @@
-//! Protobuf conversions for the values that a script logs.
+//! Protobuf conversions for the named values that a user's script logs during training, such as the
+//! terms of its loss.
 
 use convoy_common::ids::StepIndex;
 use convoy_common::logged_values::{LoggedValue, MAX_REPORTED_VALUES};
@@ -14,7 +15,8 @@ pub fn logged_values(values: &[LoggedValue]) -> Vec<v1::LoggedValue> {
     values.iter().map(convert).collect()
 }
 
-/// Drops the values that exceed a limit.
+/// Drops values that are not finite or have an invalid name, and those beyond
+/// `MAX_REPORTED_VALUES`.
 #[must_use]
 pub fn parse_logged_values(values: Vec<v1::LoggedValue>) -> Vec<LoggedValue> {
     let parsed = values.into_iter().map(|wire| LoggedValue {

@@ -6,7 +6,7 @@ use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::BestIs;
 use convoy_proto::v1;
 
-/// Leaves the step and epoch unset.
+/// Converts an evaluation to protobuf. The message's step and epoch are left unset.
 #[must_use]
 pub fn evaluation(encoded: EncodedEvaluation) -> v1::Evaluation {
     let metrics = encoded.metrics.into_iter().map(|metric| v1::Metric {

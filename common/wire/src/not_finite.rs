@@ -1,10 +1,11 @@
-//! Protobuf conversions for the explanation of a step that was not finite.
+//! Protobuf conversions for the explanation of a training step that produced NaN or infinite
+//! values.
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_common::not_finite::{FailingSample, NotFiniteStep};
 use convoy_proto::v1;
 
-/// With the text for people, if the `job` is given.
+/// Converts to protobuf. If `job` is given, the message also includes the full text shown to users.
 #[must_use]
 pub fn not_finite_step(step: &NotFiniteStep, job: Option<&JobId>) -> v1::NotFiniteStep {
     let sample = |sample: &FailingSample| v1::FailingSample {
@@ -24,7 +25,7 @@ pub fn not_finite_step(step: &NotFiniteStep, job: Option<&JobId>) -> v1::NotFini
     }
 }
 
-/// Truncates it to the limits.
+/// Converts from protobuf, truncating each field to its size limit.
 #[must_use]
 pub fn parse_not_finite_step(wire: v1::NotFiniteStep) -> NotFiniteStep {
     let sample = |v1::FailingSample { index, file }| FailingSample { index, file };

@@ -1,4 +1,6 @@
-//! Protobuf conversions for `JobOwner`, which identifies the folders that a job may write to.
+//! Protobuf conversions for `JobOwner`, which identifies the folders that a job may write to. Its
+//! *adoption* modes say whether the job may take over an existing folder that has no recorded
+//! owner.
 
 use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};

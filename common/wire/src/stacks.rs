@@ -1,10 +1,11 @@
-//! Protobuf conversions for the stacks of workers.
+//! Protobuf conversions for the stack traces of workers and their data loaders, which show where a
+//! job is stuck.
 
 use convoy_common::stacks::{ProcessStack, StackGroup, limited};
 use convoy_proto::v1;
 
-/// The heartbeat with which a worker reports its stacks. They are cut to their limits, since a
-/// longer one would end the session.
+/// The heartbeat with which a worker reports its stacks. The stacks are truncated to their limits,
+/// because an oversized message would end the worker's session with the coordinator.
 #[must_use]
 pub fn heartbeat(stacks: Vec<ProcessStack>) -> v1::Heartbeat {
     let convert = |stack: ProcessStack| v1::ProcessStack {

@@ -1,5 +1,6 @@
-//! Folders that a program builds on this machine, such as Python environments. They count against
-//! the store's limit, and are evicted like inputs.
+//! Folders that a program builds on this machine, such as Python environments. They live in the
+//! input store under a *claim* (a reservation of space), so they count against the store's size
+//! limit and are evicted like a job's data.
 //!
 //! **Invariant:** a folder counts as built only once all of it is on disk.
 
@@ -29,8 +30,9 @@ impl Store {
         self.path(VIEWS, id).join("built")
     }
 
-    /// Call with the store's lock, for an unused claim. Deleting PyTorch can take minutes, in which
-    /// that lock would hold up all other jobs.
+    /// Moves a built folder away for deletion in the background. Deleting a PyTorch installation
+    /// can take minutes, and holding the store's lock for that long would block all other jobs. The
+    /// caller holds that lock, and the claim must be unused.
     pub(super) fn set_built_folder_aside(&self, id: &Digest) {
         let folder = self.built_folder(id);
         // After an error, the folder is deleted with the rest of the claim.
@@ -39,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Deletes the folders that were set aside, also by a process that has exited since.
+    /// Deletes the folders that were set aside, including those left by processes that have exited.
     pub(super) fn delete_in_background(&self) {
         let entries = fs::read_dir(self.folder.join(DELETED))
             .into_iter()
@@ -58,14 +60,14 @@ impl Store {
 }
 
 impl Claim {
-    /// The folder may not exist yet.
+    /// Where this claim's folder is built. It may not exist yet.
     #[must_use]
     pub fn built_folder(&self) -> PathBuf {
         self.store().built_folder(&self.id())
     }
 
-    /// Creates the folder, or returns `None` if it is built. Waits while another thread or
-    /// process builds it.
+    /// Creates the folder for a new build, or returns `None` if it is already built. Waits while
+    /// another thread or process builds it.
     ///
     /// # Errors
     /// If the store can't be written, or `progress` is cancelled.
@@ -77,6 +79,7 @@ impl Claim {
             return Ok(None);
         }
         let lease = self.store().lease(&self.id(), progress)?;
+        // Another process may have finished the build while this one waited for the lease.
         if self.is_built() {
             return Ok(None);
         }
@@ -108,10 +111,11 @@ impl FolderBuild {
     /// Where the build may keep files that it does not need afterwards, relative to its folder.
     pub const TEMPORARY_FOLDER: &str = "temporary";
 
-    /// Call when no process writes to the folder any more.
+    /// Syncs the folder and marks it as built. Call this once no process writes to it any more.
     ///
     /// # Errors
-    /// If it does not fit into the store, can't be synced, or is now another process's build.
+    /// If the folder does not fit in the store, can't be synced, or another process has taken over
+    /// the build.
     pub fn finish(&self) -> Result<(), InputError> {
         let folder = self.claim.built_folder();
         if !self.lease.is_held() {
@@ -123,7 +127,8 @@ impl FolderBuild {
             .map_err(|source| FileError::new("delete", &temporary, source))?;
         let bytes = folder_tree::used_bytes(&folder)
             .ok_or(InputError::Malformed("its folders are nested too deeply"))?;
-        // No object has this digest. The record counts the folder against the store's limit.
+        // Record the folder as a dummy object, so that it counts against the store's limit. No real
+        // object has this digest.
         let digest = self.claim.id();
         self.claim.extend(&[ContentId { digest, bytes }], 0)?;
         let sync = || io::Result::Ok(rustix::fs::syncfs(File::open(&folder)?)?);

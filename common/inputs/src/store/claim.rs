@@ -1,5 +1,6 @@
-//! A claim is a reservation: it records which objects in the store belong to one input. Claimed
-//! objects count against the store's size limit, and can't be evicted while the claim is held.
+//! A claim is a reservation: it records which objects (file contents) in the input store belong to
+//! one input, such as a job's dataset. Claimed objects count against the store's size limit, and
+//! can't be evicted while the claim is held.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
@@ -13,7 +14,7 @@ use super::{CLAIMS, COMPLETE, INCOMING, Store, VIEWS, open_to_append};
 use crate::stamps::{copy, regular_file_metadata};
 use crate::{ContentId, Digest, FileList, InputError, MissingFiles, ObjectWriter, Progress};
 
-/// A digest and a length.
+/// The size of a record in a claim file: an object's digest and its length.
 const RECORD_BYTES: usize = 32 + 8;
 
 /// Keeps an input from being evicted, by any process, until it is dropped.
@@ -141,6 +142,7 @@ impl Claim {
                 added.push(content);
             }
             if !self.store.has(&content.digest) {
+                // Resume an interrupted transfer, unless the partial file is too long to be right.
                 let offset = partial.get(&content.digest).copied();
                 let offset = offset.filter(|offset| *offset <= content.bytes);
                 missing.insert(*index, offset.unwrap_or(0));
@@ -265,6 +267,7 @@ impl Claim {
         entries.flatten().filter_map(length).collect()
     }
 
+    /// Durably appends `objects` to the claim file.
     fn append(&self, objects: &[ContentId]) -> Result<(), InputError> {
         if objects.is_empty() {
             return Ok(());
@@ -275,7 +278,7 @@ impl Claim {
             records.extend(object.bytes.to_le_bytes());
         }
         let append = || {
-            // A crash may have left part of a record.
+            // Cut off any partial record that a crash has left.
             let length = self.file.metadata()?.len();
             self.file.set_len(length - length % RECORD_BYTES as u64)?;
             (&self.file).write_all(&records)?;

@@ -1,4 +1,8 @@
 //! Keeps the input store within its size limit by evicting whole inputs, least recently used first.
+//!
+//! An *input* is a set of files that a job needs, such as its dataset. Its *claim* lists the
+//! *objects* (file contents) that belong to it. Inputs may share objects, so an object is deleted
+//! only with the last input that claims it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, TryLockError};
@@ -72,6 +76,7 @@ impl Store {
     pub fn capacity_bytes(&self) -> u64 {
         let free = free_bytes(&self.folder).unwrap_or(u64::MAX);
         let space = free.saturating_add(self.usage().bytes);
+        // Keep some disk headroom, but never more than half of the space.
         self.limit_bytes.min(space - MAX_SPARE_BYTES.min(space / 2))
     }
 
@@ -163,7 +168,7 @@ impl Store {
 
     fn evict(&self, victims: &[Victim], is_disk_full: bool, progress: &Progress) {
         for victim in victims {
-            // A full disk needs the space at once.
+            // If the disk is full, the space is needed now, so don't delete in the background.
             if !is_disk_full {
                 self.set_built_folder_aside(&victim.id);
             }
@@ -212,8 +217,8 @@ impl Store {
         entries.flatten().filter_map(file).collect()
     }
 
-    /// Inputs that are neither pinned nor in use, least recently used first. None can be claimed
-    /// while the caller holds the store lock.
+    /// Inputs that are neither pinned nor in use, least recently used first. The result stays valid
+    /// while the caller holds the store lock, because nobody can claim an input meanwhile.
     fn evictable(&self) -> Vec<Digest> {
         let pinned = self
             .pinned
@@ -239,7 +244,8 @@ impl Store {
             .collect()
     }
 
-    /// Deletes the claim file last, so that leftovers from a crash or an error are found again.
+    /// Deletes an input. Its claim file goes last, so that a later eviction finds whatever a crash
+    /// or an error has left behind.
     fn delete(&self, Victim { id, objects }: &Victim, progress: &Progress) {
         tracing::info!(input = id.short(), files = objects.len(), "input deleted");
         let _ = fs::remove_file(self.path(COMPLETE, id));

@@ -89,7 +89,8 @@ fn parse_version_py(text: &str) -> Option<String> {
     Some(value.trim().trim_matches(['\'', '"']).to_owned())
 }
 
-/// `2.11.0` with any build tag; never a pre-release.
+/// Whether `version` is the required one, with any build tag such as `+cpu`. Pre-releases don't
+/// match.
 fn is_supported(version: &str) -> bool {
     version.split('+').next() == Some(VERSION)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use crate::staging::{self, Staging};
 use crate::{commands, fetch, installed, progress};
 
-/// All three wheels.
+/// The total size of the three wheels.
 const DOWNLOAD_BYTES: u64 = 543_563_777;
 /// pip briefly keeps two copies of the largest wheel, and the unpacked files need space too.
 const REQUIRED_SPACE_BYTES: u64 = 1_700_000_000;
@@ -130,7 +130,7 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     })
     .map(drop)
     .context(
-        "libtorch could not be fetched; nothing was left behind, so run the same command to \
+        "libtorch could not be fetched; no partial files remain, so run the same command to \
          retry. The download needs Python 3, pip and access to pip's package index. If torch \
          2.11.0 is already installed, set CONVOY_LIBTORCH to its folder, or pass --libtorch when \
          building",

@@ -48,7 +48,7 @@ impl DataFormat {
         }
     }
 
-    /// Excludes the keys common to all formats.
+    /// The optional keys of this format, other than those that all formats accept.
     fn optional_keys(self) -> &'static [&'static str] {
         match self {
             Self::Idx | Self::Cifar10 | Self::Cifar100 => &[],

@@ -136,8 +136,8 @@ pub(super) struct DataTable {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     stream: bool,
-    /// With `stream`: the disk space for the job's images on each node, in MB. It changes no
-    /// result. Default: 20,000.
+    /// With `stream`: the disk space for the job's images on each node, in MB. Results are
+    /// unaffected. Default: 20,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1))]
     cache_mb: Option<u32>,
@@ -146,9 +146,10 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 100_000))]
     shuffle_mb: Option<u32>,
-    /// With `stream`: start from each shard's number of samples, and read its index and labels only
-    /// when they are needed. It changes the order of samples, and a held-out share takes whole tar
-    /// shards. `convoy new` sets it for millions of samples.
+    /// With `stream`: start knowing only each shard's number of samples, and read its index and
+    /// labels when they are needed. This changes the order of samples, and `test_share` and
+    /// `validation_share` then hold out whole tar shards. `convoy new` sets it for datasets with
+    /// millions of samples.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::ModelSpec;
 use crate::spec::{MAX_CHANNELS, MAX_IMAGE_SIZE_PX};
 
-/// Bounded because the loss compares every box of an image with every prediction.
+/// The limit on boxes per image. It exists because the loss compares every box with every
+/// prediction.
 pub const MAX_BOXES: u32 = 10_000;
-/// At this size, a ResNet's coarsest feature map is one pixel.
+/// The smallest input side. At this size, a ResNet's coarsest feature map is one pixel.
 pub const MIN_INPUT_SIDE_PX: u32 = 32;
 const DEFAULT_INPUT_SHAPE: [u32; 3] = [3, 320, 320];
 const DEFAULT_MAX_BOXES: u32 = 100;
-/// Marks unlabelled pixels in Pascal VOC and Cityscapes, and the foreground in black and white
-/// masks.
+/// The mask value for white. It marks unlabelled pixels in Pascal VOC and Cityscapes, but the
+/// foreground in black and white masks.
 const WHITE: u16 = 255;
 
 /// What a built-in network learns.
@@ -104,6 +105,7 @@ impl ModelSpec {
     }
 }
 
+/// garde validator for `model.input_shape`.
 pub(super) fn input_shape(shape: &[u32; 3], (): &()) -> garde::Result {
     let [channels, sides @ ..] = shape;
     let is_in_range = |side| (MIN_INPUT_SIDE_PX..=MAX_IMAGE_SIZE_PX).contains(side);

@@ -1,11 +1,13 @@
-//! Validates the spec of a job with `[command]`.
+//! Validates the spec of a job with `[command]`, which runs an arbitrary program instead of
+//! Convoy's training steps.
 
 use super::path;
 use crate::document::Finding;
 use crate::spec::command::TRAINING_KEYS;
 use crate::spec::{CommandSpec, JobSpec};
 
-/// The keys beside `[command]` that would have no effect. `has_key` takes a dotted key.
+/// Reports the training keys that the spec sets, since they have no effect with `[command]`.
+/// `has_key` takes a dotted key.
 pub(in crate::spec) fn conflicts(has_key: impl Fn(&str) -> bool) -> Vec<Finding> {
     let keys = TRAINING_KEYS.into_iter().filter(|key| has_key(key));
     let conflict = |key| Finding::key(path(key), "has no effect with [command]").note("remove it");

@@ -26,7 +26,7 @@ pub(super) fn check(spec: &OptimizerSpec) -> Vec<Finding> {
     findings
 }
 
-/// Not left to garde, which would not report which of the two values is out of range.
+/// Checks the range of each beta. garde's range check would not report which of the two is wrong.
 fn check_betas(spec: &OptimizerSpec) -> Option<Finding> {
     let is_out_of_range = |(_, beta): &(usize, &f64)| !(0.0..=MAX_BETA).contains(*beta);
     let (index, beta) = spec

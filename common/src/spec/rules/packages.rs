@@ -1,4 +1,5 @@
-//! The rules between `[packages]` and the rest of a spec.
+//! Cross-field validation of a job spec's `[packages]`, the Python environment of a script or
+//! command.
 
 use super::{Finding, JobSpec, path};
 
@@ -17,7 +18,8 @@ pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
             || !packages.extras.is_empty();
         let finding = Finding::value(
             path("packages.environment"),
-            "selects a preinstalled environment, which other keys can't change",
+            "selects a preinstalled environment, so it can't be combined with other keys of \
+             [packages]",
         );
         return has_other_keys
             .then(|| finding.note("remove this key, or the other keys of [packages]"));

@@ -1,4 +1,6 @@
-//! Rejects the keys that would have no effect on a job with `[python]`.
+//! Validates a job with `[python]`. The user's script then defines the model, loss and optimizer,
+//! so the keys that configure Convoy's built-in ones are rejected, each with a hint on what to do
+//! instead.
 
 use super::path;
 use crate::document::Finding;
@@ -10,7 +12,8 @@ const IN_OPTIMIZER: &str = "remove it: the script's optimizer() returns the opti
      scheduler, and takes arguments from python.parameters; to clip gradients, set python.clip_norm";
 const IN_MEMORY_FORMAT: &str = "remove it, and call .to(memory_format=...) in the script's model()";
 
-/// Keys that a file must not set even to their defaults, which promise something too, with hints.
+/// Keys that a spec file must not set at all, each with a hint. Even their default values would
+/// suggest behavior that the script doesn't have.
 pub(in crate::spec) const REPLACED_BY_SCRIPT: [(&str, &str); 3] = [
     ("optimizer", IN_OPTIMIZER),
     ("schedule", IN_OPTIMIZER),
@@ -30,7 +33,8 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     findings
 }
 
-/// Convoy makes no update for such a script, so it can neither clip nor scale gradients.
+/// A script with `form = "step"` runs its own optimizer update, so Convoy can neither clip nor
+/// scale its gradients.
 fn check_step_form(spec: &JobSpec) -> Vec<Finding> {
     let python = spec.python.as_ref();
     let Some(python) = python.filter(|python| python.form == ScriptForm::Step) else {

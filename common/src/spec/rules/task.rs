@@ -12,6 +12,7 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     findings
 }
 
+/// A task other than classification needs a built-in ResNet, image data and `model.classes`.
 fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding> {
     let (reason, hint) = match () {
         () if model.task == TaskName::Classification => return None,

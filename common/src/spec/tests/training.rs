@@ -44,7 +44,7 @@ fn best_by_selects_a_metric_or_lists_the_valid_ones() {
     let error = RankingMetric::from_spec(&spec("f1"), &names)
         .unwrap_err()
         .to_string();
-    let expected = "no metric \"f1\"; set one of [\"accuracy\", \"loss\", \"top5\", \"error\"]";
+    let expected = "no metric \"f1\"; use one of [\"accuracy\", \"loss\", \"top5\", \"error\"]";
     assert!(error.contains(expected), "{error}");
 }
 

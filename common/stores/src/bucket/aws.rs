@@ -25,7 +25,7 @@ pub(super) struct Aws {
     environment: Environment,
     context: Context,
     pub(super) client: Client,
-    /// None for AWS itself.
+    /// A custom endpoint, or `None` for AWS itself.
     endpoint: Option<String>,
     /// From `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`: the bucket is part of the host name rather than the
     /// path. A custom endpoint is then expected to include the bucket already.
@@ -116,7 +116,7 @@ impl Aws {
         }
     }
 
-    /// Leaves the request anonymous if there are no credentials, which a public bucket accepts.
+    /// Signs the request. Without credentials it stays anonymous, which a public bucket accepts.
     pub(super) fn sign(
         &self,
         mut request: Request<()>,
@@ -153,6 +153,7 @@ impl Aws {
         )
     }
 
+    /// What to check after the bucket has denied a read or a write.
     pub(super) fn access_denied_hint(&self, is_read: bool) -> String {
         match self.credentials.source() {
             Some(source) if !is_read => format!("the credentials of {source} must be valid and allow s3:PutObject and s3:DeleteObject"),
@@ -195,7 +196,7 @@ pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, AttemptError> {
 /// A bucket and folder parsed from an HTTP(S) URL.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BucketUrl {
-    /// None for AWS itself.
+    /// A custom endpoint, or `None` for AWS itself.
     endpoint: Option<String>,
     region: Option<String>,
     pub(super) bucket: String,

@@ -182,7 +182,8 @@ impl CredentialChain<'_> {
         query_provider(&provider, self.context, source)
     }
 
-    /// ECS and EKS set a variable with the endpoint; without it, no request is sent.
+    /// Asks for the container's role. ECS and EKS set a variable with the endpoint; without that
+    /// variable, no request is sent.
     fn container(&self) -> LookupResult<Credential> {
         query_provider(
             &ECSCredentialProvider::new(),

@@ -8,7 +8,8 @@ use ini::{Ini, ParseOption, Properties};
 use super::platform::read_limited;
 use crate::Environment;
 
-/// A file that can't be opened counts as empty, as in AWS's own tools.
+/// The two parsed profile files. A file that can't be opened counts as empty, as in AWS's own
+/// tools.
 pub(super) struct Profiles {
     config: Ini,
     credentials: Ini,

@@ -21,7 +21,7 @@ const SKIP_SIGNATURE: &str = "GOOGLE_SKIP_SIGNATURE";
 const BILLING_PROJECT: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
 /// The error code of a Requester Pays bucket for a request without a project.
 pub(super) const NO_BILLING_PROJECT: &str = "UserProjectMissing";
-/// Each names a file with credentials of any type.
+/// Each of these variables names a credentials file of any type.
 const FILE_VARIABLES: [&str; 3] = [
     "GOOGLE_SERVICE_ACCOUNT",
     "GOOGLE_SERVICE_ACCOUNT_PATH",
@@ -63,7 +63,7 @@ impl Google {
         format!("{}/{bucket}", self.endpoint)
     }
 
-    /// Leaves the request anonymous if there are no credentials, which a public bucket accepts.
+    /// Signs the request. Without credentials it stays anonymous, which a public bucket accepts.
     pub(super) fn sign(&self, mut request: Request<()>) -> Result<Request<()>, AttemptError> {
         if self.environment.is_enabled(SKIP_SIGNATURE) {
             return Ok(request);

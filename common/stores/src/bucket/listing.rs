@@ -89,8 +89,8 @@ impl Page {
     }
 }
 
-/// The parts of an error response that are safe to show. Other elements quote the signature and the
-/// session token.
+/// The parts of an error response that are safe to show. The other XML elements may quote the
+/// request's signature and session token.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ErrorBody {

@@ -1,5 +1,5 @@
-//! Implements the traits through which the reqsign crate reads files, sends HTTP requests, runs
-//! programs and does cryptography.
+//! Implements the traits through which reqsign, the crate that finds cloud credentials and signs
+//! requests, reads files, sends HTTP requests, runs programs and does cryptography.
 //!
 //! The trait methods are `async`, but these implementations block, so no runtime is needed.
 
@@ -27,7 +27,8 @@ use crate::client::{Client, read_body, status_failure};
 use crate::error::AttemptError;
 use crate::retry::Retrier;
 
-/// Limits a credential file, response or program output, normally a few kilobytes.
+/// The size limit of a credential file, response or program output. These are normally a few
+/// kilobytes.
 const MAX_BYTES: u64 = 4 << 20;
 /// Attempts per request to a credential service.
 const MAX_ATTEMPTS: usize = 5;
@@ -51,7 +52,8 @@ pub(super) fn context(environment: &Environment, client: &Client) -> Context {
         })
 }
 
-/// A context that fails fast, because many machines have no instance metadata service.
+/// A context for the cloud's instance metadata service. It fails fast, because many machines have
+/// no such service.
 pub(super) fn for_metadata(context: &Context) -> Context {
     context.clone().with_http_send(Http {
         client: Client::for_metadata(),
@@ -93,6 +95,7 @@ impl HttpSend for Http {
     }
 }
 
+/// Gives reqsign this machine's files, programs and cryptography.
 #[derive(Debug)]
 struct Host;
 
@@ -144,7 +147,7 @@ fn run(program: &str, arguments: &[&str], timeout: Duration) -> io::Result<Comma
         }
         thread::sleep(PROCESS_POLL);
     };
-    // A child of the program may hold the pipes open.
+    // Reading also needs the deadline, because a child of the program may hold the pipes open.
     let output = |pipe: Receiver<_>| {
         let remaining = deadline.saturating_duration_since(Instant::now());
         pipe.recv_timeout(remaining).map_err(|_| timed_out())?

@@ -1,8 +1,8 @@
 //! Creates and deletes objects in a bucket. Large objects are uploaded in parallel parts.
 //!
-//! **Invariant:** an object counts as created only once the bucket lists it with the right size. A
-//! status proves nothing: S3 sends 200 before it joins the parts, and Google sends 412 both for an
-//! existing object and for a write that a policy forbids.
+//! **Invariant:** an object counts as created only once the bucket lists it with the right size.
+//! The HTTP status proves nothing: S3 sends 200 before it joins the parts, and Google sends 412
+//! both for an existing object and for a write that a policy forbids.
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +29,9 @@ use crate::upload_body::UploadBody;
 
 /// The limit of S3 and of Google Cloud Storage.
 const MAX_PARTS: u64 = 10_000;
-/// Longer than all delays between attempts, and shorter than the timeout of a silent request. So a
-/// silent store is reported after two attempts.
+/// How long a request is retried. This is longer than all delays between attempts together, and
+/// shorter than one request's timeout, so a store that never responds is reported after two
+/// attempts.
 const RETRY_TIME_LIMIT: Duration = Duration::from_secs(55);
 const DELETE_MARKER: &str = "x-amz-delete-marker";
 
@@ -44,7 +45,7 @@ pub struct BucketWriter {
 /// How an object is uploaded.
 #[derive(Clone, Debug)]
 pub struct UploadOptions {
-    /// The most parts in flight.
+    /// The maximum number of parts uploaded at once.
     pub connections: usize,
     /// Makes the upload fail at once, even in the middle of a request.
     pub cancellation: Cancellation,
@@ -62,7 +63,7 @@ impl Default for UploadOptions {
 /// What a bucket did with the content of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Deletion {
-    /// Nothing shows that it is kept.
+    /// Nothing in the response indicates that the content is kept.
     Freed,
     /// It remains as a noncurrent version.
     KeptAsVersion,
@@ -72,7 +73,7 @@ pub enum Deletion {
 #[derive(Clone, Copy, PartialEq)]
 enum WriteOutcome {
     Created,
-    /// The object may have existed before, so that uploaded parts are left over.
+    /// The object may have existed before. The uploaded parts are then unused, and must be deleted.
     AlreadyExists,
 }
 
@@ -83,7 +84,8 @@ struct WriteRequest<'a> {
     query: &'a str,
     body: &'a [u8],
     is_cancelled: &'a dyn Fn() -> bool,
-    /// Whether to wait out an outage, because giving up would discard other parts.
+    /// Whether this uploads one part of a large object. Such a request waits out an outage, because
+    /// giving up would discard the other parts.
     is_part: bool,
 }
 
@@ -145,7 +147,8 @@ impl BucketWriter {
         let upload = format!("?uploadId={}", url_encode(&started.upload_id));
         let created = self.send_parts(name, &upload, source, bytes, options);
         if !matches!(created, Ok(WriteOutcome::Created)) {
-            // If this fails too, only a lifecycle rule of the bucket frees the parts.
+            // Abort the upload. If that fails too, only a lifecycle rule of the bucket frees the
+            // parts.
             let _ = self.attempt(WriteRequest::new(&Method::DELETE, name, &upload, &[]));
         }
         created.map(drop)
@@ -224,7 +227,7 @@ impl BucketWriter {
                     was_accepted |= response.status().is_success();
                     response.status()
                 }
-                // An earlier completion, whose answer was lost, may have ended the upload.
+                // An earlier completion request may have ended the upload, with its response lost.
                 Err(AttemptError::Missing) if request.method == Method::POST => {
                     StatusCode::NOT_FOUND
                 }
@@ -247,7 +250,8 @@ impl BucketWriter {
         })
     }
 
-    /// Sends a request that makes no object visible, so that status 412 can only be a refusal.
+    /// Sends a request that makes no object visible. Status 412 can't mean "already exists" here,
+    /// so it is an error.
     fn send(&self, request: WriteRequest<'_>) -> Result<Response<Vec<u8>>, StoreError> {
         self.retry(request, || {
             let response = self.attempt(request)?;
@@ -298,7 +302,8 @@ impl BucketWriter {
         }
     }
 
-    /// The header that keeps the request from replacing an object, if it could do that.
+    /// The header that stops the request from overwriting an existing object. `None` if the request
+    /// can't overwrite one, or the store has no such header for it.
     fn condition(&self, request: WriteRequest<'_>) -> Option<(&'static str, &'static str)> {
         if !self.supports_conditions.load(Ordering::Relaxed) {
             return None;
@@ -328,7 +333,7 @@ impl BucketWriter {
                     .headers_mut()
                     .insert(header, HeaderValue::from_static(value));
             }
-            // S3 rejects a body that was damaged on the way.
+            // With this header, S3 rejects a body that was corrupted in transit.
             if let Service::Aws(_) = self.bucket.service
                 && let Ok(digest) = HeaderValue::try_from(&sha256)
             {

@@ -1,8 +1,9 @@
 //! Lists and reads a folder of a dataset on the Hugging Face Hub.
 //!
-//! A file's version is the hash of its content, so other commits to the dataset don't change it.
-//! The Hub redirects large files to a CDN, whose ETags differ. Their hash is in the redirect's
-//! `X-Linked-ETag`, and the CDN's URL only ever has that content.
+//! A file's version is the hash of its content, so unrelated commits to the dataset don't change
+//! it. The Hub redirects large files to a CDN, whose ETags are not that hash. For those files the
+//! hash comes from the redirect's `X-Linked-ETag`, which is safe because the CDN's URL always
+//! serves that same content.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -21,9 +22,9 @@ use crate::transfer::Range;
 use crate::web::WebClient;
 use crate::{Environment, RemoteFile, StoreError};
 
-/// A page has 1,000 entries.
+/// The size limit of a listing page, which has 1,000 entries.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
-/// Far more files than the Hub allows in a repository.
+/// The page limit of a listing. It allows far more files than a repository on the Hub can have.
 const MAX_PAGES: usize = 20_000;
 
 pub(crate) struct HubFolder {
@@ -39,7 +40,8 @@ pub(crate) struct HubFolder {
 /// One response of the Hub's tree API.
 pub struct TreePage {
     pub files: Vec<RemoteFile>,
-    /// Only the query of the next page's URL is used, because mirrors link to the Hub itself.
+    /// The query of the next page's URL. The rest of that URL is ignored, because mirrors link to
+    /// the Hub itself.
     pub next_query: Option<String>,
 }
 
@@ -48,7 +50,7 @@ struct TreeEntry {
     r#type: String,
     path: String,
     size: Option<u64>,
-    /// Git's hash, which for a large file is that of its pointer.
+    /// Git's hash. For a Git LFS file, this is the hash of the pointer, not of the content.
     oid: Option<String>,
     lfs: Option<LargeFile>,
 }
@@ -97,6 +99,7 @@ impl HubFolder {
         name_prefix: &str,
         max_pages: Option<usize>,
     ) -> Result<Vec<RemoteFile>, StoreError> {
+        // `queries` holds the pages requested so far, to detect a listing that loops.
         let (mut files, mut queries) = (BTreeMap::new(), HashSet::new());
         let mut query = "recursive=true".to_owned();
         while queries.len() < MAX_PAGES && queries.insert(query.clone()) {
@@ -126,7 +129,7 @@ impl HubFolder {
             .map_err(AttemptError::InvalidResponse)
     }
 
-    /// The response's ETag is the file's version.
+    /// Requests a file. The response's ETag is set to the file's version.
     pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
         let mut url = self.resolve_url.clone();
         url.set_path(&format!(

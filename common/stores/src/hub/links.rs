@@ -1,7 +1,7 @@
-//! Reads files of the Hub with few *resolves*: the requests, limited by the Hub, that return a link
-//! to a file's content.
+//! Caches download links for files on the Hugging Face Hub. Getting a link takes a *resolve*
+//! request, which the Hub rate-limits, so each link is reused for as long as it works.
 //!
-//! **Invariant:** a file is resolved again only when its link is rejected, and by one thread.
+//! **Invariant:** a file is resolved again only when its link is rejected, and by only one thread.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,27 +18,28 @@ use crate::retry::requested_wait;
 use crate::transfer::Range;
 use crate::web::{WebClient, redirect_target};
 
-/// Has the hash of a file's content.
+/// The header in which the Hub reports the hash of a file's content.
 pub(super) const LINKED_ETAG: &str = "x-linked-etag";
-/// More than a free account may resolve in the hour that a link lasts. Each takes about 2 kB.
+/// The cache is cleared at this many links. That is more than a free account may resolve in the
+/// hour for which a link is valid. Each link takes about 2 kB.
 const MAX_LINKS: usize = 100_000;
 
 #[derive(Default)]
 pub(crate) struct HubLinks {
-    /// By the path of the file's URL.
+    /// The cached links, keyed by the path of the file's URL.
     slots: Mutex<HashMap<String, Slot>>,
-    /// Set when the Hub has said that no resolves are left until then.
+    /// When the Hub's rate limit allows resolves again, if it was reached.
     exhausted_until: Mutex<Option<Instant>>,
 }
 
-/// Locked while its file is being resolved.
+/// One file's cached link. It is locked while the file is being resolved.
 type Slot = Arc<Mutex<Option<Link>>>;
 
 /// Where the content of a file is.
 #[derive(Clone, PartialEq)]
 struct Link {
     url: Url,
-    /// Set if `url` is on the CDN.
+    /// The content hash that the Hub reported. It is set if `url` is on the CDN.
     hash: Option<HeaderValue>,
 }
 
@@ -56,6 +57,7 @@ impl HubLinks {
         if let Some(response @ (Ok(_) | Err(AttemptError::Transient { .. }))) = response {
             return response;
         }
+        // There is no link, or it failed. Resolve the file, unless another thread has just done so.
         let mut current = lock(&slot);
         let link = match current.clone().filter(|_| *current != known) {
             Some(from_another_thread) => from_another_thread,
@@ -73,7 +75,8 @@ impl HubLinks {
         Arc::clone(slots.entry(url.path().to_owned()).or_default())
     }
 
-    /// Sends no range, so that the link can't be signed for that range only.
+    /// Asks the Hub for a file's link. The request has no range, so that the link is not signed for
+    /// one range only.
     fn resolve(&self, client: &WebClient, url: &Url) -> Result<Link, AttemptError> {
         let exhausted_until = *lock(&self.exhausted_until);
         let wait = exhausted_until.and_then(|end| end.checked_duration_since(Instant::now()));
@@ -107,7 +110,8 @@ impl HubLinks {
 impl Link {
     fn get(&self, client: &WebClient, range: Range) -> Result<Response<Body>, AttemptError> {
         let (_, mut response) = match client.follow(&Method::GET, &self.url, range, |_| false) {
-            // The Hub signed this link, and signs a new one for the next attempt.
+            // The link has probably expired. The denial is temporary, because the next attempt gets
+            // a new link.
             Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
                 if self.hash.is_some() =>
             {
@@ -123,7 +127,8 @@ impl Link {
     }
 }
 
-/// The parameter `r` of `RateLimit` counts the requests that are left in the Hub's window.
+/// Whether the rate limit is now used up. The parameter `r` of the `RateLimit` header counts the
+/// remaining requests.
 fn is_last_allowed(headers: &HeaderMap) -> bool {
     let text = header_text(headers, "ratelimit").unwrap_or_default();
     text.split([';', ','])

@@ -1,4 +1,5 @@
-//! What the mock bucket answers to each request.
+//! The request handlers of `MockBucket`, an in-memory S3 server for tests, including its simulated
+//! outages and write faults.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -65,6 +66,7 @@ impl State {
         }
     }
 
+    /// The outage that affects this request, if any.
     pub(super) fn outage_of(&self, key: &str, fields: &Fields) -> Option<Outage> {
         let has_key = self.outage_key.as_ref().is_none_or(|only| only == key);
         let is_late_part = |spared: usize| is_part(fields) && self.served_parts >= spared;
@@ -79,6 +81,7 @@ impl State {
         (!fields.get("authorization")?.contains(&scope)).then_some(region)
     }
 
+    /// Stores a complete object, subject to the request's conditions and any injected write fault.
     fn publish(&mut self, key: &str, fields: &Fields, mut bytes: Vec<u8>) -> Reply {
         let conditions = ["if-none-match", "x-goog-if-generation-match"];
         let must_be_new = conditions.iter().any(|name| fields.contains_key(*name));
@@ -108,6 +111,7 @@ impl State {
         let mut hasher = DefaultHasher::new();
         bytes.hash(&mut hasher);
         self.writes += 1;
+        // In a versioned bucket, every write gets a different ETag, even for the same content.
         self.is_versioned.then_some(self.writes).hash(&mut hasher);
         let object = Object {
             bytes,
@@ -140,6 +144,7 @@ impl State {
         reply(200, &format!("<ListBucketResult>{xml}</ListBucketResult>"))
     }
 
+    /// Serves an object, or the part of it that the `Range` header asks for.
     fn read(&mut self, key: &str, fields: &Fields) -> Reply {
         let Some(Object { bytes, etag, .. }) = self.objects.get(key) else {
             return reply(404, "");

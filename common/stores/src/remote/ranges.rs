@@ -1,4 +1,5 @@
-//! Reads ranges of a file, and large files as parallel ranges.
+//! Reads byte ranges of a file in a bucket or on a web server, and downloads large files as several
+//! ranges in parallel.
 
 use std::io::Write;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use crate::retry::Retrier;
 use crate::throughput::MinThroughput;
 use crate::transfer;
 
-/// Up to this size, a further request costs about as much time as it saves.
+/// Reads up to this size are not split, because an extra request would cost about as much time as
+/// it saves.
 const MAX_UNDIVIDED_BYTES: u64 = 2 * PART_BYTES;
 
 impl Remote {
@@ -33,7 +35,7 @@ impl Remote {
         self.read_range_with(file, range, Retrier::unlimited(&address, on_retry))
     }
 
-    /// Like [`Self::stat`], and waits for the store as [`Self::read_range`] does.
+    /// Like [`Self::stat`], but waits for an unavailable store as [`Self::read_range`] does.
     ///
     /// # Errors
     /// If the file is missing or forbidden.
@@ -79,8 +81,8 @@ impl Remote {
         Ok(bytes)
     }
 
-    /// Streams the whole file into `sink`. A large one comes over up to `connections` connections,
-    /// and an outage in the middle of it is waited out for longer than by [`Self::read`].
+    /// Streams the whole file into `sink`. A large file uses up to `connections` connections, and
+    /// survives a longer outage than with [`Self::read`].
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -93,7 +95,7 @@ impl Remote {
         let Some(bytes) = file.bytes.filter(|bytes| *bytes > MAX_UNDIVIDED_BYTES) else {
             return self.read(file, 0, sink);
         };
-        // This also fails soon if the store is unavailable from the start.
+        // Get the current version. This request also fails early if the store is already down.
         let current = self.stat(&file.name)?;
         let file = &RemoteFile {
             version: file.version.clone().or(current.version),
@@ -115,11 +117,14 @@ impl Remote {
         })
     }
 
-    /// Without a version, the responses for two ranges could be of different files.
+    /// Whether the file can be read in parts. That needs a version, since the responses for two
+    /// ranges could otherwise come from different versions of the file.
     fn can_divide(&self, file: &RemoteFile) -> bool {
         file.version.is_some() && self.serves_ranges.load(Ordering::Relaxed)
     }
 
+    /// Makes a temporary denial retryable, once an earlier request has shown that the settings are
+    /// right.
     fn denial_as_outage(&self, error: AttemptError) -> AttemptError {
         if self.was_readable.load(Ordering::Relaxed)
             && let AttemptError::TemporaryDenial(reason) = error
