@@ -1,7 +1,8 @@
-// Where the dashboard is. A reverse proxy may serve it under any prefix, of which the coordinator
-// knows nothing. All other modules use the coordinator's own paths, such as `/jobs` and `/v1/jobs`.
+// Converts between the coordinator's own paths, such as `/jobs` and `/v1/jobs`, and URLs in the
+// browser. They differ because a reverse proxy may serve the dashboard under a prefix that the
+// coordinator does not know. All other modules use the coordinator's paths.
 
-/** Ends with a slash. This file is `assets/address.js` below it. */
+/** The dashboard's root URL, ending with a slash. This file is served as `assets/address.js`. */
 const ROOT = new URL('..', import.meta.url);
 
 /**
@@ -16,7 +17,7 @@ export function toUrl(path) {
 /**
  * The inverse of `toUrl`.
  * @param {string} url
- * @returns {?string} null for what is not below the prefix, such as a bare `#fragment`
+ * @returns {?string} null if the URL is outside the dashboard, such as a bare `#fragment`
  */
 export function toPath(url) {
   return url.startsWith(ROOT.href) ? url.slice(ROOT.href.length - 1) : null;

@@ -21,7 +21,8 @@ pub struct ReplicaConfig {
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
     /// A random number that must differ on each process start. It seeds the election timeouts, the
-    /// incarnation id and, at creation, the storage id.
+    /// id of this process (its *incarnation*) and, at creation, the id of the data folder (its
+    /// *storage id*).
     pub seed: u64,
     pub limits: ReplicaLimits,
 }

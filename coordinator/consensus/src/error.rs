@@ -1,5 +1,8 @@
 //! The errors of a Raft replica: startup failures, fatal errors, rejected peer messages, and failed
 //! proposals or reads.
+//!
+//! A *replica* is one coordinator's member of the Raft group. Its *storage id* is a random id of
+//! its data folder, by which peers notice that the folder was wiped.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::{Identity, JournalError};

@@ -1,5 +1,5 @@
-//! Raft for the coordinator: one replica of the log, as a state machine that is driven from
-//! outside.
+//! Raft for the coordinator: one replica of the log. It has no threads or timers of its own; the
+//! caller drives it.
 //!
 //! [`Replica`] combines raft-rs with the journal and its snapshots. The caller feeds in ticks,
 //! messages and proposals, then calls [`Replica::advance`]. That persists new state, passes
@@ -13,8 +13,8 @@
 //! prost types and then converted ([`wire`]), so protobuf 2.28, which raft-rs links, never parses
 //! external input.
 //!
-//! **Absent:** clocks, threads, sockets, randomness, the meaning of commands, addresses of
-//! replicas.
+//! This crate has no clocks, threads, sockets or unseeded randomness. It knows neither what
+//! commands mean nor the addresses of replicas.
 //!
 //! # Rules for using raft-rs
 //!

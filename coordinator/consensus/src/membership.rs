@@ -11,7 +11,8 @@ use raft::eraftpb::{
 
 use crate::error::ProposalError;
 
-/// The maximum lag at which a learner may be promoted. It catches up before the promotion commits.
+/// How many entries a learner may lag behind and still be promoted. It catches up on these before
+/// the promotion commits.
 pub(crate) const MAX_PROMOTION_LAG: u64 = 256;
 
 /// The members of the Raft group. Each list is sorted.

@@ -22,7 +22,8 @@ pub struct ReadId(pub u64);
 pub struct ReplicaStartup {
     /// The snapshot to restore, or `None` to start empty. Later commands are delivered again.
     pub restore: Option<SnapshotMeta>,
-    /// The length of the log's discarded torn tail, which was never synced or acknowledged.
+    /// The length of the incomplete (torn) write that was discarded from the end of the log. It was
+    /// never synced or acknowledged.
     pub torn_bytes: u64,
     /// Corrupt snapshot files that were skipped in favour of an older snapshot plus the log.
     pub quarantined: Vec<String>,
@@ -125,8 +126,8 @@ pub struct Status {
     pub role: Role,
     /// The membership as of the applied index.
     pub members: Replicas,
-    /// Replicas that have a recorded storage id but are not in `members`. Their ids can't be
-    /// reused.
+    /// Former members: replicas whose data folder id is still recorded, but that are not in
+    /// `members`. Their ids can't be reused.
     pub departed: Vec<ReplicaId>,
     /// Index of the last entry that it knows to be committed.
     pub commit: u64,

@@ -9,8 +9,9 @@ use crate::output::ProposalId;
 /// An upper bound on the encoding overhead of one command.
 const COMMAND_OVERHEAD_BYTES: u64 = 32;
 
-/// Identifies one incarnation (process) of a replica, so that it recognises only its own proposals.
-/// The protobuf field for the incarnation is called `life`.
+/// Identifies one run of a replica's process (an *incarnation*), so that after a restart it does
+/// not mistake earlier proposals for its own. The protobuf field for the incarnation is called
+/// `life`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Author {
     pub(crate) replica: u64,
@@ -38,7 +39,7 @@ pub(crate) fn accounted_bytes(data: &Bytes) -> u64 {
 
 pub(crate) fn encode(author: Author, commands: Vec<(ProposalId, Bytes)>) -> Bytes {
     let batch = v1::Batch {
-        // The id is unused here: each command carries its own.
+        // The batch's proposal id is unused, because each command carries its own.
         proposer: Some(author.proposer(ProposalId(0))),
         commands: commands
             .into_iter()

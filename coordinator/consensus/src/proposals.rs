@@ -1,4 +1,4 @@
-//! Tracks proposed commands until they are committed or rejected.
+//! Tracks the commands proposed to this Raft replica until they are committed or rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -54,7 +54,7 @@ impl Proposals {
         batch
     }
 
-    /// Returns a batch that raft-rs did not accept to the front of the queue.
+    /// Puts a batch that raft-rs did not accept back at the front of the queue.
     pub(crate) fn requeue(&mut self, batch: Vec<(ProposalId, Bytes)>) {
         for command in batch.into_iter().rev() {
             self.waiting_bytes += accounted_bytes(&command.1);

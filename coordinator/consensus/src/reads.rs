@@ -1,7 +1,8 @@
 //! Tracks pending linearizable reads (Raft's ReadIndex).
 //!
-//! Reads that arrive together share one round of heartbeats. A read never joins a round that
-//! started before it arrived. The leader runs one round at a time, so batches grow with the load.
+//! A *round* is one exchange of heartbeats, by which the leader confirms that a majority still
+//! follows it. Reads that arrive together share one round. A read never joins a round that started
+//! before it arrived. The leader runs one round at a time, so batches grow with the load.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use crate::error::ProposalError;
 use crate::output::ReadId;
 use crate::payload::Author;
 
-/// The size of the request context that uniquely identifies a round: replica, incarnation and round
-/// number.
+/// The size of the request context that uniquely identifies a round: the replica's id, its
+/// process's id (incarnation) and the round number.
 const CONTEXT_BYTES: usize = 24;
 
 #[derive(Debug)]

@@ -46,7 +46,8 @@ pub struct SurvivorLog {
 }
 
 impl SurvivorLog {
-    /// Reads the folder. Like a normal startup, this discards a torn tail of the log.
+    /// Reads the folder. Like a normal startup, this discards an incomplete write at the end of the
+    /// log.
     ///
     /// # Errors
     /// If it holds no log, or anything that was durable is damaged.
@@ -82,7 +83,7 @@ pub struct BootstrapVoter {
     pub identity: Identity,
     /// The first leader is elected in the term after this one.
     pub term: u64,
-    /// A random number; see the `storage_ids` module.
+    /// A random id for the new data folder; see the `storage_ids` module.
     pub storage_id: u64,
 }
 

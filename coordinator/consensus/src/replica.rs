@@ -28,7 +28,7 @@ use crate::storage::LogStore;
 use crate::storage_ids::StorageIds;
 use crate::wire::Envelope;
 
-/// The newest snapshot and the previous one, back to which the log is kept.
+/// The newest snapshot and the previous one are retained. The log is kept back to the previous one.
 const RETAINED_SNAPSHOTS: usize = 2;
 
 /// A deliberately injected bug, used to prove that the simulation detects it.
@@ -71,7 +71,8 @@ pub struct Replica<D: Disk> {
     bytes_since_snapshot: u64,
     proposals: Proposals,
     reads: Reads,
-    /// Storage id mismatches to report, each with the id of the offending replica.
+    /// Reports to send to replicas whose storage id (the id of their data folder) has changed, each
+    /// with that replica's id.
     pending_rejections: Vec<(u64, v1::Refusal)>,
     election_timer: ElectionTimer,
     /// Ticks so far.
@@ -239,9 +240,9 @@ impl<D: Disk> Replica<D> {
     /// leader, the voters skip the election timeout and campaign in id order, two ticks apart to
     /// avoid split votes.
     ///
-    /// Don't call this for a connection that merely broke. Voters still in contact with a live
-    /// leader won't vote against it, but it is deposed if a majority makes this call before its
-    /// next message.
+    /// Don't call this for a connection that merely broke. Voters that are still in contact with a
+    /// live leader won't vote against it. But if a majority makes this call before the leader's
+    /// next message, the leader is deposed.
     ///
     /// Does nothing unless `storage_id` is the one recorded for `id`.
     pub fn connection_lost(&mut self, id: ReplicaId, storage_id: u64) {
@@ -297,7 +298,7 @@ impl<D: Disk> Replica<D> {
             Err(error) if error.is_fatal() => Err(self.stop(FatalError::Journal(error))),
             Err(error) => {
                 // This only wastes disk space; the next snapshot retries.
-                tracing::warn!(%error, "old log could not be removed");
+                tracing::warn!(%error, "cannot remove old Raft log files; retrying after the next snapshot");
                 Ok(())
             }
             Ok(()) => Ok(()),
@@ -324,8 +325,8 @@ impl<D: Disk> Replica<D> {
         cfg!(feature = "simulation") && self.mutation == Some(mutation)
     }
 
-    /// Replaces any election timeout that raft-rs has picked with the seeded one. That is renewed
-    /// if it `has_fired`, or if the role or term changed.
+    /// Replaces any election timeout that raft-rs has picked with the seeded one. A new seeded
+    /// timeout is drawn if the last one `has_fired`, or if the role or term changed.
     fn override_election_timeout(&mut self, has_fired: bool) {
         let raft = &mut self.raw.raft;
         let role_and_term = (raft.state, raft.term);

@@ -16,7 +16,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 32;
 /// The entries after `start`, and the metadata of the newest snapshot.
 pub(crate) struct LogStore {
     initial: RaftState,
-    /// The entry before the first; its term is known.
+    /// The index and term of the entry just before the first stored one.
     start: Position,
     entries: VecDeque<Entry>,
     snapshot: Option<SnapshotMeta>,

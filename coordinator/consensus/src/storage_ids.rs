@@ -4,8 +4,9 @@
 //! under its old id. Each data folder therefore gets a random storage id (`birth` on the wire and
 //! on disk). Every replica persists the ids of its peers, and heartbeats spread them.
 //!
-//! **Not covered:** a peer that never recorded the first storage id, because it never saw it or its
-//! disk was full, can't detect a recreated voter and may become its leader.
+//! **Limitation:** a peer may never have recorded a replica's first storage id, because it never
+//! saw the id or its disk was full. Such a peer can't detect that the replica was recreated, and
+//! may become its leader.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,12 +18,12 @@ use prost::Message as _;
 
 use crate::error::ReplicaError;
 
-/// This file's existence also marks the replica's creation as complete.
+/// The file with the storage ids. Its existence also marks the replica's creation as complete.
 pub(crate) const FILE: &str = "births.bin";
 const TEMP_FILE: &str = "births.tmp";
-/// Ends with the format's version.
+/// The file's signature. The last byte is the format's version.
 const MAGIC: [u8; 8] = *b"CVBIRTH1";
-/// Magic, length of the payload, its checksum.
+/// The header holds the signature, and the payload's length and checksum.
 const HEADER_BYTES: usize = 16;
 /// No valid file is larger than this.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -34,7 +35,7 @@ pub(crate) struct StorageIds<D: Disk> {
 }
 
 impl<D: Disk> StorageIds<D> {
-    /// None if there is no file.
+    /// Loads the storage ids, or returns `None` if the file does not exist.
     pub(crate) fn open(disk: Arc<D>) -> Result<Option<Self>, ReplicaError> {
         let names = disk.list().map_err(|source| io_error("list", source))?;
         if !names.iter().any(|name| name == FILE) {

@@ -1,4 +1,5 @@
-// Who waits for slots and why, what each user holds, and what users and jobs have used.
+// The Queue page: the jobs that wait for slots and why, the slots that each user holds, and past
+// usage. A slot is a node's capacity for one worker.
 
 import { now } from '../api/clock.js';
 import { watch } from '../api/live.js';
@@ -17,7 +18,7 @@ import { watchUsage } from './queue/usage.js';
  */
 
 const EVERY_MS = 2_000;
-/** As many as one answer holds. */
+/** The most jobs that the API returns in one response. */
 const PAGE = 500;
 
 /** @type {{name: string, class?: string, hint?: string, cell: (job: Job) => unknown}[]} */
@@ -45,13 +46,14 @@ const USER_COLUMNS = [
 export function queuePage({ signal, refresh }) {
   /** @type {{waiting?: JobPage, usage?: {users: User[]}, refused?: Error}} */
   const known = {};
+  // `keep(key)` makes a callback that stores a response under `key` and redraws the page.
   /** @type {(key: keyof typeof known) => (answer?: any) => void} */
   const keep = (key) => (answer) => {
     known[key] = answer;
     refresh();
   };
   watch(`/v1/jobs?state=waiting&limit=${PAGE}`, { signal, everyMs: EVERY_MS, take: keep('waiting'), refused: keep('refused') });
-  // A leader of an older release has no such route; the page then shows the jobs alone.
+  // An older leader lacks this endpoint; the page then omits the usage by user.
   watch('/v1/usage', { signal, everyMs: EVERY_MS, take: keep('usage') });
   const usagePanels = watchUsage(signal, refresh);
 

@@ -1,11 +1,12 @@
-// The smoothing and the scale of curves. They apply to all pages, and the browser stores them.
+// The user's smoothing and log-scale settings for training curves. They apply to all pages, and are
+// saved in the browser's local storage.
 
 import { h } from '../view/draw.js';
 
 /** @typedef {{smoothing: number, isLogarithmic: boolean}} CurveSettings */
 
 const STORAGE_KEY = 'convoy-curves';
-/** A weight of 1 would never forget the first value. */
+/** The highest smoothing weight. With a weight of 1, old values would never fade out. */
 const MAX_SMOOTHING = 0.99;
 
 /** @type {CurveSettings} */

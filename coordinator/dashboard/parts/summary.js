@@ -1,16 +1,18 @@
-// Summarises long lists of workers or nodes as `convoy describe` does: counts, and the odd ones out.
+// Summarises long lists of workers or nodes as `convoy describe` does: a count for each category
+// (such as "training" or "lost"), and sample rows that favour the unusual categories.
 
 import { number } from '../view/words.js';
 
 /** Longer lists are summarised. */
 export const MAX_ROWS = 16;
-/** Rows of each category in a summary: the GPUs of a large node. */
+/** The rows shown per category in a summary. It is the number of GPUs in a large node. */
 export const MAX_LISTED = 8;
-/** Rows of the most common category, to compare the others with. */
+/** The rows shown for the most common category, as a baseline for the others. */
 const TYPICAL_ROWS = 2;
 
 /**
- * The first rows of each category, the rarest first, and a text that counts them all. A short list stays whole and gets no text.
+ * Returns the first rows of each category, rarest category first, and a text with the counts.
+ * A short list is returned whole, without that text.
  * @template Row
  * @param {Row[]} all
  * @param {(row: Row) => string} category

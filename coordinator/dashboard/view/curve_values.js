@@ -1,11 +1,12 @@
-// Prepares the values of a curve for a chart. Pure.
+// Pure functions that prepare a training curve for a chart: smoothing, and the range and ticks of a
+// logarithmic axis.
 
 /** @typedef {(?number)[]} Values One for each position on the x-axis; null where there is none. */
 
 const ROUND_DIGITS = [1, 2, 5];
-/** A narrower range may contain fewer than two round numbers with one digit. */
+/** Below this ratio of end to start, an axis may contain fewer than two round one-digit numbers. */
 const MIN_LOG_TICKS_RATIO = 5;
-/** More labels would overlap on a chart's y-axis. */
+/** The limit on ticks. More labels would overlap on a chart's y-axis. */
 const MAX_TICKS = 6;
 /** The limits of floating-point numbers, in decimal digits. */
 const MAX_EXPONENT = 308;
@@ -38,7 +39,7 @@ export function onlyPositive(values) {
 }
 
 /**
- * The range of a logarithmic axis. A constant value lies at its top.
+ * The range of a logarithmic axis. If all values are equal, they lie at its top.
  * @param {number} lowest Positive.
  * @param {number} highest
  * @returns {[number, number]}
@@ -48,7 +49,7 @@ export function logRange(lowest, highest) {
 }
 
 /**
- * As many round numbers as fit on a logarithmic axis.
+ * The ticks of a logarithmic axis: as many round numbers as fit.
  * @param {number} start
  * @param {number} end
  * @returns {number[]}
@@ -65,7 +66,7 @@ export function logTicks(start, end) {
 }
 
 /**
- * The multiples of a round number, from `start` to `end`.
+ * Evenly spaced ticks from `start` to `end`, at the multiples of a round number.
  * @param {number} start
  * @param {number} end
  * @returns {number[]}
@@ -91,7 +92,7 @@ function multiplesOfPowers(digits, start, end) {
   const last = Math.min(MAX_EXPONENT, Math.ceil(Math.log10(end)));
   const multiples = [];
   for (let exponent = first; exponent <= last; exponent += 1) {
-    // Multiplying would give 0.30000000000000004.
+    // Parse a string, because multiplying would give values such as 0.30000000000000004.
     multiples.push(...digits.map((digit) => Number(`${digit}e${exponent}`)));
   }
   return multiples.filter((multiple) => multiple >= start && multiple <= end);

@@ -1,5 +1,5 @@
-//! Benchmarks journal appends on a real disk: single entries, batches, and a plain file as the
-//! baseline.
+//! Benchmarks appends to the journal (the coordinator's Raft log) on a real disk: single entries,
+//! batches, and a plain file as the baseline.
 //!
 //!     cargo run --release -p convoy-journal --example append -- FOLDER [ROUNDS]
 //!

@@ -21,12 +21,13 @@ pub(crate) fn set_u64(bytes: &mut [u8], offset: usize, number: u64) {
     bytes[offset..offset + 8].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Saturates, but the sizes of buffers and of length-limited files always fit.
+/// A saturating conversion. It never saturates for the sizes of buffers and of the journal's files.
 pub(crate) fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Saturates, but segments, records and chunks are limited to less than 4 GiB.
+/// A saturating conversion. It never saturates for segments, records and chunks, which are all
+/// smaller than 4 GiB.
 pub(crate) fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

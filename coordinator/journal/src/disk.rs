@@ -1,5 +1,5 @@
-//! The file operations that the journal's durability depends on, as traits with a real and a
-//! fault-injecting implementation.
+//! The file operations that the durability of the journal (the coordinator's Raft log and
+//! snapshots) depends on. They are traits, with a real and a fault-injecting implementation.
 
 mod real;
 #[cfg(feature = "simulation")]

@@ -328,7 +328,9 @@ impl<D: Disk> Replica<D> {
                 self.members_changed = true;
             }
             // Safe to skip: the change fails identically on every replica.
-            Err(error) => tracing::error!(index, %error, "a change of members has no effect"),
+            Err(error) => {
+                tracing::error!(index, %error, "ignoring an invalid Raft membership change")
+            }
         }
         if let Some(proposer) = proposer.filter(|proposer| self.author.matches(proposer))
             && let Some(id) = self.proposals.on_committed(ProposalId(proposer.proposal))

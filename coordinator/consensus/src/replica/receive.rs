@@ -1,5 +1,6 @@
 //! Validates messages from other replicas and passes them to raft-rs. This includes checking
-//! storage ids (`birth` on the wire), which reveal replicas whose disk was wiped.
+//! *storage ids* (`birth` on the wire): random ids of the replicas' data folders, which reveal
+//! replicas whose disk was wiped.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::Disk;
@@ -97,7 +98,8 @@ impl<D: Disk> Replica<D> {
                     replica,
                     known,
                     birth = storage_id,
-                    "two folders have the same id"
+                    "two data folders use the same coordinator id; a coordinator that lost its \
+                     data must rejoin under a new id"
                 );
             }
             return Ok(());
@@ -116,9 +118,9 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Handles a peer's report that it knows this replica id with another storage id. A replica
-    /// with no entries from a leader must be reusing the id, and stops. Any other continues,
-    /// because the peer may be wrong.
+    /// Handles a peer's report that it knows this replica's id with another storage id. If this
+    /// replica has no entries from a leader yet, it must be reusing the id, so it stops. Otherwise
+    /// it continues, because the peer may be wrong.
     fn on_rejection(&mut self, by: ReplicaId, rejection: &v1::Refusal) {
         let has_leader_entries = self.raw.raft.raft_log.last_term() > BOOTSTRAP_TERM;
         // Ignore a report that is not about this storage id, or that shows no mismatch.
@@ -126,7 +128,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
         if has_leader_entries {
-            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "rejected by a peer that knows another storage id for this replica");
+            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "a peer rejects this coordinator, because it has recorded a different data folder for this coordinator's id");
             return;
         }
         self.pending_fatal = Some(FatalError::ReplicaIdReused {

@@ -1,4 +1,5 @@
-//! Creates a Raft replica in an empty data folder, or opens an existing one.
+//! Creates a Raft replica in an empty data folder, or opens an existing one. Each data folder has a
+//! random *storage id*, by which peers notice if it was wiped.
 
 use std::sync::Arc;
 
@@ -45,8 +46,8 @@ impl SeededValues {
 
 impl<D: Disk> Replica<D> {
     /// Creates a replica in an empty folder, or completes an interrupted creation. To bootstrap a
-    /// cluster, pass the same `voters` to each of them. Pass none to join an existing cluster as a
-    /// learner.
+    /// cluster, pass the same `voters` to every replica. Pass no voters to join an existing cluster
+    /// as a learner.
     ///
     /// A voter that lost its disk must not be recreated under the same id: its votes and
     /// acknowledged entries are gone.
@@ -254,7 +255,7 @@ fn raw_node(
         // Followers learn the commit index from the next entry or heartbeat. Their state is not
         // read, and broadcasting each commit would double the messages per write.
         skip_bcast_commit: true,
-        // Loses data when set, see the crate's documentation.
+        // This option can lose entries; see the crate's documentation.
         batch_append: false,
         priority: 0,
         max_uncommitted_size: limits.max_uncommitted_bytes,

@@ -68,6 +68,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// Former members: replicas whose storage id is recorded, but that are not in the membership.
     fn departed(&self) -> Vec<ReplicaId> {
         let known = self.storage_ids.all().map(|entry| ReplicaId(entry.replica));
         known.filter(|id| !self.members.contains(*id)).collect()

@@ -14,7 +14,7 @@ use crate::output::Output;
 #[must_use]
 pub struct PendingStep<'a, D: Disk> {
     replica: &'a mut Replica<D>,
-    /// None once it is completed.
+    /// `None` once the step is completed.
     ready: Option<Ready>,
 }
 

@@ -1,5 +1,6 @@
 //! Validates peer messages and converts them to raft-rs types. Input that would panic raft-rs is
-//! rejected here. In the protobuf types, a *birth* is a storage id and a *rehearsal* is a pre-vote.
+//! rejected here. In the protobuf types, a *birth* is a storage id (the random id of a replica's
+//! data folder) and a *rehearsal* is a pre-vote.
 
 use std::collections::BTreeSet;
 
@@ -103,8 +104,8 @@ impl MessageHeader {
         message.index = checked_index(append.previous_index)?;
         message.log_term = checked_index(append.previous_term)?;
         message.commit = checked_index(append.commit)?;
-        // raft-rs uses term 0 for entries that it lacks, so this would match and append past the
-        // end of its log.
+        // raft-rs reports term 0 for entries that it lacks. A previous term of 0 would therefore
+        // match, and raft-rs would append past the end of its log.
         if append.previous_index > 0 && append.previous_term == 0 {
             return Err(format!(
                 "the preceding log entry ({}) has the invalid term 0",

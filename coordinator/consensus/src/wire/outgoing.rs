@@ -1,5 +1,5 @@
-//! Converts outgoing raft-rs messages to our protobuf types. There, a *birth* is a storage id and a
-//! *rehearsal* is a pre-vote.
+//! Converts outgoing raft-rs messages to our protobuf types. In those types, a *birth* is a storage
+//! id (the random id of a replica's data folder) and a *rehearsal* is a pre-vote.
 
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;

@@ -1,4 +1,5 @@
-// The images that a job's script has reported: the newest of each name, or those of a chosen step.
+// The panel on a job's page that shows the images reported by the job's script. It shows the newest
+// image of each name, or the images at a step that the user picks with a slider.
 
 import { Refused, ask } from '../../api/ask.js';
 import { pause, seen } from '../../api/wait.js';
@@ -11,15 +12,15 @@ import { count, number } from '../../view/words.js';
 /** @typedef {{state: string, evaluations: {step: number}[], progress: ?{step: number}}} Job */
 /** @typedef {{name: string, step: number}} Image */
 
-/** A script may choose new names at each evaluation, and each image is read from a node. */
+/** Limited because a script may use new names at each evaluation, and each image is a request. */
 const MAX_SHOWN = 32;
 /** Dragging the slider must not request the images of every step that it passes. */
 const SLIDER_DELAY_MS = 120;
-/** Only a leader can list images, and the rest of the page also works without one. */
+/** Listing images needs a leader. Without one, retry quietly: the rest of the page still works. */
 const RETRY_DELAY_MS = 5_000;
 
 /**
- * `follow` takes each new state of the job, and `view` draws the panel if there are images.
+ * Call `follow` with each new state of the job. `view` draws the panel if there are images.
  * @param {{path: string, signal: AbortSignal, changed: () => void}} options
  * @returns {{follow: (job: Job) => void, view: () => unknown}}
  */
@@ -30,16 +31,16 @@ export function makeImages({ path, signal, changed }) {
   let steps = [];
   /** @type {string[]} */
   let warnings = [];
-  /** Earlier steps are known completely. */
+  /** The images of all earlier steps are known, so requests start at this step. */
   let fromStep = 0;
-  /** @type {?string} */
+  /** @type {?string} The job's latest `momentOf`. */
   let wantedMoment = null;
-  /** @type {?string} */
+  /** @type {?string} The moment of the last request. Another is needed while the two differ. */
   let askedMoment = null;
   let isAsking = false;
-  /** @type {?number} The step of the slider; null follows the newest. */
+  /** @type {?number} The step chosen on the slider; null follows the newest. */
   let chosen = null;
-  /** @type {?number} Follows `chosen` after a delay. */
+  /** @type {?number} The step that is displayed. It follows `chosen` after a delay. */
   let shown = null;
   let timer = 0;
 
@@ -63,7 +64,8 @@ export function makeImages({ path, signal, changed }) {
       try {
         take(await ask(`${path}/images?from_step=${fromStep}`, options));
       } catch (error) {
-        // A leader of an older build has no images. The rest of the page reports other errors.
+        // Don't retry a permanent refusal, as from an older leader that can't list images. The rest
+        // of the page reports other errors.
         if (error instanceof Refused && !error.isPassing) continue;
         askedMoment = null;
         await pause(RETRY_DELAY_MS, signal);
@@ -108,8 +110,8 @@ export function makeImages({ path, signal, changed }) {
 }
 
 /**
- * Changes when the job may have new images. A script reports at an evaluation, and is done with
- * that once it has completed another step or has stopped.
+ * A key that changes whenever the job may have new images. A script reports images during an
+ * evaluation, and has finished doing so once it has completed another step or has stopped.
  * @param {Job} job
  * @returns {string}
  */
@@ -144,7 +146,7 @@ function imagesAt(stepsByName, last) {
 }
 
 /**
- * Its value is an index, so that an arrow key moves to the next step with images.
+ * The slider's value is an index into `steps`, so an arrow key moves to the next step with images.
  * @param {number[]} steps
  * @param {number} step
  * @param {(event: {target: HTMLInputElement}) => void} input
@@ -171,7 +173,7 @@ function slider(steps, step, input) {
 function figure(path, { name, step }) {
   const src = `${path}/images/${step}?name=${encodeURIComponent(name)}`;
   const alt = `${name} at step ${number(step)}`;
-  // With a target, the browser opens the file, and the dashboard does not take it for a page.
+  // With `target`, the browser opens the file, and the dashboard's router ignores the link.
   return h('figure', { key: name },
     h('a', { href: src, target: '_blank' }, h('img', { src, alt, loading: 'lazy' })),
     h('figcaption', null, h('bdi', null, name), h('span', { class: 'soft' }, `step ${number(step)}`)));

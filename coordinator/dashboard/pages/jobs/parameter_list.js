@@ -1,4 +1,4 @@
-// Shows below each job of the list the parameters in which it differs from related jobs.
+// Below each job in the job list, shows the spec parameters in which it differs from related jobs.
 
 import { Refused, ask } from '../../api/ask.js';
 import { h } from '../../view/draw.js';
@@ -10,11 +10,11 @@ import { differingParameters, relatedJobs } from './parameters.js';
  * @typedef {import('./parameters.js').Spec} Spec
  */
 
-/** The others are counted, and the tooltip has all. */
+/** Further parameters are only counted. The tooltip lists them all. */
 const MAX_SHOWN = 4;
 
 /**
- * Fetches the spec of each listed job once, since it never changes.
+ * Fetches the spec of each listed job once, since specs never change.
  * @param {AbortSignal} signal
  * @param {() => void} refresh
  * @returns {{update: (jobs: Job[]) => Promise<void>, view: (job: string) => ?object}}
@@ -27,8 +27,8 @@ export function makeParameterLists(signal, refresh) {
   let fetching = new AbortController();
 
   /**
-   * Asks for one spec at a time, and for the coordinator's own copy, so that the requests of the
-   * list itself never wait for these. The next update asks again for those that fail.
+   * Fetches one spec at a time, and accepts a follower's copy (`stale=ok`), so that these requests
+   * never delay those of the list itself. The next update retries the ones that fail.
    * @param {string[]} jobs
    * @param {AbortSignal} ownSignal
    */

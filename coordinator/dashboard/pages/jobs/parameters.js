@@ -1,29 +1,29 @@
-// Finds the parameters in which related jobs differ: those of one name, with the trials of its
-// sweeps. Pure.
+// Finds the spec parameters in which related jobs differ, for the job list. Jobs are related if
+// they have the same name, or are trials of a sweep with that name. All functions here are pure.
 
 import { flat } from '../compare/difference.js';
 
 /**
  * @typedef {{job: string, name: string}} Job
  * @typedef {{python?: object, fork?: {job: string, step: number}}} Spec
- * @typedef {{short: string, full: string}} Parameter Its texts in the list and in the tooltip.
+ * @typedef {{short: string, full: string}} Parameter `short` is for the list, `full` for the tooltip.
  */
 
 /** `convoy sweep` appends this digest to the name of a trial. */
 const TRIAL_SUFFIX = /-[0-9a-f]{8}$/;
-/** These keys identify a job, its uploads and its parent. */
+/** These keys only identify a job, its uploads and its parent, so they are not compared. */
 const IDENTIFYING_KEY = /^(name$|inputs\.|fork\.)/;
 /** The values of these keys are never shown. */
 const SECRET_KEY = /^env\.|(key|token|secret|password)$/i;
 /** What the API returns for the variables of another user's job. */
 const MASKED_VALUE = '"(masked)"';
-/** Every fork has its own starting files. */
+/** Every fork (a job continued from another's checkpoint) sets these, so they are ignored. */
 const STARTING_FILE_KEYS = ['model.init', 'model.file'];
-/** The spec of a script has these defaults only along with other keys of `[model]`. */
+/** A script ignores these. Their defaults are in its spec only if it sets other `[model]` keys. */
 const UNUSED_SCRIPT_KEYS = ['model.stem', 'model.dropout'];
 
 /**
- * Leaves out the jobs that are related to no other.
+ * Groups related jobs. A job that is related to no other is left out.
  * @param {Job[]} jobs
  * @returns {string[][]} the ids of each group
  */
@@ -59,9 +59,9 @@ export function differingParameters(specs) {
 
 /**
  * @param {Spec} spec
- * @param {Map<string, string>} values As JSON.
- * @param {Set<string>} keys Those of all related jobs.
- * @returns {Map<string, string>} without the keys that say nothing about this job
+ * @param {Map<string, string>} values The spec's values by dotted key, as JSON.
+ * @param {Set<string>} keys The keys of all related jobs.
+ * @returns {Map<string, string>} the values that are meaningful to compare for this job
  */
 function comparableValues(spec, values, keys) {
   const comparable = new Map();
@@ -77,7 +77,7 @@ function comparableValues(spec, values, keys) {
 }
 
 /**
- * The last part of each key, unless that alone would be ambiguous.
+ * Maps each dotted key to its last part, or to the whole key if that part is ambiguous.
  * @param {string[]} keys
  * @returns {Map<string, string>}
  */

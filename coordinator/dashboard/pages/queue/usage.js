@@ -1,4 +1,5 @@
-// The slot-hours and GPU utilization of users and jobs.
+// The Queue page's panels on past usage: the slot-hours and GPU utilization of users and jobs. A
+// slot is a node's capacity for one worker.
 
 import { now } from '../../api/clock.js';
 import { watch } from '../../api/live.js';
@@ -29,9 +30,10 @@ const COLUMNS = [
 ];
 
 /**
+ * Polls the usage history, and calls `refresh` whenever it arrives.
  * @param {AbortSignal} signal
  * @param {() => void} refresh
- * @returns {() => unknown[]} draws the panels; none without any use, or on an older cluster
+ * @returns {() => unknown[]} draws the panels; there are none without usage, or on an older cluster
  */
 export function watchUsage(signal, refresh) {
   /** @type {History} */

@@ -1,4 +1,4 @@
-//! The active segment: the log file to which records are currently appended.
+//! The active segment: the file of the Raft log to which records are currently appended.
 
 use super::record::{Record, RecordContext, SEAL_BYTES};
 use super::replay::ActiveTail;
@@ -16,6 +16,7 @@ pub(super) struct ActiveSegment<F> {
     /// The checksum of the last record, to which the next one is chained.
     chain: u32,
     offset: usize,
+    /// The segment is durable up to this offset.
     synced_offset: usize,
 }
 

@@ -12,7 +12,7 @@ pub(super) struct LogIndex {
     start: Position,
     last: Position,
     /// Entries up to this index are in segments that were not replayed, so their terms are unknown.
-    /// At most `start.index` in an intact log.
+    /// In an intact log, this is at most `start.index`.
     last_unread: u64,
     /// First position of each run of entries of one term.
     runs: VecDeque<Position>,

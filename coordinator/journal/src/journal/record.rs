@@ -1,4 +1,5 @@
-//! The encoding of one record in a log segment, format version 1. All numbers are little-endian.
+//! The encoding of one record in a segment (file) of the Raft log, format version 1. All numbers
+//! are little-endian.
 //!
 //! | bytes | what |
 //! |---|---|

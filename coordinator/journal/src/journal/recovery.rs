@@ -1,5 +1,9 @@
-//! Recovers the log at startup. Segments and snapshots are read and checked against each other
-//! before anything on disk is changed.
+//! Recovers the Raft log at startup. Its segments (files) and the snapshots are read and checked
+//! against each other before anything on disk is changed.
+//!
+//! A *seal* is the record that ends a full segment. A *torn tail* is an incomplete write that a
+//! crash left at the end of the log. The *reserve* is a preallocated segment for use on a full
+//! disk.
 
 use std::sync::Arc;
 

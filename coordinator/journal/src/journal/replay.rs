@@ -1,4 +1,5 @@
-//! Replays the log's segments in order to rebuild its state and entries. Changes nothing on disk.
+//! Replays the Raft log's segments (files) in order to rebuild its state and entries. Changes
+//! nothing on disk.
 //!
 //! Every segment but the newest ends with a *seal* record. Each record stores the checksum of the
 //! one before it (`chain`), starting with that of the segment's header (`seed`).
@@ -29,7 +30,7 @@ pub(super) struct ActiveTail {
     pub(super) chain: u32,
     /// Where the next record goes.
     pub(super) offset: usize,
-    /// The length of the torn tail at `offset`, which must be zeroed.
+    /// The length of the incomplete (torn) write at `offset`, which must be zeroed.
     pub(super) torn_bytes: usize,
 }
 

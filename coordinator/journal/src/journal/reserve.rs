@@ -1,4 +1,5 @@
-//! Maintains the reserve: a preallocated segment that lets Raft keep writing when the disk is full.
+//! Maintains the reserve: a preallocated segment (file) of the Raft log that lets Raft keep writing
+//! when the disk is full.
 
 use std::io;
 

@@ -11,7 +11,7 @@
 //! | 48..72 | hard state: term, vote, commit |
 //! | 72..88 | start of the log: index, term |
 //! | 88..104 | end of the log: index, term |
-//! | 104..108 | checksum of the previous segment's seal; 0 for the first |
+//! | 104..108 | checksum of the previous segment's seal (its last record); 0 for the first |
 //! | 108 | 1 if start, end and hard state are reset; 0 if they continue the previous segment |
 //! | 109..128 | zero |
 //!

@@ -1,5 +1,6 @@
-//! Preallocates the next log segment on a background thread. Writing 64 MiB of zeroes only once a
-//! segment is full would stall the log for longer than an election takes.
+//! Preallocates the next segment (file) of the Raft log on a background thread. If its 64 MiB of
+//! zeroes were written only once the current segment is full, the log would stall for longer than
+//! an election takes.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
-/// Hidden from listings, and removed at the next start.
+/// The preallocated file's name. It is hidden from listings, and removed at the next start.
 const SPARE_FILE: &str = ".spare";
 
 /// Holds at most one preallocated file.

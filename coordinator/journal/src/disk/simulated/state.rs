@@ -16,7 +16,9 @@ use inode::Inode;
 pub(super) struct DiskState {
     rng_state: u64,
     inodes: BTreeMap<u64, Inode>,
+    /// The folder as it is visible now: each file name with its inode number.
     names: BTreeMap<String, u64>,
+    /// The folder as of its last sync.
     durable_names: BTreeMap<String, u64>,
     unsynced_names: Vec<NameChange>,
     next_inode: u64,

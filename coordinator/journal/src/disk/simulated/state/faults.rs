@@ -33,6 +33,7 @@ impl Faults {
         Ok(count_down(&mut self.crash_after))
     }
 
+    /// Ends a mutation. Stops the machine if `begin_change` returned true.
     pub(super) fn end_change(&mut self, crashes: bool) -> io::Result<()> {
         if crashes {
             self.has_stopped = true;
