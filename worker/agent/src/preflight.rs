@@ -19,7 +19,7 @@ const CHECK_FLAG: &str = "--check";
 
 const PYTHON_CHECK: &str = "import sys, torch; torch.ones(1, device=sys.argv[1]).item(); print('torch', torch.__version__)";
 
-/// Makes a worker use a GPU.
+/// The flag that makes a worker use a GPU.
 pub(crate) const GPU_FLAG: &str = "--gpu";
 
 /// The dynamic linker's error for a missing library, followed by the library's name.
@@ -31,10 +31,10 @@ const UNDEFINED_SYMBOL_PREFIX: &str = "undefined symbol: ";
 /// Precedes `UNDEFINED_SYMBOL_PREFIX`, or appears alone if the linker names no symbol.
 const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 
-/// Starts a worker's fatal error message (`worker/runtime/src/lib.rs`).
+/// The prefix of a worker's fatal error message (`worker/runtime/src/lib.rs`).
 const ERROR_PREFIX: &str = "error: ";
 
-/// The worker binary can't work here.
+/// Why the worker binary, or the node's Python, failed its check.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckFailure {
     #[error("cannot write {path}: {source}")]
@@ -56,7 +56,8 @@ pub(crate) enum CheckFailure {
 }
 
 impl CheckFailure {
-    /// On a GPU node, a CPU-only libtorch counts as missing.
+    /// Whether the check failed because libtorch is missing. On a GPU node, a CPU-only libtorch
+    /// counts as missing.
     pub(crate) fn lacks_libtorch(&self) -> bool {
         let is_missing =
             |reason: &str| reason.ends_with(SETUP_HINT) || reason.contains("libtorch_cuda.so");
@@ -68,7 +69,7 @@ impl CheckFailure {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Check<'a> {
     pub(crate) program: &'a Path,
-    /// The job's `env`. Results are cached under it, since nothing else in a job can change them.
+    /// The job's `env`. It is the cache key for results, since nothing else in a job affects them.
     pub(crate) job_env: &'a Environment,
     /// All variables that are added to the agent's environment.
     pub(crate) environment: &'a Environment,
@@ -126,7 +127,7 @@ pub(crate) fn worker_command(program: &Path) -> Result<Command, CheckFailure> {
     Ok(command)
 }
 
-/// Checks that `check.program`, a Python, can compute with its own torch.
+/// Checks that the Python interpreter `check.program` can import torch and compute with it.
 pub(crate) async fn check_python(spawner: &Spawner, check: Check<'_>) -> Result<(), CheckFailure> {
     let mut command = Command::new(check.program);
     let device = if check.on_gpu { "cuda" } else { "cpu" };
@@ -184,6 +185,7 @@ async fn run_command(
     })
 }
 
+/// Stops the process when dropped, without a grace period.
 pub(crate) struct KillOnDrop(pub(crate) Child);
 
 impl Drop for KillOnDrop {

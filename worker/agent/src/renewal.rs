@@ -1,4 +1,4 @@
-//! Renews the certificate of this node while its workers train.
+//! Renews this node's TLS certificate in the background, without interrupting its workers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,13 +13,16 @@ use tokio::time::sleep;
 /// lifetime.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// The wait after a failure doubles up to this.
+/// The delay between attempts doubles after each failure, up to this limit.
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(600);
 
-/// Runs until the future is dropped. Open connections keep their original certificate.
+/// Renews the certificate whenever that is due, until the future is dropped. Open connections keep
+/// their original certificate.
 ///
-/// A certificate comes with the authorities to trust, so renewing also completes a step in their
-/// rotation. That is due when `leader_stamp` differs from [`Identity::trust_stamp`].
+/// The coordinator sends the list of trusted certificate authorities with each certificate. When
+/// the cluster replaces its authority (a *rotation*), the node therefore renews early to get the
+/// new list. The node detects this when `leader_stamp`, which identifies the leader's list, differs
+/// from [`Identity::trust_stamp`].
 pub(crate) async fn keep_renewed(
     identity: Identity,
     folder: PathBuf,
@@ -46,13 +49,16 @@ pub(crate) async fn keep_renewed(
             }
             Err(error) => {
                 wait = MAX_RETRY_PERIOD.min(2 * wait);
-                tracing::warn!(?wait, "the certificate was not renewed: {error:#}");
+                tracing::warn!(
+                    ?wait,
+                    "the certificate was not renewed and the agent will retry: {error:#}"
+                );
             }
         }
     }
 }
 
-/// Each certificate gets a new key.
+/// Generates a new key, has a coordinator sign it, and saves the key and certificate in `folder`.
 async fn request_certificate(
     folder: PathBuf,
     endpoints: &Endpoints,

@@ -1,5 +1,6 @@
-//! Runs the workers of members' jobs in a sandbox (`convoy_sandbox`). `policy` decides what is in
-//! it, `scratch` owns a job's temporary folders, and `process` follows the running sandbox.
+//! Isolates the jobs of *members* (non-admin users) by running their workers in a sandbox
+//! (`convoy_sandbox`). `policy` decides what a sandbox may access, `scratch` owns a job's temporary
+//! folders, and `process` is the agent's handle on a running sandbox.
 
 mod caches;
 mod policy;
@@ -24,7 +25,8 @@ pub(crate) use process::SandboxProcess;
 pub(crate) use python::PythonInstallation;
 use scratch::{Scratch, ScratchRoots};
 
-/// This program, even after an upgrade has replaced its file.
+/// The program that sets up a sandbox, which is the agent's own executable. This path stays valid
+/// even after an upgrade has replaced the file.
 const LAUNCHER: &str = "/proc/self/exe";
 
 /// Why a node has no sandbox.
@@ -32,7 +34,7 @@ const LAUNCHER: &str = "/proc/self/exe";
 pub(crate) enum NoSandbox {
     #[error("the cluster has no users with the member role")]
     NoMembers,
-    #[error("the agent has sandbox = false")]
+    #[error("the agent's configuration sets sandbox = false")]
     Disabled,
     #[error("the node's GPUs are MIG instances, or the driver reports no device files for them")]
     InseparableGpus,
@@ -40,18 +42,20 @@ pub(crate) enum NoSandbox {
     Failed(anyhow::Error),
 }
 
-/// What a node that can build sandboxes needs for them.
+/// The state that all sandboxes of a node share. It exists only if the node supports sandboxes.
 #[derive(Debug)]
 pub(crate) struct Sandboxes {
-    /// The agent's variables that workers get besides the usual ones.
+    /// The names of the agent's environment variables that sandboxed workers inherit in addition to
+    /// the default ones.
     member_variables: Vec<String>,
     roots: ScratchRoots,
-    /// By job id and token. They are owned by the workers of each job.
+    /// The temporary folders of each job, by job id and owner token. The references are weak, so
+    /// that the folders are deleted when the job's last worker on this node ends.
     scratches: Mutex<BTreeMap<(JobId, u64), Weak<Scratch>>>,
 }
 
 impl Sandboxes {
-    /// Builds an empty sandbox as a test.
+    /// Checks that this node supports sandboxes by building an empty one.
     pub(crate) fn new(
         config: &AgentConfig,
         work_dir: &Path,
@@ -76,7 +80,8 @@ impl Sandboxes {
         self.roots.remove_leftovers();
     }
 
-    /// The temporary folders that the job's workers on this node share. Blocks.
+    /// Returns the temporary folders that the job's workers on this node share, and creates them on
+    /// first use. Does blocking I/O.
     fn scratch(&self, job: &JobId, token: OwnerToken) -> Result<Arc<Scratch>, FileError> {
         let (mut scratches, key) = (locked(&self.scratches), (job.clone(), token.0));
         if let Some(scratch) = scratches.get(&key).and_then(Weak::upgrade) {
@@ -89,7 +94,7 @@ impl Sandboxes {
         Ok(scratch)
     }
 
-    /// The folder that one of the agent's variables names, if that is in `member_variables`.
+    /// The folder in the agent's environment variable `variable`, if `member_variables` lists it.
     fn shared_folder(&self, variable: &str) -> Option<PathBuf> {
         let is_shared = self.member_variables.iter().any(|name| name == variable);
         let folder = std::env::var_os(variable).filter(|_| is_shared)?;

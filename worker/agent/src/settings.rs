@@ -30,7 +30,7 @@ use crate::sandbox::{NoSandbox, Sandboxes};
 use crate::worker_process::{DataPlane, WorkerContext};
 
 pub(crate) struct Settings {
-    /// The first message of every session.
+    /// The message with which the agent introduces itself whenever it connects to a coordinator.
     pub(crate) hello: v1::AgentHello,
     pub(crate) slots: u32,
     /// How long the coordinators may be unreachable.
@@ -40,7 +40,8 @@ pub(crate) struct Settings {
     pub(crate) spot: Option<SpotCloud>,
     pub(crate) context: WorkerContext,
     pub(crate) listeners: Listeners,
-    /// Whether slots are offered only after a trial worker has started successfully.
+    /// Whether the node offers its slots only after a *trial*, a test start of a worker, has
+    /// passed.
     pub(crate) runs_trials: bool,
     pub(crate) gpu_busy_mib: u64,
     pub(crate) health_check: Option<String>,
@@ -48,7 +49,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Also creates the work folder.
+    /// Builds the settings and creates the work folder.
     ///
     /// # Errors
     /// If the credentials can't be read, unauthenticated peers would get access, the interface does
@@ -67,6 +68,8 @@ impl Settings {
         if run_access.owner_only {
             access = access.restricted_to_owner();
         }
+        // In an allocation (the nodes of one multi-node `convoy run`), the agent uses both its
+        // certificate and the cluster key.
         let access = match (identity, access.key()) {
             (Some(identity), Some(key)) if run_access.in_allocation => {
                 Access::Allocation(identity, key.clone())
@@ -93,7 +96,8 @@ impl Settings {
         let slots = config.slots.unwrap_or_else(|| gpus.count());
         let mut context =
             worker_context(&config, slots, gpus, listen, advertised, endpoints, spawner)?;
-        // Only a node with a lasting certificate gets the jobs of members.
+        // Sandboxes are for the jobs of members (non-admin users). Only a node with a permanent
+        // certificate gets such jobs, so a temporary node of `convoy run` needs none.
         let has_members = config.credentials.is_some() && !run_access.in_allocation;
         if has_members || context.sandboxes_all {
             context.sandboxes = Sandboxes::new(&config, &context.work_dir, &context.gpus);
@@ -119,7 +123,7 @@ impl Settings {
     }
 }
 
-/// Warns of settings that are valid, and change nothing on this host at the moment.
+/// Warns about settings that are valid but currently have no effect on this host.
 pub(crate) fn warn_of_ineffective(config: &AgentConfig, may_have_cgroups: bool) {
     let is_missing = |path: &&PathBuf| !path.to_string_lossy().contains("://") && !path.exists();
     for folder in config.member_folders.iter().filter(is_missing) {
@@ -130,14 +134,17 @@ pub(crate) fn warn_of_ineffective(config: &AgentConfig, may_have_cgroups: bool) 
         .iter()
         .any(|name| name.contains('='))
     {
-        tracing::warn!("member_variables takes names: set the values in the agent's environment");
+        tracing::warn!(
+            "member_variables takes names, not NAME=VALUE entries: set the values in the agent's environment"
+        );
     }
     let is_root = rustix::process::getuid().is_root();
     if config.worker_process_limit.is_some() && is_root && !may_have_cgroups {
-        tracing::warn!("as root, worker_process_limit needs --delegated-cgroup");
+        tracing::warn!("worker_process_limit needs --delegated-cgroup when the agent runs as root");
     }
 }
 
+/// Builds the message that describes this node and its capabilities to a coordinator.
 fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v1::AgentHello {
     let mut labels = config.all_labels();
     // Add the GPU model as a label, unless the configuration sets it or the labels are at their
@@ -245,15 +252,15 @@ fn worker_context(
     })
 }
 
-/// The addresses without which workers on this host are unreachable: `listen`, and `advertised`
-/// unless it belongs to another host, such as a NAT gateway.
+/// The addresses that this host must keep for its workers to be reachable: `listen`, and also
+/// `advertised` unless that belongs to another host, such as a NAT gateway.
 fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
     let is_second_local = advertised != listen && interface_name(advertised).is_some();
     let advertised = is_second_local.then_some(advertised);
     [listen].into_iter().chain(advertised).collect()
 }
 
-/// Paths passed to workers must not depend on the working directory.
+/// Makes `path` absolute, since paths passed to workers must not depend on the working directory.
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("{} is not a valid path", path.display()))
 }

@@ -1,5 +1,6 @@
-//! Reads byte ranges of checkpoint slices for downloads. The request names the checkpoint's folder;
-//! the manifest there determines which files may be read.
+//! Reads byte ranges of a checkpoint's data files (*slices*), so that clients and other nodes can
+//! download them. The request names the checkpoint's folder, and only files that the manifest in
+//! that folder lists may be read.
 
 use std::path::{Path, PathBuf};
 

@@ -15,9 +15,9 @@ const MODE: u32 = 0o600;
 
 /// Ensures that `file` contains `json` and is private.
 pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
-    // Skip the write for later workers of the same job: waiting for the disk would delay other
-    // workers' exit reports.
-    // Workers may have changed the file, so no more is read than can be equal.
+    // Skip the write if an earlier worker of the job has already left the right file, because
+    // waiting for the disk would delay other workers' exit reports. A worker may have replaced the
+    // file with a huge one, so read at most one byte more than `json` has.
     let mut existing = Vec::new();
     let limit = json.len() as u64 + 1;
     let read = File::open(file).and_then(|file| file.take(limit).read_to_end(&mut existing));
@@ -31,7 +31,8 @@ pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
 pub(crate) fn protect_all(work_dir: &Path) {
     for folder in folders_in(work_dir) {
         let name = folder.file_name().and_then(|name| name.to_str());
-        // A fallback root holds the folders of jobs whose default folder was taken.
+        // A job whose default folder was taken by another job has its folder one level deeper,
+        // inside a *fallback root*.
         let jobs = match name.and_then(parse_fallback_root_name) {
             Some(_) => folders_in(&folder),
             None => vec![folder],

@@ -40,7 +40,7 @@ pub(crate) struct AgentStatus {
     pub(crate) workers_completed: u64,
     /// All other exits, including failures to start.
     pub(crate) workers_failed: u64,
-    /// None until it was measured.
+    /// The node's resource usage. `None` until the first measurement.
     pub(crate) load: Option<NodeLoad>,
 }
 

@@ -1,8 +1,10 @@
-//! The worker of a command: this program, started again. It copies the code, starts the local
-//! ranks, and ends all of them when one fails. It has no session with the coordinators.
+//! The *supervisor*: the worker process of a job that runs an arbitrary command, as torchrun would.
+//! It is the agent's own executable, started with a special argument. It copies the job's code,
+//! starts the command's processes on this node (the *ranks*), and stops all of them when one fails.
+//! It never talks to the coordinators.
 //!
-//! **Invariant:** it exits only when none of its descendants is left, and with 0 only if all ranks
-//! have succeeded without being asked to stop.
+//! **Invariant:** the supervisor exits only after all its descendants have exited. Its exit code is
+//! 0 only if all ranks succeeded without being asked to stop.
 
 mod output;
 mod ranks;
@@ -29,36 +31,38 @@ use crate::tied_process;
 /// The first argument of a supervisor. The second is its [`Plan`] as JSON.
 pub(crate) const SUPERVISOR_ARGUMENT: &str = "supervise";
 
-/// What a supervisor gets from its agent. It has no secret, since any user can read it with `ps`.
+/// The settings that the agent passes to a supervisor. They must contain no secret, because they
+/// are on the command line, which any user can read with `ps`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) worker: WorkerRef,
     pub(crate) rendezvous: Rendezvous,
     pub(crate) spec_file: PathBuf,
     pub(crate) job_folder: PathBuf,
-    /// The staged code, and the list of its pinned files.
+    /// The node's copy of the job's code, and the file that lists the code's files and hashes.
     pub(crate) code_folder: PathBuf,
     pub(crate) code_list: PathBuf,
-    /// What `python` and `python3` stand for, if the node has a Python.
+    /// The interpreter that replaces `python` or `python3` in the command, if the node has one.
     pub(crate) python: Option<PathBuf>,
 }
 
-/// Why a supervisor failed. It leaves this in [`Plan::report_name`] for its agent.
+/// Why a supervisor failed. It writes this to the file [`Plan::report_name`] for the agent to read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FailureReport {
     pub(crate) description: String,
     pub(crate) rank_failure: Option<RankFailure>,
-    /// The end of that rank's output.
+    /// The last lines of the failed rank's output.
     pub(crate) last_lines: Vec<String>,
 }
 
 impl Plan {
-    /// Relative to the job's folder.
+    /// The name of the failure report's file, relative to the job's folder.
     pub(crate) fn report_name(&self) -> PathBuf {
         self.temporary_name("failure")
     }
 
-    /// No file with such a name counts as an output of the job.
+    /// A name that is unique to this start of the worker. Files with such names don't count as
+    /// outputs of the job.
     fn temporary_name(&self, purpose: &str) -> PathBuf {
         format!(".{purpose}-{}.convoy.tmp", self.worker.incarnation).into()
     }
@@ -68,10 +72,12 @@ impl Plan {
     }
 }
 
-/// Runs a supervisor or a tied process if this process was started as one.
+/// Runs as a supervisor or as a `tied_process` wrapper if the command line asks for that. Returns
+/// `None` otherwise, and the program continues as an agent.
 pub(crate) fn run_if_requested() -> Option<ExitCode> {
     let words = env::args_os().skip(1);
     let words = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
+    // Both command lines end with `--parent-pid PID`.
     let result = match words.as_slice() {
         [role, plan, _, parent] if role == SUPERVISOR_ARGUMENT => {
             supervise(plan, parent.parse().ok()?)
@@ -116,7 +122,8 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     working_folder::fill(plan)?;
 
     let (sender, stop_requests) = mpsc::channel();
-    // Whoever sent the signal may have signalled the ranks too, as Slurm and systemd do.
+    // Slurm and systemd signal the ranks as well as the supervisor. The signal is passed to
+    // `Ranks::supervise`, so that it does not report those ranks as failed.
     listen_for_shutdown(move |_| {
         let _ = sender.send(());
     })?;

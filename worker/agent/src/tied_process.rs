@@ -1,5 +1,6 @@
-//! Starts any program so that it dies with its parent. Only a process itself can ask for that, so
-//! the agent's program does, and then replaces itself.
+//! Starts an arbitrary program so that it is killed when its parent dies. On Linux, a process can
+//! only request this for itself. So the agent's own executable runs first as a wrapper, makes the
+//! request, and then replaces itself with the program through `exec`.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -8,9 +9,10 @@ use std::process::{Command, ExitCode, Stdio};
 use convoy_output::eprint_line;
 use convoy_process::{Signal, die_with_parent};
 
-/// The first argument. The program and its arguments follow, and then `--parent-pid PID`.
+/// The first argument of the wrapper. The program and its arguments follow, and then `--parent-pid
+/// PID`.
 pub(crate) const ARGUMENT: &str = "exec";
-/// The exit codes of shells for a program that is missing, and one that can't be run.
+/// The exit codes that shells use for a missing program and for one that can't be executed.
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_NOT_EXECUTABLE: u8 = 126;
 

@@ -33,7 +33,8 @@ pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
     }
     let (mut failed, mut usable) = (Vec::new(), None);
     for gpu in gpus.trial_order() {
-        // One working GPU is enough, except that every GPU of a failed multi-GPU worker is tested.
+        // Stop testing once a GPU works. The exception is GPUs whose last worker used several GPUs
+        // and failed: any of them may be the cause, so all are tested.
         if usable.is_some() && !gpu.is_multi_gpu_suspect {
             continue;
         }

@@ -1,4 +1,5 @@
-//! Converts between the protobuf messages of the agent's session and its own types.
+//! Converts between the agent's own types and the protobuf messages that it exchanges with the
+//! coordinator.
 
 use convoy_common::ids::WorkerRef;
 use convoy_common::limits::MAX_TAIL_LINES;
@@ -28,6 +29,7 @@ pub(crate) fn parse_log_request(
     Ok((parse_worker_ref(request.worker.as_ref())?, from))
 }
 
+/// The reply to the log request with the id `request`.
 pub(crate) fn log_read(request: u64, part: Result<LogPart, String>) -> Report {
     let outcome = match part {
         Ok(part) => Outcome::Part(v1::LogPart {
@@ -56,7 +58,7 @@ pub(crate) fn fault_report(request: u64, result: Result<String, String>) -> Repo
     })
 }
 
-/// `None` becomes a message with zero slots.
+/// Describes the slots that can't be used at the moment. `None` becomes a message with zero slots.
 pub(crate) fn withheld(withheld: Option<&WithheldSlots>) -> v1::Withheld {
     let to_proto = |withheld: &WithheldSlots| v1::Withheld {
         slots: withheld.slots,
@@ -65,7 +67,7 @@ pub(crate) fn withheld(withheld: Option<&WithheldSlots>) -> v1::Withheld {
     withheld.map(to_proto).unwrap_or_default()
 }
 
-/// What a load report has besides the measurements.
+/// The parts of a load report other than the measured resource usage.
 pub(crate) struct NodeStatus<'a> {
     pub(crate) context: &'a WorkerContext,
     pub(crate) disk_free_bytes: Option<u64>,
@@ -73,6 +75,7 @@ pub(crate) struct NodeStatus<'a> {
     pub(crate) fault: Option<String>,
 }
 
+/// Builds a heartbeat that carries the resource usage of the node and its workers.
 pub(crate) fn load(load: NodeLoad, status: NodeStatus<'_>) -> Report {
     let context = status.context;
     let worker_load = |(worker, usage): (&WorkerRef, &WorkerLoad)| v1::WorkerLoad {

@@ -1,5 +1,5 @@
-//! Runs one worker process for the agent: stages its inputs, launches and supervises it, and
-//! reports how it exited.
+//! Runs one worker process for the agent: copies the job's inputs (code, weights and data) to this
+//! node, launches and monitors the process, and reports how it exited.
 
 mod launch;
 
@@ -52,9 +52,10 @@ pub(crate) struct WorkerContext {
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
-    /// As configured. It is looked up for each worker, so installing it needs no restart.
+    /// The Python named in the agent's configuration. It is resolved anew for each worker, so that
+    /// installing it needs no agent restart.
     pub(crate) python: Option<PathBuf>,
-    /// The Pythons that jobs choose by name.
+    /// Python interpreters that a job can select by name.
     pub(crate) environments: BTreeMap<String, PathBuf>,
     pub(crate) sandboxes: Result<Sandboxes, NoSandbox>,
     /// See [`convoy_session::SANDBOX_ALL_VARIABLE`].
@@ -126,7 +127,8 @@ pub(crate) struct DataPlane {
 
 /// Starts the worker, calls `on_started`, and waits for it to exit. Sending on `stop` or dropping
 /// its sender starts a graceful shutdown at any time, even during the launch.
-/// `may_use_whole_node` is set if its job has every slot, and the leader can restart workers.
+/// `may_use_whole_node` is set if the worker's job holds every slot of this node and the leading
+/// coordinator supports restarting workers. A sandboxed worker may then get access to all GPUs.
 pub(crate) async fn run_worker(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
@@ -173,7 +175,7 @@ pub(crate) async fn run_worker(
         never = oom_kills.watch() => match never {},
     };
     if let Some(violation) = &violation {
-        tracing::warn!(%worker, %violation, "killed");
+        tracing::warn!(%worker, %violation, "a worker was killed");
     }
     report_exit(context, running, start_report, violation, oom_kills).await
 }
@@ -186,7 +188,7 @@ async fn report_exit(
     violation: Option<Violation>,
     mut oom_kills: OomKills,
 ) -> ExitReport {
-    // The process has been reaped, unless the thread that waits for it died.
+    // This returns at once: the process has been reaped, unless the thread that waits for it died.
     let exit = running.child.wait();
     if let Some(sandbox) = running.sandbox {
         sandbox.finish(context.store.clone()).await;
@@ -223,8 +225,8 @@ async fn report_exit(
     report
 }
 
-/// Waits for the process to exit, and ends it at `stop`, when it exceeds a limit, or when its GPU
-/// fails. Returns that limit or fault.
+/// Waits for the process to exit. Terminates it when `stop` completes, when it exceeds a resource
+/// limit, or when its GPU fails. Returns the exceeded limit or the GPU fault, if any.
 async fn supervise(
     context: &WorkerContext,
     running: &mut RunningWorker,
@@ -250,7 +252,7 @@ async fn supervise(
         fault = gpu_fault => Some(Violation::GpuFault(fault)),
     };
     match violation {
-        // After SIGTERM it would keep running until its next step.
+        // Use SIGKILL, because after SIGTERM the worker would keep running until its next step.
         Some(_) => {
             if let Err(error) = child.signal(Signal::KILL) {
                 tracing::error!(%error, "cannot kill a worker that is over a limit");

@@ -1,4 +1,6 @@
-//! Runs the uv commands of one build as children of the agent.
+//! Installs a job's Python packages by running uv as a child of the agent. A *build* is the series
+//! of uv commands that fills one folder (a *layer*) of the job's Python environment. Each command
+//! has the same resource limits and sandbox as a worker of the job.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,9 +20,10 @@ use crate::log_file::LogFile;
 use crate::sandbox::{BuildNeeds, SandboxProcess};
 use crate::tied_process;
 
-/// Compiling a large CUDA extension takes up to two hours.
+/// The time limit of one uv command. Compiling a large CUDA extension takes up to two hours.
 const MAX_RUN_TIME: Duration = Duration::from_secs(3 * 3_600);
 
+/// Runs the commands of one build.
 pub(super) struct UvRunner<'a> {
     pub(super) installation: &'a Installation<'a>,
     pub(super) build: &'a Arc<Build>,
@@ -42,6 +45,7 @@ impl UvRunner<'_> {
         Ok(())
     }
 
+    /// Runs one command. Kills it if it exceeds a resource limit, fills a disk or times out.
     async fn run(&self, uv: &Command) -> anyhow::Result<()> {
         let Installation {
             context,
@@ -63,7 +67,8 @@ impl UvRunner<'_> {
             .transpose()?;
 
         let (sender, mut exited) = oneshot::channel();
-        // No other build may begin in the folder while the process lives.
+        // Keep the build alive until the process exits, so that no other build starts in its
+        // folder.
         let build = Arc::clone(self.build);
         let guard = ChildGuard(context.spawner.spawn_with_input(command, move |exit| {
             drop(build);
@@ -97,7 +102,8 @@ impl UvRunner<'_> {
         failure.map_or(Ok(()), |cause| Err(self.failure(&cause).into()))
     }
 
-    /// Returns the command to spawn, and the sandbox if that is its launcher.
+    /// Returns the sandbox, if the job needs one, and the command to spawn. With a sandbox, that
+    /// command is the sandbox's launcher, which then runs `uv`.
     fn prepare(
         &self,
         uv: &Command,
@@ -138,7 +144,7 @@ impl UvRunner<'_> {
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // The process has usually exited already.
+        // Errors are ignored, because the process has usually exited already.
         let _ = self.0.signal(Signal::KILL);
     }
 }

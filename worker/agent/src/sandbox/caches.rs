@@ -1,6 +1,7 @@
-//! Lets a member's job use the node's caches of pretrained models. A sandbox can only read them,
-//! and libraries fail if they can't write to their cache. So the job's own cache, in its `HOME`,
-//! starts with links to the shared entries, and takes further downloads.
+//! Lets a sandboxed job use the node's caches of pretrained models. A sandbox can only read these
+//! shared caches, but libraries fail if they can't write to their cache. So each job gets a
+//! writable cache in its `HOME`, which starts with symbolic links to the shared entries and
+//! receives any further downloads.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_files::FileError;
 
-/// Keeps the start of a worker short.
+/// Limits the number of links, so that a huge cache does not delay the start of a worker.
 const MAX_LINKS_PER_FOLDER: usize = 100_000;
 
 /// torch.hub appends to this file, so each job needs its own.
@@ -19,7 +20,8 @@ struct CacheLayout {
     variable: &'static str,
     /// The cache if the variable is not set, relative to `HOME`.
     default: &'static str,
-    /// The folders in the cache that get new entries, children before their parents.
+    /// The folders in the cache to which the library adds entries. Children come before their
+    /// parents, so that they are created as real folders and not as links.
     growing_folders: &'static [&'static str],
 }
 
@@ -36,14 +38,18 @@ const LAYOUTS: [CacheLayout; 2] = [
     },
 ];
 
-/// The job's own cache, relative to `HOME`, if it links to the folder that this variable names.
+/// The path of the job's own cache, relative to `HOME`, that replaces the shared cache named by
+/// `variable`. `None` if `variable` does not name a known cache.
 pub(super) fn own_folder(variable: &str) -> Option<&'static str> {
     let layout = LAYOUTS.iter().find(|layout| layout.variable == variable)?;
     Some(layout.default)
 }
 
-/// `shared_folder` returns the cache that a variable names, if the agent shares it with members.
-/// No sandbox may have had access to `home` yet, since this would follow its links.
+/// Creates the job's caches in `home` and fills them with links to the shared entries.
+/// `shared_folder` returns the cache that a variable names, if the agent shares it with sandboxes.
+///
+/// Call this before any sandbox has access to `home`, because it would follow links that a job had
+/// put there.
 pub(super) fn link_into(
     home: &Path,
     shared_folder: impl Fn(&str) -> Option<PathBuf>,
@@ -67,7 +73,7 @@ fn link_entries(shared: &Path, own: &Path) -> Result<(), FileError> {
     for entry in entries.take(MAX_LINKS_PER_FOLDER) {
         let name = entry.file_name();
         let link = own.join(&name);
-        // Hidden entries hold locks.
+        // Don't link to entries that libraries write to. Hidden entries hold their lock files.
         let is_written = name.as_encoded_bytes().starts_with(b".") || name == TRUSTED_REPOSITORIES;
         if !is_written && !link.exists() {
             symlink(entry.path(), &link).map_err(|error| FileError::new("create", &link, error))?;

@@ -1,4 +1,8 @@
-//! Decides which files, devices and variables a member's worker gets.
+//! Decides which files, devices and environment variables a sandboxed process gets. The process is
+//! either a worker of a non-admin user's job, or a *build* that installs such a job's packages.
+//!
+//! *Opened folders* are those that the node's configuration lets non-admin users read
+//! (`member_folders`).
 
 use std::collections::BTreeMap;
 use std::env;
@@ -20,11 +24,12 @@ use super::{PythonInstallation, SandboxProcess, Sandboxes, caches};
 use crate::limits::WorkerLimits;
 use crate::worker_process::WorkerContext;
 
-/// Paths in the sandbox. They lie below no granted folder, whose rights they would inherit.
+/// Where the job's home and the input store appear in the sandbox. Neither is inside another
+/// granted folder, because it would inherit that folder's access rights.
 const HOME: &str = "/.convoy/home";
 const STORE: &str = "/.convoy/inputs";
 
-/// What each GPU needs besides its own device.
+/// The devices that a worker needs in addition to those of its own GPUs.
 const SHARED_GPU_DEVICES: [&str; 5] = [
     "/dev/nvidiactl",
     "/dev/nvidia-uvm",
@@ -33,7 +38,8 @@ const SHARED_GPU_DEVICES: [&str; 5] = [
     "/dev/infiniband",
 ];
 
-/// The agent's variables that a worker gets; `*` stands for any rest. Others may be credentials.
+/// The agent's environment variables that a worker inherits; a trailing `*` matches any suffix. All
+/// others are withheld, because they may hold credentials.
 const INHERITED_VARIABLES: [&str; 28] = [
     "ATEN_*",
     "CONVOY_HEARTBEAT_TIMEOUT_S",
@@ -65,8 +71,8 @@ const INHERITED_VARIABLES: [&str; 28] = [
     "UCX_*",
 ];
 
-/// Exceptions to [`INHERITED_VARIABLES`]: they name folders to which libraries write, which a
-/// sandbox can't. Their defaults lie in `HOME`.
+/// Exceptions to [`INHERITED_VARIABLES`]. They name folders that libraries write to, which a
+/// sandbox may not change. Without them, libraries use their default folders in `HOME`.
 const CACHE_VARIABLES: [&str; 4] = [
     "CUDA_CACHE_PATH",
     "PYTORCH_KERNEL_CACHE_PATH",
@@ -74,7 +80,7 @@ const CACHE_VARIABLES: [&str; 4] = [
     "TORCH_HOME",
 ];
 
-/// Variables that name what libraries load.
+/// Variables that hold paths from which libraries load files. The sandbox may read these paths.
 const PATH_VARIABLES: [&str; 8] = [
     "LD_LIBRARY_PATH",
     "LD_PRELOAD",
@@ -86,7 +92,8 @@ const PATH_VARIABLES: [&str; 8] = [
     "SSL_CERT_FILE",
 ];
 
-/// Where a user's credentials are, in case an opened folder contains the agent's home.
+/// Paths in the agent's home that may hold credentials. They stay hidden even if an opened folder
+/// contains that home.
 const PRIVATE_IN_HOME: [&str; 6] = [
     ".aws",
     ".cache/huggingface",
@@ -99,20 +106,20 @@ const PRIVATE_IN_HOME: [&str; 6] = [
 /// What one worker needs of the node.
 pub(crate) struct WorkerNeeds<'a> {
     pub(crate) assignment: &'a Assignment,
-    /// The command that would start it without a sandbox.
+    /// The command that would start the worker without a sandbox.
     pub(crate) command: &'a Command,
     pub(crate) python: Option<&'a PythonInstallation>,
     /// The folders of the job's own packages.
     pub(crate) packages: Vec<PathBuf>,
-    /// Its spec file and staged inputs.
+    /// The worker's spec file and the local copies of the job's inputs.
     pub(crate) inputs: Vec<PathBuf>,
     /// The paths of `[data]`, which may lead into an opened folder through a link.
     pub(crate) data: Vec<PathBuf>,
     /// The job's own folders.
     pub(crate) outputs: &'a [PathBuf],
-    /// The device files of the GPUs that it may open.
+    /// The device files of the GPUs that the worker may open.
     pub(crate) gpus: &'a [PathBuf],
-    /// Whether those include the GPUs of its peers.
+    /// Whether `gpus` includes the GPUs of the job's other workers or ranks on this node.
     pub(crate) has_all_gpus: bool,
     pub(crate) limits: WorkerLimits,
 }
@@ -140,7 +147,8 @@ impl Sandboxes {
         }
         let environment = self.environment(needs);
         let mut policy = base_policy(context, needs.limits, &scratch);
-        // Among the packages it is a link that the job made, and a grant would open its target.
+        // Grant access to the program, unless it is in the job's packages. There it is a link that
+        // the job created, so a grant would expose whatever the link points to.
         let program = Path::new(command.get_program());
         if !needs
             .packages
@@ -160,6 +168,8 @@ impl Sandboxes {
             policy.grant(Access::Device, SHARED_GPU_DEVICES);
             policy.grant(Access::Read, [nccl::DEFAULT_TOPOLOGY_FILE]);
         }
+        // The worker exits if its parent is not the given process. Inside the sandbox's PID
+        // namespace, the parent has pid 1.
         let parent = [PARENT_PID_FLAG, "1"].map(OsString::from);
         let arguments = command.get_args().map(OsString::from).chain(parent);
         policy.program = Some(Program {
@@ -171,7 +181,8 @@ impl Sandboxes {
         Ok(SandboxProcess::new(&policy, scratch)?)
     }
 
-    /// Like [`Self::prepare`]. Other jobs use what it builds, so it shares no folder with the job.
+    /// Like [`Self::prepare`], but for a build. Other jobs reuse the installed packages, so the
+    /// build gets its own temporary folders instead of sharing the job's.
     pub(crate) fn prepare_build(
         &self,
         context: &WorkerContext,
@@ -204,6 +215,8 @@ impl Sandboxes {
         inherited.collect()
     }
 
+    /// The complete environment of a worker. Variables that name a shared model cache are
+    /// redirected to the job's own cache.
     fn environment(&self, needs: &WorkerNeeds<'_>) -> BTreeMap<String, OsString> {
         let mut environment = self.inherited_variables();
         for (name, value) in &mut environment {
@@ -235,8 +248,9 @@ fn add_own_variables(environment: &mut BTreeMap<String, OsString>, command: &Com
     set(STORE_VARIABLE, STORE.into());
 }
 
-/// Adds what NCCL would read from the agent's files, and turns off what needs the peers' GPUs. The
-/// agent's own variables take precedence.
+/// Adds the settings of NCCL's configuration files, which the sandbox can't read. Unless the worker
+/// may open its peers' GPUs, also disables the NCCL features that need them. Variables that are
+/// already in `environment` take precedence.
 fn add_nccl_settings(environment: &mut BTreeMap<String, OsString>, has_all_gpus: bool) {
     let mut settings = nccl::file_settings();
     settings.retain(|name, _| is_library_setting(name));
@@ -259,7 +273,7 @@ fn is_library_setting(name: &str) -> bool {
     INHERITED_VARIABLES.iter().any(matches) && !CACHE_VARIABLES.contains(&name)
 }
 
-/// What workers and builds have in common.
+/// The part of the policy that workers and builds have in common.
 fn base_policy(context: &WorkerContext, limits: WorkerLimits, scratch: &Scratch) -> Policy {
     let mut policy = Policy::system();
     policy.tmp_bytes = limits.memory_bytes;
@@ -288,12 +302,14 @@ fn grant_job_files(
         .linked_paths
         .extend(needs.command.get_current_dir().map(Path::to_owned));
     policy.grant(Access::WriteFiles, needs.outputs);
-    // Without this file, `convoy rm` would take the folder for another job's.
+    // Make the owner file read-only. If the job deleted it, `convoy rm` would treat the folder as
+    // another job's.
     policy.grant(
         Access::Read,
         needs.outputs.iter().map(|folder| folder.join(OWNER_FILE)),
     );
-    // Objects are named by the hash of their content, and a worker learns only those of its data.
+    // The worker may open objects in the input store but not list them. They are named by the hash
+    // of their content, and a worker knows only the hashes of its own job's data.
     let (objects, store) = (
         context.store.objects_folder(),
         Store::new(STORE.into(), None),
@@ -321,7 +337,8 @@ fn libraries(
         .find(|path| path.join("libtorch_cpu.so").exists());
     paths.extend(libtorch.map(|folder| folder.join("../../nvidia")));
     paths.extend(python.into_iter().flat_map(|python| python.paths.clone()));
-    // An empty or relative entry means the working folder, which is the root for the query.
+    // Drop empty and relative entries, and `/`. Python is queried with `/` as its working folder,
+    // so any of these could expose the whole file system.
     paths.retain(|path| path.is_absolute() && path.parent().is_some());
     paths
 }

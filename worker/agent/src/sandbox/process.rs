@@ -1,4 +1,6 @@
-//! The agent's handle on one worker's sandbox, whose launcher is the agent's child.
+//! The agent's handle on one worker's sandbox. The agent spawns a *launcher* process and sends it
+//! the sandbox's policy over a socket. The launcher then builds the sandbox and starts the worker
+//! in it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,6 +22,7 @@ use crate::memory::children_of;
 
 pub(crate) struct SandboxProcess {
     socket: UnixStream,
+    /// The serialized policy, which `start` sends to the launcher.
     message: Vec<u8>,
     scratch: Arc<Scratch>,
     /// A pidfd of the sandbox's first process, which ends last.
@@ -27,7 +30,8 @@ pub(crate) struct SandboxProcess {
 }
 
 impl SandboxProcess {
-    /// Also returns the launcher's command, with its stdin set.
+    /// Returns the handle and the command that starts the launcher. The command's stdin is already
+    /// connected to the handle's socket.
     pub(super) fn new(policy: &Policy, scratch: Arc<Scratch>) -> io::Result<(Self, Command)> {
         let (command, socket) = convoy_sandbox::launcher(Path::new(LAUNCHER))?;
         socket.set_nonblocking(true)?;
@@ -44,8 +48,9 @@ impl SandboxProcess {
         [self.scratch.on_disk.clone(), self.scratch.in_memory.clone()]
     }
 
-    /// Lets the launcher build the sandbox, and returns the worker's pid. `None` if the launcher or
-    /// the worker has ended, which the launcher's exit then explains.
+    /// Sends the policy to the launcher, waits for the sandbox to start, and returns the worker's
+    /// pid. Returns `None` if the launcher or the worker has already exited; the launcher's exit
+    /// status then gives the reason.
     pub(crate) async fn start(&mut self, launcher: u32) -> Option<u32> {
         self.socket.write_all(&self.message).await.ok()?;
         self.socket.read_u8().await.ok()?;
@@ -57,12 +62,13 @@ impl SandboxProcess {
         Some(worker)
     }
 
-    /// Call when the launcher has ended. Waits until all other processes have, so that their GPUs
-    /// and memory are free, and deletes the objects that the worker could not.
+    /// Call after the launcher has exited. Waits until all processes in the sandbox have exited, so
+    /// that their GPUs and memory are free. Then deletes the objects in `store` that the worker
+    /// reported as damaged, since the worker itself has only read access.
     pub(crate) async fn finish(self, store: Store) {
         let finish = move || {
             if let Some(init) = &self.init {
-                // It has usually ended.
+                // Errors are ignored, because the process has usually exited already.
                 let _ = pidfd_send_signal(init, Signal::KILL);
                 let _ = retry_on_intr(|| poll(&mut [PollFd::new(init, PollFlags::IN)], None));
             }

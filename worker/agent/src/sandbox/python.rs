@@ -1,4 +1,5 @@
-//! Asks the node's Python for its installation folders.
+//! Asks the node's Python for its version and installation folders, so that a sandbox can be given
+//! read access to them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,13 +15,15 @@ const QUERY: &str = "import json, site, sys; print(); print(json.dumps({\
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct PythonInstallation {
-    /// The interpreter itself, if the configured program only starts it, as pyenv's does.
+    /// The real interpreter. It differs from the configured program if that is a wrapper, such as a
+    /// pyenv shim.
     pub(crate) executable: PathBuf,
     /// Such as `3.12`.
     pub(crate) version: String,
-    /// Where `pip install --user` puts packages. Python would look below the job's `HOME`.
+    /// Where `pip install --user` puts packages. It must be passed to the sandbox, where Python
+    /// would otherwise look in the job's own `HOME`.
     pub(super) user_base: PathBuf,
-    /// Not all of them exist.
+    /// The installation's prefixes, base interpreter and `sys.path`. Some of them may not exist.
     pub(super) paths: Vec<PathBuf>,
 }
 
@@ -28,14 +31,14 @@ impl PythonInstallation {
     /// Blocks while `python` runs.
     pub(crate) fn query(python: &Path) -> anyhow::Result<Self> {
         let run = || {
-            // Python imports from its working folder, so no job must be able to write there.
+            // Python imports from its working folder, so use one that no job can write to.
             let mut command = Command::new(python);
             command.args(["-c", QUERY]).current_dir("/");
             let output = command.stdin(Stdio::null()).output()?;
             let errors = String::from_utf8_lossy(&output.stderr);
             let last_error = errors.lines().last().unwrap_or_default();
             ensure!(output.status.success(), "{}: {last_error}", output.status);
-            // `sitecustomize` may print too.
+            // Parse only the last line, because `sitecustomize` may print before it.
             let text = String::from_utf8_lossy(&output.stdout);
             Ok(serde_json::from_str(
                 text.lines().last().unwrap_or_default(),

@@ -1,4 +1,5 @@
-//! The temporary folders of a sandboxed job. They last while it has a worker on this node.
+//! The temporary folders of a sandboxed job. They exist as long as the job has a worker on this
+//! node.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -14,10 +15,12 @@ pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 #[derive(Debug)]
 pub(super) struct ScratchRoots {
     work_dir: PathBuf,
-    /// Begins their names. Other agents may share the host or the work folder.
+    /// The prefix of the folders' names. It is unique to this agent, because other agents may share
+    /// the host or the work folder.
     prefix: String,
 }
 
+/// The temporary folders of one job or package build. Dropping this deletes them.
 #[derive(Debug)]
 pub(super) struct Scratch {
     pub(super) on_disk: PathBuf,
@@ -69,7 +72,8 @@ impl Scratch {
         self.on_disk.join("home")
     }
 
-    /// Replaces the input store's folder of decompressed files, which other jobs trust.
+    /// The job's private folder for decompressed data files. The job may not write to the input
+    /// store's folder for these, because other jobs trust its content.
     pub(super) fn unpacked(&self) -> PathBuf {
         self.on_disk.join("unpacked")
     }
@@ -81,7 +85,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Deleting many files takes long enough to delay heartbeats.
+/// Deletes `folders` on another thread, because deleting many files could delay heartbeats.
 fn remove_in_background(folders: Vec<PathBuf>) {
     tokio::task::spawn_blocking(move || {
         for folder in folders {

@@ -1,4 +1,5 @@
-//! Passes a rank's output on to the worker's log, and keeps its end to explain a failure.
+//! Forwards the output of a rank (one process of a job's command) to the worker's log, and keeps
+//! the end of that output to explain a failure.
 
 use std::io::{self, PipeReader, Read, Write};
 use std::time::SystemTime;
@@ -7,14 +8,16 @@ use convoy_common::limits::{MAX_LAST_LINE_BYTES, MAX_LAST_LINES};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 const TRACEBACK: &str = "Traceback (most recent call last):";
-/// Holds a long traceback and the warnings that follow it.
+/// How much output is kept at least. It fits a long traceback and the warnings that follow it.
 const MAX_TAIL_BYTES: usize = 64 << 10;
-/// Unbuffered Python writes a line in pieces. Waiting for its end keeps the lines of ranks apart.
+/// How long to wait for the rest of an incomplete line. Unbuffered Python writes a line in pieces,
+/// and forwarding them at once would mix the lines of different ranks.
 const LINE_TIMEOUT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 100_000_000,
 };
 
+/// The most recent output of a rank.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     bytes: Vec<u8>,
@@ -22,7 +25,7 @@ pub(super) struct Tail {
     pub(super) traceback_at: Option<SystemTime>,
 }
 
-/// Returns when all writers have closed the pipe.
+/// Copies `pipe` to stderr line by line, until all writers have closed the pipe.
 pub(super) fn forward(mut pipe: PipeReader) -> Tail {
     let mut tail = Tail::default();
     let mut pending = Vec::new();
@@ -52,7 +55,7 @@ pub(super) fn forward(mut pipe: PipeReader) -> Tail {
 
 impl Tail {
     fn write(&mut self, bytes: &[u8]) {
-        // A full disk must not block the rank.
+        // Ignore write errors and keep reading, so that a full disk does not block the rank.
         let _ = io::stderr().write_all(bytes);
         self.record(bytes);
     }
@@ -67,7 +70,7 @@ impl Tail {
         }
     }
 
-    /// The last lines, from the last traceback on if there is one.
+    /// The last lines of output. If there is a traceback, lines before the latest one are omitted.
     pub(super) fn last_lines(&self) -> Vec<String> {
         let lines = self.lines_since_traceback();
         let first = lines.len().saturating_sub(MAX_LAST_LINES);
@@ -78,7 +81,8 @@ impl Tail {
     pub(super) fn exception(&self) -> Option<String> {
         let lines = self.lines_since_traceback();
         let (header, rest) = lines.split_first()?;
-        // PyTorch begins each line with `[rank3]: `.
+        // PyTorch may prefix each line, for example with `[rank3]: `. After that prefix, the
+        // exception is the first line that is not indented.
         let prefix = header.strip_suffix(TRACEBACK)?;
         let mut rest = rest
             .iter()
@@ -88,7 +92,7 @@ impl Tail {
 
     fn lines_since_traceback(&self) -> Vec<String> {
         let text = String::from_utf8_lossy(&self.bytes);
-        // A progress bar overwrites its line.
+        // A progress bar redraws its line with `\r`, so keep only the last version of each line.
         let lines = text.lines().filter_map(|line| line.rsplit('\r').next());
         let lines = Vec::from_iter(lines.filter(|line| !line.trim().is_empty()));
         let first = lines.iter().rposition(|line| line.ends_with(TRACEBACK));

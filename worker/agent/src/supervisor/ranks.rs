@@ -1,4 +1,5 @@
-//! Watches the ranks of one worker, ends them together, and finds the one that failed first.
+//! Watches the ranks (the processes of a job's command) that one supervisor started. When one
+//! fails, stops them all and determines which failed first, since that is usually the cause.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::process::{Command, ExitStatus};
@@ -15,14 +16,16 @@ use super::FailureReport;
 use super::output::{self, Tail};
 use crate::memory::children_of;
 
-/// As torchrun's `--monitor-interval`.
+/// How often the ranks are checked. The same as the default of torchrun's `--monitor-interval`.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
-/// A rank that has raised an exception may exit after the peers that it broke. So the others get
-/// this long to end by themselves.
+/// How long the ranks get to exit by themselves before they are signalled. The rank that raised the
+/// original exception may exit later than the peers that failed because of it.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// A rank that ran this long after a traceback had handled that exception.
+/// If a rank kept running this long after printing a traceback, that exception is assumed to have
+/// been handled and is not reported as the cause.
 const MAX_TRACEBACK_AGE: Duration = Duration::from_secs(15);
-/// A process outside the job may have been passed a rank's pipe, and keep it open.
+/// How long to wait for the end of a rank's output. A process outside the job may have received the
+/// rank's pipe and keep it open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shells add this to the number of the signal that killed a process.
 const SIGNAL_EXIT_BASE: i32 = 128;
@@ -82,14 +85,16 @@ impl Ranks {
         Ok(())
     }
 
-    /// Returns when no process is left.
+    /// Waits until all ranks have exited, one has failed, or a stop is requested. Then stops all
+    /// remaining descendants, and returns once none is left.
     pub(super) fn supervise(mut self, stop_requests: &Receiver<()>) -> Outcome {
         let mut is_stopped = false;
         while !is_stopped && !self.have_all_ended() && !self.has_any_failed() {
             is_stopped = stop_requests.recv_timeout(POLL_PERIOD).is_ok() || self.is_orphaned();
             self.reap();
         }
-        // A signal to all processes may end the ranks before it has arrived here.
+        // A signal sent to all processes may kill the ranks before it reaches this process. Wait
+        // once more for it, so that a stop is not reported as a failure.
         is_stopped = is_stopped || stop_requests.recv_timeout(POLL_PERIOD).is_ok();
         let has_succeeded = !is_stopped && !self.has_any_failed();
         if !has_succeeded {
@@ -120,7 +125,8 @@ impl Ranks {
         exits.any(|exit| !exit.status.success())
     }
 
-    /// The agent has died. Its successor takes all its workers for ended, so nothing may linger.
+    /// Whether the agent has died. A restarted agent assumes that all earlier workers have exited,
+    /// so the ranks must then be killed without delay.
     fn is_orphaned(&self) -> bool {
         parent_id() != self.parent
     }
@@ -164,8 +170,8 @@ impl Drop for Ranks {
 }
 
 impl Rank {
-    /// Waits for the rest of its output. `None` if the rank succeeded, or failed only after the
-    /// supervisor's signal.
+    /// Waits for the rest of the rank's output and describes its failure. Returns `None` if the
+    /// rank succeeded, or failed only after the supervisor signalled it at `signalled_at`.
     fn failure(&self, signalled_at: SystemTime) -> Option<FailureReport> {
         let tail = self.output.recv_timeout(OUTPUT_TIMEOUT).unwrap_or_default();
         let exit = self.exit.filter(|exit| !exit.status.success())?;
@@ -177,7 +183,8 @@ impl Rank {
         if !has_failed_by_itself {
             return None;
         }
-        // Peers notice an exit at once, and this process only at its next poll.
+        // Without a traceback, backdate the failure by one poll period. Peers notice an exit at
+        // once, but this process notices it only at its next poll.
         let failed_at = raised_at.unwrap_or(exit.at - POLL_PERIOD);
         let mut description = format!(
             "{} failed ({})",
@@ -206,6 +213,7 @@ impl Rank {
     }
 }
 
+/// Whether the rank was terminated by SIGTERM.
 fn is_termination(report: &FailureReport) -> bool {
     report.rank_failure.is_some_and(|failure| {
         i32::from(failure.exit_code) == SIGNAL_EXIT_BASE + Signal::TERM.as_raw()
@@ -214,7 +222,7 @@ fn is_termination(report: &FailureReport) -> bool {
 
 fn signal_descendants(signal: Signal) {
     for pid in children_of(std::process::id()) {
-        // It may have ended meanwhile.
+        // Errors are ignored, because the process may have exited in the meantime.
         let _ = signal_process(pid, signal);
     }
 }

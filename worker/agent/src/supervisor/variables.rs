@@ -1,6 +1,8 @@
-//! The command line and the environment of a rank.
+//! Builds the command line and environment of a *rank*, which is one process of a job that runs a
+//! user's command.
 //!
-//! Those of torchrun are defined by `torch/distributed/run.py` and `local_elastic_agent.py`.
+//! In torchrun mode, ranks get the same variables as under torchrun, which defines them in
+//! `torch/distributed/run.py` and `local_elastic_agent.py`.
 
 use std::env;
 use std::process::Command;
@@ -20,7 +22,7 @@ pub(super) struct Rank<'a> {
 }
 
 impl Rank<'_> {
-    /// What messages call the process.
+    /// The name of this process in error messages.
     pub(super) fn name(&self) -> String {
         if self.command.torchrun {
             return format!("rank {}", self.global_rank());
@@ -48,8 +50,11 @@ impl Rank<'_> {
         words
     }
 
+    /// Sets the rank's environment. Later settings override earlier ones, so `job_variables` can
+    /// override the defaults but not the GPUs or the rank variables.
     pub(super) fn set_variables(&self, process: &mut Command, job_variables: &Environment) {
-        // Many scripts would take their rank from the allocation in which the agent runs.
+        // If the agent runs under Slurm, many scripts would read their rank from Slurm's variables
+        // and get the wrong one.
         for (name, _) in env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"SLURM_") {
                 process.env_remove(name);
@@ -79,7 +84,7 @@ impl Rank<'_> {
     /// The variables that the node or the job may override.
     fn defaults(&self) -> Vec<(&'static str, &'static str)> {
         if !self.command.torchrun {
-            // The output is a pipe, for which Python would hold lines back.
+            // Python would otherwise buffer its output, because that goes to a pipe.
             return vec![("PYTHONUNBUFFERED", "1")];
         }
         let mut defaults = vec![("TORCH_NCCL_ASYNC_ERROR_HANDLING", "1")];
@@ -139,7 +144,7 @@ impl Rank<'_> {
                 "TORCHELASTIC_SIGNALS_TO_HANDLE",
                 "SIGTERM,SIGINT,SIGHUP,SIGQUIT".to_owned(),
             ),
-            // So rank 0 hosts the store.
+            // There is no torchrun agent to host the `TCPStore`, so rank 0 must host it.
             ("TORCHELASTIC_USE_AGENT_STORE", "False".to_owned()),
         ]
     }

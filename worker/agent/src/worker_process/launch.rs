@@ -1,5 +1,5 @@
-//! Starts a worker's process: stages its inputs, claims its folders and GPUs, and puts it into its
-//! cgroup and sandbox.
+//! Starts a worker's process: copies the job's inputs to this node (*staging*), claims the worker's
+//! folders and GPUs, and puts the process into its cgroup and sandbox.
 
 mod program;
 mod python;
@@ -72,7 +72,7 @@ pub(super) struct RunningWorker {
     pub(super) sandbox: Option<SandboxProcess>,
     pub(super) cgroup: Option<WorkerCgroup>,
     pub(super) disks: DiskMonitor,
-    /// Present for the worker of a command.
+    /// Set if the job runs a user's command, in which case `child` is that command's supervisor.
     pub(super) supervised: Option<SupervisedCommand>,
     /// Keeps the job's inputs from being evicted while the process runs.
     _inputs: Arc<StagedInputs>,
@@ -89,6 +89,7 @@ struct Resources {
     admission: Admission,
 }
 
+/// Builds the exit report of a worker that never started, with any log lines that explain why.
 pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     let description = format!("could not be started: {error}");
     let mut report = ExitReport::not_started(worker.clone(), description);
@@ -112,7 +113,8 @@ pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> E
     report
 }
 
-/// Dropping the future leaves no process behind.
+/// Acquires the worker's resources and spawns its process. Dropping the future leaves no process
+/// behind.
 pub(super) async fn launch(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
@@ -142,7 +144,8 @@ pub(super) async fn launch(
             outputs: &outputs,
             data: folders.spec.data_locations(),
             gpus: &device_files(context, &resources),
-            // The ranks of a command share one sandbox.
+            // The processes of a multi-GPU command share one sandbox, so they can access each
+            // other's GPUs.
             has_all_gpus: resources.admission.has_all_gpus
                 || (supervised.is_some() && limits.slots > 1),
             limits,
@@ -184,15 +187,16 @@ pub(super) async fn launch(
 
 fn join_cgroup(child: &Child, cgroup: Option<&WorkerCgroup>, worker: &WorkerRef) {
     if let Some(Err(error)) = cgroup.map(|cgroup| cgroup.add(child.pid())) {
-        tracing::warn!(%worker, %error, "ending a worker that can't join its cgroup");
+        tracing::warn!(%worker, %error, "stopping a worker because it cannot be added to its cgroup");
         child.begin_stop(std::time::Duration::ZERO);
     }
 }
 
+/// The job's files that a sandboxed worker may read.
 fn readable_inputs(assignment: &Assignment, resources: &Resources) -> Vec<PathBuf> {
     let mut paths = Vec::from_iter(resources.staged.paths());
     paths.push(resources.folders.spec_file());
-    // An admin's script works in its original folder, wherever that is.
+    // An admin's script runs in its original folder, so that folder must be readable too.
     if !assignment.is_confined {
         paths.extend(resources.staged.working_dir.clone());
     }
@@ -207,7 +211,8 @@ fn device_files(context: &WorkerContext, resources: &Resources) -> Vec<PathBuf> 
     }
 }
 
-/// An admin's job without neighbours may use the whole disk, and waits if that is full.
+/// Creates the monitor that detects a worker filling up a disk. An admin's worker that has the node
+/// to itself is not monitored: it may use the whole disk, and waits if the disk is full.
 async fn monitor_disks(
     context: &WorkerContext,
     assignment: &Assignment,
@@ -221,6 +226,7 @@ async fn monitor_disks(
     run_on_thread(move || DiskMonitor::new(&folders)).await
 }
 
+/// Stages the job's inputs, and acquires the worker's folders, Python and GPUs.
 async fn acquire(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
@@ -242,6 +248,8 @@ async fn acquire(
     let python = JobPython::prepare(context, inputs, assignment, &folders, &staged).await?;
     let is_sandboxed = context.sandboxes_for(assignment).is_some();
     let is_member = is_sandboxed && assignment.is_confined;
+    // A sandbox normally exposes only the worker's own GPUs. A non-admin job that has the whole
+    // node asks for all of them, so that its workers can use direct GPU-to-GPU transfers.
     let wants_all = may_use_whole_node && is_member && context.gpus.count() > 0;
     let admission = context
         .peer_access

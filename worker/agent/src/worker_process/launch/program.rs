@@ -1,5 +1,6 @@
-//! Builds the command line and the environment of a worker: a graph's, a script's, or the
-//! supervisor of a command.
+//! Builds the command line and environment of a worker. The program depends on the job: the worker
+//! binary for a built-in or exported model, Python for a user's training script, or the agent's
+//! supervisor for an arbitrary command.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -22,7 +23,7 @@ use crate::gpus::GpuLease;
 use crate::preflight::{Check, GPU_FLAG};
 use crate::worker_process::{DataPlane, WorkerContext};
 
-/// What would start the worker without a sandbox.
+/// The command that starts the worker. If the worker needs a sandbox, the caller wraps it in one.
 pub(super) struct Program {
     pub(super) command: Command,
     pub(super) supervised: Option<SupervisedCommand>,
@@ -89,7 +90,7 @@ async fn worker_command(
     let mut command = if let Some(folder) = &staged.working_dir
         && let Some(executable) = &python.executable
     {
-        // A script has no preflight check, since importing torch takes seconds.
+        // Scripts skip the preflight check, because importing torch takes seconds.
         let mut command = python_worker_command(executable)?;
         let output = spec.checkpoints.folder.join(assignment.worker.job.as_str());
         command.current_dir(folder).env(OUTPUT_VARIABLE, output);
@@ -154,7 +155,8 @@ impl DataPlane {
         let mut arguments: Vec<OsString> =
             vec!["--advertised-host".into(), advertised.to_string().into()];
         if let Some(relay) = self.relay {
-            // The relay listens on the worker's behalf.
+            // The relay, a proxy for chaos tests, listens on the worker's behalf, so the worker
+            // needs no listen address or ports.
             arguments.extend(["--relay".into(), relay.to_string().into()]);
         } else {
             if listen != advertised {

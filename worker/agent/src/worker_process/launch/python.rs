@@ -1,5 +1,6 @@
-//! Chooses the Python of a script or command: the node's own, a named environment, or one that is
-//! built from the job's packages.
+//! Chooses the Python interpreter for a job that runs a script or a command. It is the node's
+//! default Python, an environment that the node's configuration names, or an environment built from
+//! the job's package list.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,9 +22,10 @@ use crate::worker_process::WorkerContext;
 
 #[derive(Default)]
 pub(super) struct JobPython {
-    /// A script always has one.
+    /// Always set for a script. A command may run without Python.
     pub(super) executable: Option<PathBuf>,
-    /// What a sandbox must contain of the node's Python.
+    /// The version and folders of the node's Python. Set only if a sandbox or a package
+    /// installation needs them.
     pub(super) installation: Option<PythonInstallation>,
     packages: Option<JobEnvironment>,
 }
@@ -41,8 +43,9 @@ impl JobPython {
             return Ok(Self::default());
         }
         let has_packages = spec.packages_file().is_some();
-        // uv can download a Python, and a command may need none. But a command must not silently
-        // get another Python than the one that the job or the node names.
+        // A missing Python is tolerated if the job has packages, since uv can download one, or if
+        // it runs a command, which may need none. But if the job or the node names a specific
+        // Python, a command must not silently run with a different one.
         let is_named =
             spec.packages.is_some() || configured_python(context.python.as_deref()).is_some();
         let is_optional = has_packages || (spec.command.is_some() && !is_named);
@@ -50,7 +53,7 @@ impl JobPython {
         let mut python = match Self::find(context, spec, needs_query).await {
             Ok(python) => python,
             Err(error) if is_optional => {
-                tracing::warn!(%error, "the job starts without the node's Python");
+                tracing::warn!(%error, "cannot use this node's Python; starting the job without it");
                 Self::default()
             }
             Err(error) => return Err(error),
@@ -83,7 +86,7 @@ impl JobPython {
         layers.map(|layer| layer.folder()).collect()
     }
 
-    /// They override those of the spec.
+    /// The environment variables that activate the job's packages. They override the spec's `env`.
     pub(super) fn variables(&self, spec: &JobSpec) -> Environment {
         self.packages
             .as_ref()
@@ -91,6 +94,7 @@ impl JobPython {
             .unwrap_or_default()
     }
 
+    /// Locates the interpreter. With `needs_query`, also runs it to learn its version and folders.
     async fn find(
         context: &WorkerContext,
         spec: &JobSpec,
