@@ -1,5 +1,6 @@
-//! Keeps a job's inputs beside its checkpoints, so that a new machine needs only the bucket. Each
-//! is one object, which keeps listings short.
+//! Stores a job's inputs (its code or network, starting weights and the index of streamed data)
+//! next to its checkpoints, so that a new machine needs only the bucket to resume the job. Each
+//! input is bundled into a single object, which keeps listings short.
 
 use std::path::Path;
 use std::{io, thread};
@@ -22,6 +23,7 @@ pub(crate) struct StoredInput {
     pub(crate) file: RemoteFile,
 }
 
+/// Parses an object name of the form `input-KIND-DIGEST`.
 pub(crate) fn parse_input_name(name: &str) -> Option<(InputKind, Digest)> {
     let (kind_name, id) = name.strip_prefix(PREFIX)?.split_once('-')?;
     let mut kinds = InputKind::ALL.into_iter();
@@ -29,8 +31,8 @@ pub(crate) fn parse_input_name(name: &str) -> Option<(InputKind, Digest)> {
     Some((kind, id.parse().ok()?))
 }
 
-/// Whether a bucket keeps this input of `spec`. Of the data it keeps only the list of streamed
-/// ones, which has their indexes and labels but no images.
+/// Whether the job's bucket stores its input of this kind. The data input is stored only if the
+/// data is streamed, because it then consists of indexes and labels but no images.
 #[must_use]
 pub fn keeps_input(spec: &JobSpec, kind: InputKind) -> bool {
     spec.checkpoints.bucket.is_some()
@@ -38,7 +40,7 @@ pub fn keeps_input(spec: &JobSpec, kind: InputKind) -> bool {
         && (kind != InputKind::Data || spec.streaming().is_some())
 }
 
-/// Whether a bucket keeps the file list of the data of `spec`.
+/// Whether the job's bucket stores the list of its data files. It does if any data is remote.
 #[must_use]
 pub fn keeps_data_list(spec: &JobSpec) -> bool {
     spec.checkpoints.bucket.is_some() && spec.data_locations().iter().any(|path| is_remote(path))
@@ -53,7 +55,7 @@ impl JobFolder {
         has_data_list && other.pins().keys().all(|kind| own.contains_key(kind))
     }
 
-    /// The inputs that the folder has.
+    /// The id of each input that the folder has, by kind.
     #[must_use]
     pub fn pins(&self) -> Pins {
         Pins::from_iter(self.inputs.iter().map(|input| (input.kind, input.id)))
@@ -61,7 +63,8 @@ impl JobFolder {
 }
 
 impl CheckpointBucket {
-    /// Uploads an input to `folder`, unless that has it or `store` lacks it.
+    /// Uploads an input to `folder`. Does nothing if it is already there, or if the local `store`
+    /// has no complete copy of it.
     pub fn upload_input(
         &self,
         folder: &JobFolder,
@@ -116,8 +119,8 @@ impl CheckpointBucket {
         FileList::parse(bytes).map(Some).with_context(damaged)
     }
 
-    /// Stores the input of `claim` from any of `folders`. Returns false if none has it. `noun` is
-    /// what `progress` calls it.
+    /// Downloads the input that `claim` refers to into the local store, from whichever of `folders`
+    /// has it. Returns false if none has it. `noun` names the input in progress messages.
     pub fn download_input(
         &self,
         folders: &[JobFolder],
@@ -138,6 +141,7 @@ impl CheckpointBucket {
         result
     }
 
+    /// Downloads a bundle on one thread while unpacking it on this one.
     fn import(&self, file: &RemoteFile, claim: &Claim, progress: &Progress) -> anyhow::Result<()> {
         let (mut reader, mut writer) = io::pipe()?;
         let address = self.address_of(&file.name);
@@ -145,7 +149,8 @@ impl CheckpointBucket {
             let download =
                 scope.spawn(move || self.reader.download(file, MAX_CONNECTIONS, &mut writer));
             let imported = claim.import_bundle(Path::new(&address), &mut reader, progress);
-            // This ends a download that is no longer read.
+            // Close the pipe, so that the download stops if the import failed early. The download
+            // then fails with `StoreError::Sink`, and the import's error is the one to report.
             drop(reader);
             match download.join() {
                 Ok(Ok(()) | Err(StoreError::Sink { .. })) => Ok(imported?),

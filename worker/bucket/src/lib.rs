@@ -1,4 +1,8 @@
-//! Checkpoints in S3 and Google Cloud Storage, for agents and the CLI. All calls block.
+//! Stores checkpoints in S3 and Google Cloud Storage, for agents and the CLI. All calls block.
+//!
+//! Each job has one folder, named by its id and its *owner token*, which distinguishes jobs with
+//! the same id. A checkpoint consists of data files (*slices*) and a manifest. The *record* holds
+//! the job's spec and history, from which a new job can continue the training.
 //!
 //! ```text
 //! JOB.TOKEN/step-00001170-e2-g3-DIGEST/   slices, then manifest.json; `-final` marks the model
@@ -12,7 +16,7 @@
 //!
 //! **Invariant:** a job writes and deletes only in the folder with its owner token, and replaces no
 //! object. A manifest is written only after the bucket has listed each slice with its size. A
-//! checkpoint is deleted only after a later one and a record of that are complete.
+//! checkpoint is deleted only after a later checkpoint, and a record that lists it, are complete.
 
 mod inputs;
 mod listing;
@@ -37,7 +41,8 @@ pub use inputs::{keeps_data_list, keeps_input};
 use listing::{BEGAN_PREFIX, CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
 
-/// The generations of checkpoints, by step.
+/// A set of checkpoints. Maps each one's step to the generation (the numbered set of workers) that
+/// wrote it.
 pub type Steps = BTreeMap<u64, u64>;
 
 /// The folder that `checkpoints.bucket` names.
@@ -55,7 +60,7 @@ impl CheckpointBucket {
         Ok(Self { reader, writer })
     }
 
-    /// Fails if the spec has no bucket.
+    /// Opens the job's bucket. Fails if the spec has none.
     pub fn for_spec(spec: &JobSpec) -> anyhow::Result<Self> {
         let address = spec.checkpoints.bucket.as_ref();
         Self::open(
@@ -72,7 +77,7 @@ impl CheckpointBucket {
     /// Checks that objects can be listed, created, read and deleted. Returns a warning for the user
     /// if deleted checkpoints will still be billed.
     pub fn probe(&self) -> anyhow::Result<Option<String>> {
-        // Stores reject concurrent writes to one name.
+        // Use a random name, because stores reject concurrent writes to the same name.
         let name = format!(".convoy-probe-{:x}", RandomState::new().hash_one(0));
         self.list(&name)?;
         let written = self.write_and_read_back(&name);
@@ -145,8 +150,9 @@ impl CheckpointBucket {
             .try_for_each(|file| self.writer.delete(&file.name).map(drop))
     }
 
-    /// Writes the job's record, which lists the checkpoints `kept`, and then deletes older records
-    /// and checkpoints. Returns the part of `kept` that is complete.
+    /// Writes the job's record, which lists the checkpoints in `kept`, and then deletes older
+    /// records and checkpoints. Checkpoints at every `keep_every` epochs (*milestones*) are not
+    /// deleted. Returns those of `kept` that are completely uploaded.
     pub fn commit(
         &self,
         folder: &str,
@@ -165,8 +171,10 @@ impl CheckpointBucket {
                 "cannot update {folder}: a newer coordinator leader or a recovered cluster has taken over this folder"
             );
         }
-        // A record that lacks the bucket's newest checkpoint hides it. That is right only if the
-        // job's own newest one is there, as after a rollback.
+        // A job resumes only from checkpoints that its record lists. So write the record only if
+        // the newest uploaded checkpoint in `kept` is also the newest in the bucket, or is the
+        // job's own newest. The latter covers a rollback, after which later checkpoints should be
+        // ignored.
         let newest = listed.complete().rfind(is_kept).filter(|newest| {
             kept.keys().next_back() == Some(&newest.step)
                 || listed.complete().next_back() == Some(*newest)
@@ -177,6 +185,8 @@ impl CheckpointBucket {
         self.put(&name, record)?;
         self.delete(&listed.all_records())?;
         // Coordinators track a limited number of checkpoints, so `kept` may lack old milestones.
+        // Find them in the listing instead: the first checkpoint of each matching epoch, except
+        // epoch 0.
         let mut epochs = BTreeSet::from([0]);
         let milestones = BTreeSet::from_iter(listed.complete().filter(|name| {
             keep_every.is_some_and(|every| name.epoch.is_multiple_of(every))
@@ -192,7 +202,8 @@ impl CheckpointBucket {
         Ok(uploaded)
     }
 
-    /// Keeps the job of `folder`, which may still run, from deleting checkpoints up to `step`.
+    /// Records that another job continues from `folder`. This stops the folder's own job, which may
+    /// still be running, from deleting checkpoints up to `step`.
     pub fn mark_continued(&self, folder: &str, step: StepIndex) -> anyhow::Result<()> {
         self.put(&format!("{folder}/{CONTINUED_PREFIX}{step}"), &[])
     }
@@ -222,7 +233,8 @@ impl CheckpointBucket {
         Ok(Some(bytes))
     }
 
-    /// Like [`Self::remove`], but skips a job if its successor may need its checkpoints.
+    /// Like [`Self::remove`], but deletes nothing if another job continues from this folder and may
+    /// still need its checkpoints.
     pub fn clean(
         &self,
         folder: &str,
@@ -276,7 +288,7 @@ impl CheckpointBucket {
             folder: self.address_of(&listed.name),
             bytes: files.iter().filter_map(|file| file.bytes).sum(),
             is_kept: kind == FileKind::Model,
-            // All nodes see the same folder.
+            // All nodes see the same bucket folder, so they all report the same id for it.
             folder_id: 1,
             ..FileGroup::default()
         });

@@ -1,4 +1,5 @@
-//! The names of objects, and what a listing says about each job. Other names are ignored.
+//! Parses a bucket listing into the checkpoints, records and inputs of each job. The crate's
+//! documentation describes the object names; objects with other names are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,15 +24,17 @@ pub struct JobFolder {
     pub name: String,
     pub(crate) checkpoints: BTreeMap<CheckpointName, Vec<RemoteFile>>,
     pub(crate) records: Vec<RemoteFile>,
-    /// Written before the first manifest, in case the job ends before its first record.
+    /// A record written before the first manifest, in case the job ends before it has written a
+    /// regular record.
     pub(crate) provisional_record: Option<RemoteFile>,
+    /// The empty `continued-*` and `began-*` objects, whose names carry their information.
     pub(crate) marks: Vec<RemoteFile>,
     /// The highest step from which another job continues this one.
     pub continued: Option<u64>,
     /// See [`crate::CheckpointBucket::mark_began`]. Older releases did not write it.
     pub began_unix_ms: Option<u64>,
     pub(crate) inputs: Vec<StoredInput>,
-    /// The file list of data that are at addresses.
+    /// The list of the job's data files, if the data is remote.
     pub(crate) data_list: Option<RemoteFile>,
 }
 
@@ -45,6 +48,7 @@ pub(crate) struct CheckpointName {
     pub(crate) is_final: bool,
 }
 
+/// The name of a job's folder. The token distinguishes jobs that have the same id.
 #[must_use]
 pub fn folder_name(job: &JobId, token: OwnerToken) -> String {
     format!("{job}.{token}")
@@ -56,7 +60,7 @@ pub fn slices_digest<'a>(digests: impl Iterator<Item = &'a [u8]>) -> u64 {
 }
 
 impl JobFolder {
-    /// The job's number, if the job has this name.
+    /// The number in the job's id (`NAME-NUMBER`), or `None` if its name is not `job_name`.
     #[must_use]
     pub fn number(&self, job_name: &str) -> Option<u64> {
         let (job, _) = self.name.rsplit_once('.')?;
@@ -87,6 +91,8 @@ impl JobFolder {
         checkpoints.filter_map(|(name, files)| is_complete(files).then_some(name))
     }
 
+    /// The newest regular record, or else the provisional one. The provisional record counts only
+    /// once a checkpoint is complete.
     pub(crate) fn newest_record(&self) -> Option<&RemoteFile> {
         let provisional = self.provisional_record.as_ref();
         let provisional = provisional.filter(|_| self.last_step().is_some());
@@ -99,7 +105,8 @@ impl JobFolder {
     }
 }
 
-/// Whether the files of a checkpoint are its manifest and as many slices as their names say.
+/// Whether a checkpoint has its manifest and all its slices. The name of each slice includes the
+/// total number of slices.
 fn is_complete(files: &[RemoteFile]) -> bool {
     let [manifest, slices @ ..] = files else {
         return false;
@@ -111,6 +118,7 @@ fn is_complete(files: &[RemoteFile]) -> bool {
         && world.is_some_and(|world| slices.len() >= world as usize)
 }
 
+/// Groups a listing, which must be sorted by name, by job folder.
 pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
     let mut folders = BTreeMap::<String, JobFolder>::new();
     for file in files {
@@ -145,6 +153,8 @@ pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
 }
 
 impl CheckpointName {
+    /// Parses `step-STEP-eEPOCH-gGENERATION-DIGEST`, with an optional `-final`. Accepts only the
+    /// exact text that `Display` writes.
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-').skip(1);
         let name = Self {

@@ -1,7 +1,8 @@
 //! Deletes a checkpoint: its manifest, its slices (one tensor file per rank) and its folder.
 //!
-//! **Invariant:** only the manifest, the slices that it lists and their empty folder are removed,
-//! even if they have been replaced by symlinks or folders; see [`CheckpointFolder`].
+//! **Invariant:** only the manifest, the slices that it lists and their empty folder are removed.
+//! Replacing any of them with a symlink or a folder can't cause other files to be deleted; see
+//! [`CheckpointFolder`].
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -49,8 +50,9 @@ pub fn delete(root: &Path, manifest: &Manifest) -> Result<DeleteOutcome, Checkpo
     remove_folder_if_empty(root, &opened)
 }
 
-/// Deletes a checkpoint that has no manifest here, by file name: all slices of this generation and
-/// attempt (one try to form a group of workers). Then removes the folder if it is empty.
+/// Deletes a checkpoint that has no manifest here. Its slices are found by their file names, which
+/// include the *generation* (the set of workers that wrote them) and the *attempt* (the try that
+/// formed that set). Then removes the folder if it is empty.
 ///
 /// # Errors
 /// As [`delete`].

@@ -18,8 +18,9 @@ pub const NETWORK_KEY: &str = "convoy_network";
 /// The metadata key of the Python script that trained a model. Such a file has no description.
 pub const SCRIPT_KEY: &str = "convoy_script";
 
-/// A description with a version number. Only used if [`TrainedModel::has_newer_keys`]: older
-/// releases can't parse this wrapper, so they reject the file instead of ignoring the new keys.
+/// A description wrapped with a version number. The wrapper is used only if the model has settings
+/// that older releases don't know ([`TrainedModel::has_newer_keys`]). Those releases can't parse
+/// it, so they reject the file instead of silently ignoring the settings.
 #[derive(Serialize, Deserialize)]
 struct Versioned<M> {
     version: u32,

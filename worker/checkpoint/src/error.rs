@@ -64,14 +64,14 @@ pub enum CheckpointError {
         supported: u32,
     },
     /// A slice listed in the manifest is missing.
-    #[error("slice {} is missing; the manifest says it has {bytes} bytes", path.display())]
+    #[error("checkpoint slice {} is missing; the manifest says it has {bytes} bytes", path.display())]
     SliceMissing {
         path: PathBuf,
         /// The size recorded in the manifest.
         bytes: u64,
     },
     /// A slice's path is not a regular file.
-    #[error("slice {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
+    #[error("checkpoint slice {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
     SliceNotAFile {
         path: PathBuf,
         file_type: &'static str,
@@ -79,14 +79,14 @@ pub enum CheckpointError {
         bytes: u64,
     },
     /// The slice is intact, but its metadata identifies a different slice than the manifest does.
-    #[error("slice {} belongs to {found}; the manifest says it belongs to {expected}", path.display())]
+    #[error("checkpoint slice {} belongs to {found}; the manifest says it belongs to {expected}", path.display())]
     SliceIdentity {
         path: PathBuf,
         found: String,
         expected: String,
     },
     /// A slice's size differs from the manifest.
-    #[error("slice {} has {found} bytes; the manifest says {expected}", path.display())]
+    #[error("checkpoint slice {} has {found} bytes; the manifest says {expected}", path.display())]
     SliceSize {
         path: PathBuf,
         found: u64,
@@ -100,7 +100,7 @@ pub enum CheckpointError {
         expected: Digest,
     },
     /// A slice is not a valid safetensors file.
-    #[error("slice {} is not readable as safetensors: {reason}", path.display())]
+    #[error("checkpoint slice {} is not readable as safetensors: {reason}", path.display())]
     SliceFormat { path: PathBuf, reason: String },
     /// A weights file is truncated or not valid safetensors.
     #[error("{} is not readable as safetensors: {reason}", path.display())]

@@ -33,7 +33,7 @@ impl CheckpointFolder {
         let (Some(job_path), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(None);
         };
-        // A worker in a sandbox may not list the root.
+        // Open the root with `O_PATH`, because a sandboxed worker has no permission to list it.
         let Some(opened_root) = open_folder(CWD, root, OFlags::PATH, root)? else {
             return Ok(None);
         };

@@ -1,4 +1,4 @@
-//! Checkpoint slices, manifests, verification and export; no libtorch.
+//! Writes, reads, verifies and exports checkpoints. This crate does not depend on libtorch.
 //!
 //! A checkpoint is a folder such as `ROOT/JOB/step-00001170`. It has one safetensors file per rank,
 //! called a *slice*, and a `manifest.json` that lists each slice's length and BLAKE3. Each tensor
@@ -6,10 +6,11 @@
 //! `optimizer.<kind>.<name>` or `state.<kind>`. If the job averages its weights, `model.<name>` is
 //! the average, used for evaluation, and training resumes from `trained.<name>`.
 //!
-//! **Invariant:** no file of a checkpoint is ever replaced. Slice names include the generation,
-//! attempt and rank, and slices are created only if absent, so a worker that is unaware of its
-//! eviction can't overwrite another's files. A folder is a checkpoint only once it has a manifest,
-//! which is written after the coordinator has committed it.
+//! **Invariant:** no file of a checkpoint is ever replaced. A slice's name includes the writer's
+//! rank, its *generation* (a fixed set of workers) and the *attempt* that formed that set. Slices
+//! are created only if absent, so a worker that has not yet noticed its removal from the job can't
+//! overwrite another's files. A folder is a checkpoint only once it has a manifest, which is
+//! written after the coordinator has committed the checkpoint.
 
 mod container;
 mod deletion;

@@ -21,7 +21,8 @@ pub const FORMAT_VERSION: u32 = 1;
 /// Far above any real manifest: one of 4096 slices is under 1 MiB.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
-/// AdamW state and a weight average make a checkpoint four times the size of the model.
+/// The size limit of a checkpoint. With AdamW state and averaged weights, a checkpoint is four
+/// times the size of the model.
 const MAX_CHECKPOINT_BYTES: u64 = 4 * convoy_common::limits::MAX_MODEL_BYTES;
 
 /// Describes a committed checkpoint. Written next to the slices after the coordinator's commit.

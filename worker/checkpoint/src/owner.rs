@@ -102,7 +102,8 @@ impl FolderClaim<'_> {
         Ok(root)
     }
 
-    /// Cannot collide with a job's folder, since job ids end with a hyphen and a number.
+    /// The root to use if another job owns the default folder. Its name can't collide with a job's
+    /// folder, since job ids end with a hyphen and a number.
     fn fallback_root(&self) -> PathBuf {
         self.root.join(fallback_root_name(self.token))
     }
@@ -150,6 +151,7 @@ impl FolderClaim<'_> {
         })
     }
 
+    /// Whether the job may take over a folder that has files but no owner file.
     fn may_adopt(&self) -> bool {
         match self.adoption {
             Adoption::Never => false,
@@ -214,7 +216,8 @@ fn parse_token(text: &str) -> Option<OwnerToken> {
     (token.to_string() == text).then_some(token)
 }
 
-/// Ignores hidden files: on some file systems the owner file has a hidden name while being written.
+/// Whether `folder` contains anything. Hidden files are ignored, because on some file systems the
+/// owner file has a hidden name while it is being written.
 fn has_files(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         if !entry?.file_name().as_encoded_bytes().starts_with(b".") {

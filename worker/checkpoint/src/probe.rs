@@ -23,7 +23,7 @@ const MAX_PROBE_BYTES: u64 = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     pub job: JobId,
-    /// The attempt that forms the group.
+    /// Identifies this try to form the group of workers. Each try has its own probe file.
     pub attempt: Attempt,
     /// Random, chosen by rank 0. Distinguishes this probe from a file of the same name in another
     /// folder or from another run.
@@ -190,6 +190,7 @@ fn probe_path(root: &Path, job: &JobId, attempt: Attempt) -> PathBuf {
     root.join(job.as_str()).join(format!("probe-a{attempt}"))
 }
 
+/// Opens a file for reading, and fails if it is a symlink.
 pub fn open_nofollow(path: &Path) -> io::Result<File> {
     // `NONBLOCK` keeps a FIFO from blocking the open.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;

@@ -1,4 +1,4 @@
-//! A buffer for a copy of a model that spills to disk if it is large.
+//! A byte buffer for holding a copy of a model or checkpoint. A large one is backed by disk.
 //!
 //! A large buffer is a memory-mapped unnamed file, so the kernel can page it out under memory
 //! pressure. No other process can open the file, and it disappears when this one exits.
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use mmap_io::{MemoryMappedFile, MmapMode};
 use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags};
 
-/// Up to this size, an in-memory copy is cheap and faster.
+/// Buffers up to this size are kept in memory, which is faster than a file.
 const MAX_IN_MEMORY_BYTES: u64 = 1 << 30;
-/// Disk-backed, unlike `/tmp`.
+/// Where to put the file if `TMPDIR` is not set. Unlike `/tmp`, this folder is normally on a disk.
 const DEFAULT_FOLDER: &str = "/var/tmp";
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
@@ -47,7 +47,8 @@ impl Spool {
                     ?folder,
                     bytes = len,
                     %error,
-                    "keeping a copy of the state in memory: set TMPDIR to a folder on a disk"
+                    "cannot use a temporary file, so keeping a copy of the state in memory: set \
+                     TMPDIR to a folder on a disk"
                 ),
             }
         }

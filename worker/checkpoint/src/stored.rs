@@ -18,10 +18,11 @@ use crate::tensor::TensorView;
 use crate::verified::{check_slices, read_slices};
 use crate::weights::weights_sha256;
 
-/// In the metadata of slices that go to a bucket, where a job of another number may inherit them.
+/// A metadata key that marks slices destined for a bucket. A later job with the same name but a
+/// different number may inherit such slices, so its id need not match theirs exactly.
 pub const INHERITABLE_KEY: &str = "inheritable";
 
-/// A verified private copy of a checkpoint.
+/// A checkpoint that has been copied into this process's own buffers and verified.
 pub struct StoredCheckpoint {
     folder: PathBuf,
     /// In rank order.
@@ -187,11 +188,13 @@ fn expected_identity(manifest: &Manifest, rank: Rank) -> SliceIdentity {
     }
 }
 
+/// Checks that a slice's metadata (`found`) matches the identity that the manifest implies.
 fn check_identity(
     path: &Path,
     found: &BTreeMap<String, String>,
     expected: &SliceIdentity,
 ) -> Result<(), CheckpointError> {
+    // A job id is `NAME-NUMBER`. For an inheritable slice, only the name has to match.
     let name = |job: &str| job.rsplit_once('-').map(|(name, _)| name.to_owned());
     let mut found = found.clone();
     if found.contains_key(INHERITABLE_KEY)

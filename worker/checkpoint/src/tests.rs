@@ -276,7 +276,7 @@ fn missing_and_truncated_slices_are_reported_with_their_lengths() {
     assert_eq!(
         verify(&folder, &manifest).unwrap_err().to_string(),
         format!(
-            "slice {} has 100 bytes; the manifest says {}",
+            "checkpoint slice {} has 100 bytes; the manifest says {}",
             path.display(),
             slice.bytes
         )
@@ -285,7 +285,7 @@ fn missing_and_truncated_slices_are_reported_with_their_lengths() {
     assert_eq!(
         verify(&folder, &manifest).unwrap_err().to_string(),
         format!(
-            "slice {} is missing; the manifest says it has {} bytes",
+            "checkpoint slice {} is missing; the manifest says it has {} bytes",
             path.display(),
             slice.bytes
         )

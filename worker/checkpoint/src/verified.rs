@@ -156,8 +156,8 @@ fn read_verified(
     }
 }
 
-/// Verifies a slice while it is read: a damaged one fails in place of its last bytes. The errors of
-/// [`Read::read`] contain a [`CheckpointError`].
+/// A reader that verifies a slice while it is read. If the slice is damaged, the read that would
+/// return its last bytes fails instead. The errors of [`Read::read`] wrap a [`CheckpointError`].
 pub struct SliceReader<'a> {
     slice: &'a SliceRecord,
     path: PathBuf,

@@ -19,8 +19,8 @@ use crate::description;
 use crate::error::CheckpointError;
 use crate::tensor::{Dtype, TensorView};
 
-/// A header takes about 100 bytes per tensor, and as much per operation of a user-defined network.
-/// The deepest networks have 6,000 operations.
+/// The size limit of a header. A header takes about 100 bytes per tensor, and about the same per
+/// operation of an embedded user-defined network. The deepest networks have 6,000 operations.
 const MAX_HEADER_BYTES: u64 = 16 << 20;
 
 /// `torch.save` writes a zip archive or, before PyTorch 1.6, starts with a pickled magic number.

@@ -57,7 +57,7 @@ pub fn clean(plan: &CleanupPlan, dry_run: bool) -> JobFiles {
 struct Cleaner<'a> {
     plan: &'a CleanupPlan,
     dry_run: bool,
-    /// Set once a checkpoint or a loss file has been kept.
+    /// Set once a checkpoint or a file of per-sample losses has been kept.
     keeps_model: bool,
     /// The canonical path of the job's checkpoint folder, if that is marked as its own.
     output_folder: Option<PathBuf>,
@@ -146,7 +146,8 @@ impl<'a> Cleaner<'a> {
         })
     }
 
-    /// Whether the logs, TensorBoard files and records in this folder belong to the job.
+    /// Whether the logs, TensorBoard files and records (such as the spec) in this folder belong to
+    /// the job.
     fn owns_logs(&mut self, job: &JobFolder) -> Result<bool, FileError> {
         if job.has_owner {
             return Ok(true);
@@ -243,6 +244,9 @@ impl<'a> Cleaner<'a> {
         }
     }
 
+    /// Tells the user that `folder` was kept because it contains `name`, which Convoy did not
+    /// create. If a dry run is going to list that entry among the outputs to delete, no note is
+    /// needed.
     fn note_unknown_entry(&mut self, folder: &Folder, name: &str) {
         let mut reason = format!("Convoy did not write {name:?}");
         let path = folder.path.canonicalize().ok();

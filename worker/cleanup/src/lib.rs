@@ -1,8 +1,10 @@
-//! Deletes the files of a job that has ended, and reads those that its script wrote. Used by agents
-//! and the CLI.
+//! Deletes the files of a job that has ended, and reads the output files that the user's script
+//! wrote. Used by agents and the CLI.
 //!
-//! A [`CleanupPlan`] is built from the replicated state, or from a [`WorkFolder`] if no coordinator
-//! knows the job. [`clean`] executes it, and can be rerun after an interruption.
+//! A [`CleanupPlan`] is built from the coordinators' cluster state, or from the job's
+//! [`WorkFolder`] if no coordinator knows the job. [`clean`] executes the plan, and can be rerun
+//! after an interruption. Job ids can repeat, so a job marks its folders with an *owner file* that
+//! holds a unique token.
 //!
 //! **Invariants.** Files are deleted only in folders that belong to the job. Unless the plan asks
 //! for the script's files, only those with [`names`] that Convoy creates are deleted, and nothing

@@ -1,4 +1,6 @@
-//! Names of the files that Convoy creates in a job's folders. All others are a script's.
+//! The names of the files that Convoy creates in a job's folders. A file with any other name is
+//! assumed to come from the user's script. A job has a *work folder* for its spec and logs, and a
+//! *checkpoint folder*; the two may be the same.
 
 use std::path::Path;
 
@@ -33,6 +35,7 @@ pub(crate) fn is_event_file(name: &str) -> bool {
     name.starts_with("events.out.tfevents.") && name.contains(".worker-")
 }
 
+/// Matches the files that describe the job itself, as opposed to its logs and results.
 pub(crate) fn is_record(name: &str) -> bool {
     [SPEC_FILE, FINISHED_FILE, STATE_FILE, SPEC_FOLDER_FILE].contains(&name)
 }
@@ -77,8 +80,10 @@ pub(crate) fn is_known(name: &str) -> bool {
         || patterns.iter().any(|matches| matches(name))
 }
 
-/// Whether a drain copies the file at `path` in a job's checkpoint folder: it is a loss file, or a
-/// script wrote it. Logs and records are Convoy's only if that is also the job's work folder.
+/// Whether the file at `path` in a job's checkpoint folder is copied to another node when this node
+/// is drained. That holds for files of per-sample losses and for anything that the script wrote.
+/// Files named like logs or records count as Convoy's own only if the checkpoint folder is also the
+/// job's work folder (`is_work_folder`).
 #[must_use]
 pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
     let path = path.to_string_lossy();
@@ -101,13 +106,15 @@ pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
     !is_convoys
 }
 
-/// Whether the entry at `path` in a job's checkpoint folder is the script's, or may hold its files.
+/// Whether the entry at `path` in a job's checkpoint folder was written by the script, or is a
+/// folder that may contain such files.
 pub(crate) fn is_output(path: &Path, is_work_folder: bool) -> bool {
     let is_losses = path.to_str().is_some_and(is_loss_file);
     is_copied_by_drains(path, is_work_folder) && !may_have_secrets(path) && !is_losses
 }
 
-/// Holds in any checkpoint folder, since that may be the work folder of another node.
+/// Whether `path` may be the job's spec or coordinator state, which can contain secrets. This is
+/// checked in every checkpoint folder, because another node may use it as its work folder.
 pub(crate) fn may_have_secrets(path: &Path) -> bool {
     path.to_str().is_some_and(is_record) || path.starts_with(COORDINATOR_FOLDER)
 }

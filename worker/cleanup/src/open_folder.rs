@@ -1,4 +1,5 @@
-//! Lists, opens and creates files below a folder that a script may write to.
+//! Safely lists, opens and creates files inside a folder whose content is untrusted, because a
+//! user's script may write to it.
 //!
 //! **Invariant:** no link is followed and no path leaves the folder. Only regular files are read.
 
@@ -10,7 +11,8 @@ use std::path::{Component, Path, PathBuf};
 use convoy_common::output_files::MAX_PATH_BYTES;
 use rustix::fs::{Mode, OFlags};
 
-/// A walk holds the entries of its current folders in memory, and so does a drain its whole list.
+/// Limits the number of entries held in memory. A walk holds those of the folders that it is in,
+/// and draining a node holds the whole list of files to copy.
 pub const MAX_ENTRIES: usize = 100_000;
 
 /// An open folder. The handle stays valid even if its path is replaced by a symlink.
@@ -97,7 +99,7 @@ pub struct Walk<'a, F> {
     is_wanted: F,
     /// The folder that was visited last, if its entries are not in `pending` yet.
     unread: Option<PathBuf>,
-    /// The next entry is at the end.
+    /// A stack of the entries still to visit; the next one is at the end.
     pending: Vec<PathBuf>,
 }
 
@@ -164,6 +166,7 @@ pub fn too_many_entries() -> io::Error {
     ))
 }
 
+/// Turns a "not found" error into `None`, and adds `path` to any other error.
 fn unless_gone<T>(result: io::Result<T>, path: &Path) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,4 +1,5 @@
-//! Lists and reads a job's output files, on a node or in the folder of a run that has ended.
+//! Lists and reads the output files that a user's script wrote into the job's checkpoint folder, so
+//! that clients can download them. Used by agents, and by the CLI for a run that has ended.
 //!
 //! **Invariant:** only files for which [`is_output`] holds are listed or read. The same folder may
 //! hold the job's spec and the state of its coordinator, which have secrets.
@@ -26,19 +27,19 @@ use convoy_proto::v1;
 use crate::names::{is_output, is_temporary, may_have_secrets};
 use crate::open_folder::{MAX_ENTRIES, OpenFolder, too_many_entries};
 
-/// More than an encoded `OutputFile` needs besides its path.
+/// An upper bound on the size of an encoded `OutputFile` without its path.
 const FILE_OVERHEAD_BYTES: usize = 48;
 
 /// The checkpoint folder of a job.
 pub struct OutputFolder {
     pub folder: OpenFolder,
-    /// Whether the job's logs and records are in the same folder.
+    /// Whether this folder also holds the job's logs and spec.
     pub is_work_folder: bool,
 }
 
 impl OutputFolder {
-    /// `None` if no folder below `root` is marked with the job's token. `work_roots` are the roots
-    /// of work folders and logs.
+    /// Opens the job's folder below `root`. Returns `None` if no folder there is marked with the
+    /// job's owner token. `work_roots` are the parents of the node's work folders and log folders.
     pub fn find(
         root: &Path,
         job: &JobId,
@@ -57,7 +58,7 @@ impl OutputFolder {
         Self::open(&claimed, job, work_roots).map(Some)
     }
 
-    /// `claimed` is the parent of the job's folder.
+    /// Opens the folder of `job` inside `claimed`.
     pub(crate) fn open(claimed: &Path, job: &JobId, work_roots: &[&Path]) -> io::Result<Self> {
         let configured = configured_root(claimed).canonicalize()?;
         let is_same = |root: &&Path| root.canonicalize().is_ok_and(|root| root == configured);
@@ -67,7 +68,8 @@ impl OutputFolder {
         })
     }
 
-    /// Responds to a client. A job without a `folder` has no files.
+    /// Answers a client's request: an empty path asks for a page of the file list, and any other
+    /// path for a part of that file. A job without a `folder` has no files.
     pub fn respond(folder: Option<&Self>, part: &v1::OutputsPart) -> io::Result<v1::OutputsReply> {
         let path = Path::new(OsStr::from_bytes(&part.path));
         match folder {
@@ -122,15 +124,17 @@ impl OutputFolder {
         let mut part = (&file).take(MAX_OUTPUT_PART_BYTES as u64);
         part.read_to_end(&mut bytes)?;
         Ok(v1::OutputsReply {
-            // Described after the read, so that a write during it shows in the version.
+            // Read the metadata after the content, so that a concurrent write changes the version
+            // that the client sees.
             files: vec![describe(path, &file.metadata()?)],
             has_more: false,
             bytes,
         })
     }
 
-    /// A temporary file is incomplete, and is about to get another name. A drain's copy of a file
-    /// with secrets is deleted like an output file, but never read.
+    /// Whether clients may list and read `path`. Temporary files are excluded, because they are
+    /// incomplete and about to be renamed. Files with secrets are excluded too, including copies
+    /// rescued from a drained node, although cleanup deletes those copies like other outputs.
     fn is_readable(&self, path: &Path) -> bool {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (_, original) = split_drained(path);
@@ -138,14 +142,15 @@ impl OutputFolder {
     }
 }
 
-/// Whether the file is part of a command's code, and the command has not written to it.
+/// Whether the file is an unmodified part of the code that was copied here for a command to run.
+/// Such files are recognised by a special modification time.
 #[must_use]
 pub fn is_unchanged_code(path: &Path, metadata: &Metadata) -> bool {
     let name = path.strip_prefix(WORKING_FOLDER);
     name.is_ok_and(|name| u64::try_from(metadata.mtime()) == Ok(unchanged_code_unix_s(name)))
 }
 
-/// Whether `path` is an image of these steps, or a folder that may hold one.
+/// Whether `path` is an image logged at one of `steps`, or a folder that may contain one.
 fn leads_to_image(path: &Path, steps: v1::StepRange) -> bool {
     let (node, original) = split_drained(path);
     if node.is_none() && path.starts_with(DRAINED_NODES_FOLDER) {
@@ -161,7 +166,9 @@ fn leads_to_image(path: &Path, steps: v1::StepRange) -> bool {
 }
 
 fn describe(path: &Path, metadata: &Metadata) -> v1::OutputFile {
-    // The device number is left out, since it differs between the hosts that mount a folder.
+    // The version changes whenever the file is modified or replaced. It combines the inode number
+    // and the change time, and omits the device number, which differs between hosts that mount the
+    // same folder.
     let changed_s = metadata.ctime().cast_unsigned();
     let changed = changed_s.rotate_left(30) ^ metadata.ctime_nsec().cast_unsigned();
     v1::OutputFile {

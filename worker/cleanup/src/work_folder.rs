@@ -1,5 +1,5 @@
-//! Builds a cleanup plan from a job's work folder, for jobs that no coordinator knows: those
-//! dropped from the cluster state, and those of `convoy run`.
+//! Builds a cleanup plan from a job's work folder, which holds its spec and logs. This is used for
+//! jobs that no coordinator knows: those dropped from the cluster state, and those of `convoy run`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -176,7 +176,8 @@ impl WorkFolder {
             .or_else(|| self.relocated_by_original(root))
     }
 
-    /// Unless the spec has set it, `tensorboard_dir` is the original `work_dir`.
+    /// Infers the move from `tensorboard_dir`, which is the original `work_dir` unless the user set
+    /// it explicitly.
     fn relocated_by_default_folder(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
         if tensorboard_dir.file_name() != self.work_dir.file_name() {
             return None;
@@ -185,12 +186,14 @@ impl WorkFolder {
         Some(self.work_dir.parent()?.join(relative))
     }
 
-    /// Looks above `root` for a project that has this job's work folder at the same relative path.
+    /// Infers the move by finding the original project: an ancestor of `root` that has this job's
+    /// work folder, with the same owner token, at the same relative path as the current project.
     fn relocated_by_original(&self, root: &Path) -> Option<PathBuf> {
         let token = owner_of(&self.path).ok()??;
         let projects = Vec::from_iter(self.work_dir.ancestors().skip(1));
         for original in root.ancestors() {
-            // The longest path comes first, since a shorter one may lead to yet another copy.
+            // Try the longest relative path first, since a shorter one may lead to yet another
+            // copy.
             for project in projects.iter().rev() {
                 let work_folder = original.join(self.path.strip_prefix(project).ok()?);
                 if owner_of(&work_folder).is_ok_and(|owner| owner == Some(token)) {

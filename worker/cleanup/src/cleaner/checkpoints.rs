@@ -57,7 +57,8 @@ impl Cleaner<'_> {
         if job.has_owner {
             self.output_folder = job.folder.path.canonicalize().ok();
         }
-        // These go first, since a script may have written into the folders of checkpoints.
+        // Delete the script's output files first, since some may be inside checkpoint folders,
+        // which must be empty to be removed.
         if job.has_owner
             && self.plan.deletes_outputs
             && let Err(error) = self.clean_outputs(&job.folder)
@@ -84,12 +85,14 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Loss files stay as long as a model does, also one on other nodes, for `convoy samples`.
+    /// Deletes the files of per-sample losses, unless a model of the job is kept on this or another
+    /// node. In that case `convoy samples` still needs them.
     fn clean_losses(&mut self, job: &Folder) -> Result<(), FileError> {
         let has_model =
             matches!(&self.plan.keep, KeepCheckpoints::FinalAnd(steps) if !steps.is_empty());
         let is_kept = self.keeps_model || has_model;
-        // Like a model, they can later be found only through the records in the work folder.
+        // Kept loss files, like a kept model, can later be found only through the spec in the job's
+        // work folder. Setting `keeps_model` keeps that too.
         let mut entries = job.entries()?.into_iter();
         self.keeps_model |= is_kept && entries.any(|entry| names::is_loss_file(&entry.name));
         let group = file_group(FileKind::Records, job, is_kept);

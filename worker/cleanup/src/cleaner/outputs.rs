@@ -1,4 +1,5 @@
-//! Deletes the files that a job's script wrote into its checkpoint folder.
+//! Deletes a job's *outputs*: the files that the user's script wrote into the job's checkpoint
+//! folder, as opposed to those that Convoy wrote there.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -14,11 +15,13 @@ use crate::names;
 use crate::open_folder::{OpenFolder, WalkEntry};
 use crate::outputs::OutputFolder;
 
-/// The paths that a dry run names. With the longest ones, a reply still stays below 64 KiB.
+/// The maximum number of paths that a dry run lists. Even if all have the maximum length, the reply
+/// stays below 64 KiB.
 const MAX_NAMED_PATHS: usize = 50;
 
 impl Cleaner<'_> {
-    /// `job` must be marked as the job's own folder.
+    /// Deletes the outputs in `job`, and adds them to the report. The caller must have checked that
+    /// the folder's owner file names this job.
     pub(super) fn clean_outputs(&mut self, job: &Folder) -> Result<(), FileError> {
         let is_kept = false;
         let mut group = file_group(FileKind::Outputs, job, is_kept);
@@ -38,7 +41,8 @@ impl Cleaner<'_> {
         let root = &outputs.folder;
         let is_output = |path: &Path| names::is_output(path, outputs.is_work_folder);
         let mut walk = root.walk(Path::new(""), is_output);
-        // The folders that the walk is in. Each is removed once the walk has left it.
+        // The stack of folders that the walk is currently inside. Each is removed, if it is empty,
+        // once the walk has left it.
         let mut entered: Vec<PathBuf> = Vec::new();
         while let Some(entry) = walk.next_entry()? {
             while let Some(left) = entered.pop_if(|folder| !entry.path.starts_with(folder)) {
@@ -59,7 +63,8 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Deletes a link itself, not its target.
+    /// Deletes one file and counts it in `group`. For a symlink, deletes the link and not its
+    /// target.
     fn delete_output(
         &self,
         root: &OpenFolder,
@@ -67,14 +72,15 @@ impl Cleaner<'_> {
         group: &mut FileGroup,
     ) -> io::Result<()> {
         let path = entry.path.to_string_lossy();
-        // Someone may have moved a checkpoint or the logs to another disk.
+        // Keep a link that has the name of one of Convoy's own entries: someone may have moved a
+        // checkpoint or the logs to another disk and left the link in its place.
         if entry.metadata.is_symlink() && names::is_known(&path) {
             return Ok(());
         }
         if !self.dry_run {
             match root.with_entry(&entry.path, false, |file| fs::remove_file(file)) {
                 Ok(()) => {}
-                // Another node shares the folder.
+                // Another node that shares the folder has deleted the file already.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(io::Error::other(format!("{path:?}: {error}"))),
             }
@@ -86,7 +92,8 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// A folder that stays is named later, like any other entry that Convoy did not write.
+    /// Errors are ignored. A folder that remains is reported later, like any other entry that
+    /// Convoy did not write.
     fn remove_if_empty(&self, root: &OpenFolder, path: &Path) {
         if !self.dry_run {
             let _ = root.with_entry(path, false, |folder| fs::remove_dir(folder));
@@ -94,8 +101,9 @@ impl Cleaner<'_> {
     }
 }
 
-/// Another job may keep its checkpoints below this job's folder. One of an older build has no owner
-/// file.
+/// Whether `folder` belongs to another job, which may have been configured to keep its checkpoints
+/// inside this job's folder. Folders written by older builds have no owner file, so a nested
+/// checkpoint also counts as evidence.
 fn belongs_to_a_job(root: &OpenFolder, folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let has_file = |name: &str| root.open_file(&folder.join(name)).is_ok();
