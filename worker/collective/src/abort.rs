@@ -15,7 +15,7 @@ pub trait Wake: Send + Sync {
 
 /// Aborts everything that holds a clone of it, from any thread: a
 /// [`connect`](crate::TcpRing::connect) in progress, a collective, and all waits on it. It can't be
-/// reset; each attempt gets a new handle.
+/// reset, so each try to form a group of workers gets a new handle.
 #[derive(Clone, Default)]
 pub struct AbortHandle {
     signal: Arc<AbortSignal>,

@@ -15,6 +15,7 @@ use crate::holders::Holders;
 /// are out of step fail instead of reducing unrelated values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpTag {
+    /// The number of the current set of workers. It changes whenever a worker joins or leaves.
     pub generation: u64,
     pub step: u64,
     /// The phase of that step, numbered by the caller; [`verify`](crate::verify) uses 255.

@@ -5,8 +5,9 @@
 //! training or the coordinator; `convoy-membership` decides who is in a group and when to rebuild
 //! it.
 //!
-//! **Invariant:** a collective belongs to one attempt to form a group. After its first error, every
-//! call fails with that error, and the next attempt builds a new collective.
+//! **Invariant:** a collective belongs to one *attempt*, which is one try to form a group of
+//! workers. After its first error, every call fails with that error, and the next attempt builds a
+//! new collective.
 //!
 //! **Absent:** timeouts for ring operations. The coordinator detects a dead host by its missing
 //! heartbeats and has the collective aborted through its [`AbortHandle`].

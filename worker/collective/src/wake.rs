@@ -22,7 +22,7 @@ impl WakeEvent {
 
     /// Clears all pending wakeups.
     pub(crate) fn reset(&self) {
-        // Fails only if there was none.
+        // The read fails only if no wakeup was pending.
         let _ = rustix::io::read(&self.0, &mut [0u8; 8]);
     }
 }

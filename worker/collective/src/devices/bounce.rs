@@ -20,8 +20,8 @@ pub(super) const MAX_ELEMENTS: usize = 1 << 16;
 /// The capacity in 64-bit words, including the checksum.
 const WORDS: usize = MAX_ELEMENTS + 1;
 
-/// Pinned and device memory for one operation at a time. Allocated once, since an allocation may
-/// wait for a collective that hangs.
+/// Pinned host memory and device memory for staging one operation at a time. Both are allocated up
+/// front, because a CUDA allocation can block behind a collective operation that hangs.
 ///
 /// **Invariant:** its owner calls `upload` and `finish`, and drops it, only when the stream has
 /// completed all earlier copies.
@@ -98,7 +98,8 @@ impl BounceBuffer {
     }
 
     fn words(&mut self) -> &mut [i64] {
-        // SAFETY: `WORDS` initialised words, which no copy writes now by the invariant.
+        // SAFETY: the allocation has `WORDS` initialised words, and by the type's invariant no GPU
+        // copy is writing to them now.
         unsafe { std::slice::from_raw_parts_mut(self.host, WORDS) }
     }
 }

@@ -110,8 +110,8 @@ pub fn check_driver() -> Result<(), CollectiveError> {
     }
     Err(CollectiveError::device(
         "use a GPU",
-        "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
-               or compute on the CPU",
+        "there is no NVIDIA driver (libcuda.so) on this machine: install it and check that \
+         `nvidia-smi` lists the GPUs, or compute on the CPU",
     ))
 }
 

@@ -1,5 +1,8 @@
-//! The caller's side of an NCCL communicator: submits operations to its progress thread and waits
-//! for them.
+//! The caller's side of an NCCL communicator: submits operations to the background thread that runs
+//! them, and waits for them.
+//!
+//! The workers are also connected in a TCP *ring*. It is used here to compare *tags*, which say
+//! what step and phase of training an operation belongs to.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;

@@ -211,7 +211,8 @@ impl DeviceGroup {
         };
         while communicator.progress()? == Progress::Pending {
             if let Err(error) = self.ring.check() {
-                // A peer that disconnects near the deadline has just timed out first.
+                // A peer that disconnects close to the deadline has probably hit the same timeout
+                // first, so report the timeout and not the lost connection.
                 check_timeout_since(started.checked_sub(JOIN_SKEW).unwrap_or(started))?;
                 return Err(error);
             }
@@ -260,7 +261,7 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
 /// Polling faster gains nothing: creating a communicator takes tenths of a second or more.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
-/// How much earlier than this member another may begin to wait for a communicator.
+/// How much earlier than this member a peer may have started waiting for the communicator.
 const JOIN_SKEW: Duration = Duration::from_secs(1);
 
 impl Collective for DeviceGroup {

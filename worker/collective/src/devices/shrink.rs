@@ -25,7 +25,8 @@ const TIMEOUT_DIVISOR: u32 = 10;
 /// Where a broken group leaves the communicator of one GPU for the next group.
 pub(super) type RevokedSlot = Mutex<Option<RevokedCommunicator>>;
 
-/// The communicator of a broken group, whose collectives have ended.
+/// The communicator of a broken group. Its operations have been cancelled (*revoked*), but it can
+/// still be shrunk.
 pub(super) struct RevokedCommunicator {
     pub(super) communicator: Communicator,
     pub(super) device: Arc<Device>,
@@ -55,7 +56,7 @@ pub(super) fn try_shrink(
     loop {
         let progress = status.and_then(|()| parent.progress());
         if let Err(error) = &progress {
-            tracing::warn!(%error, "the communicator can't be shrunk, so a new one is created");
+            tracing::warn!(%error, "the NCCL communicator can't be shrunk, so a new one is created");
         }
         // A member that failed must not leave the others waiting for it inside NCCL.
         let local_flags = [progress.is_err(), matches!(progress, Ok(Progress::Pending))];

@@ -27,7 +27,8 @@ impl Watchdog {
             if times_out(&signals, &gpu_timeouts) {
                 tracing::error!(
                     limits = ?gpu_timeouts,
-                    "the driver does not release the GPU after a group broke"
+                    "the NVIDIA driver does not release the GPU after communication between the \
+                     workers failed"
                 );
                 (gpu_timeouts.on_hang)();
             }
@@ -48,6 +49,8 @@ impl Drop for Watchdog {
     }
 }
 
+/// Waits for the queued kernels and then for the watchdog to be dropped. Returns whether the second
+/// wait timed out.
 fn times_out(signals: &Receiver<Signal>, gpu_timeouts: &GpuTimeouts) -> bool {
     if signals.recv_timeout(gpu_timeouts.operation) == Ok(Signal::Dropped) {
         return false;

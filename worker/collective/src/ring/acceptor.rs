@@ -1,5 +1,5 @@
-//! The listening side of the ring handshake: accepts the expected peers and rejects all others,
-//! without blocking.
+//! The listening side of the handshake that connects workers into an all-reduce ring. It accepts
+//! the expected peers and rejects all others, without blocking. `frame` describes the messages.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +21,7 @@ use super::member::{Identity, Peer, RingListener};
 /// allow for stale attempts and unknown peers.
 const MAX_HANDSHAKES: usize = 32;
 
-/// A handshake is about 200 bytes each way, so a slower peer is not a member.
+/// A handshake is only about 200 bytes each way, so a peer that takes longer than this is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the handshake with incoming connections until all expected peers are admitted.
@@ -31,7 +31,8 @@ pub(super) struct Acceptor<'a> {
     /// If set, peers must prove that they have this key.
     key: Option<ClusterKey>,
     identity: Identity,
-    /// The previous rank, then the partners that dial this one.
+    /// The previous rank in the ring, followed by the peers that open extra connections
+    /// (*shortcuts*) to this rank.
     expected: Vec<Peer>,
     handshakes: Vec<Handshake>,
     admitted: BTreeMap<Rank, TcpStream>,
@@ -63,6 +64,7 @@ enum Stage {
     SendingResponse {
         response: Vec<u8>,
         sent: usize,
+        /// The rank to admit once the response is sent, or `None` if the response is a rejection.
         admit: Option<Rank>,
     },
 }
@@ -103,7 +105,7 @@ impl<'a> Acceptor<'a> {
         self.admitted
     }
 
-    /// Names the last rejected peer, for the end of the timeout error.
+    /// A suffix for the timeout error that names the last rejected peer and the reason.
     pub(super) fn describe_rejection(&self) -> Option<String> {
         let rejection = self.last_rejection.as_ref()?;
         Some(format!(" (last refused: {rejection})"))
@@ -297,7 +299,7 @@ impl<'a> Acceptor<'a> {
     }
 
     fn reject(&mut self, rejection: Rejection, address: SocketAddr) -> Stage {
-        tracing::warn!(%address, reason = %rejection.reason, "refused a connection to the ring");
+        tracing::warn!(%address, reason = %rejection.reason, "refused a connection to this worker's all-reduce port");
         self.last_rejection = Some(format!("{address}: {}", rejection.reason));
         start_response(&Frame::Rejected(rejection), None)
     }
@@ -306,6 +308,8 @@ impl<'a> Acceptor<'a> {
     fn find_mismatch(&self, hello: &Hello) -> Option<Rejection> {
         let (actual, identity) = (&hello.sender, &self.identity);
         let peer = self.expected.iter().find(|peer| peer.rank == actual.rank);
+        // If the sender's rank is not expected, compare it with the previous rank, so that the
+        // rejection lists the rank as a difference.
         let peer = peer.unwrap_or(&self.expected[0]);
         let mut differences = Vec::new();
         let mut compare =
@@ -326,7 +330,8 @@ impl<'a> Acceptor<'a> {
             &hello.to_incarnation,
             &identity.incarnation,
         );
-        // A peer in a newer attempt may retry, since this worker will soon reach that attempt too.
+        // A peer that is already in a newer attempt to form the group may retry, since this worker
+        // will soon reach that attempt too.
         let is_temporary = actual.job == identity.job && actual.attempt > identity.attempt;
         (!differences.is_empty()).then(|| Rejection {
             is_temporary,

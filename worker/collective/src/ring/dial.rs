@@ -1,5 +1,5 @@
-//! The connecting side of the ring handshake: a non-blocking state machine that dials one peer,
-//! retrying with backoff.
+//! The connecting side of the handshake that joins workers into an all-reduce ring. It is a
+//! non-blocking state machine that dials one peer, and retries with backoff.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -27,7 +27,8 @@ pub(super) struct Dialer {
     identity: Identity,
     /// If set, the peer must prove that it has this key.
     key: Option<ClusterKey>,
-    /// For chaos tests: the agent's relay, which is dialled instead and sent the real address.
+    /// Used in chaos tests: the address of a proxy in the agent. If set, the dialer connects to the
+    /// proxy and sends it the peer's real address.
     relay: Option<SocketAddr>,
     stage: Stage,
     backoff: Duration,
@@ -248,7 +249,7 @@ impl Dialer {
         }
     }
 
-    /// Names the real destination to the relay, if there is one, and starts sending the hello.
+    /// Sends the real destination to the relay, if there is one, and starts sending the hello.
     fn on_connected(&self, mut stream: TcpStream) -> io::Result<Stage> {
         if self.relay.is_some() {
             let opening = RelayRequest::Worker(self.peer.address).to_string();
@@ -334,7 +335,7 @@ enum Transition {
 enum DialError {
     /// Retry after a backoff.
     Transient(String),
-    /// No retry within this attempt can succeed.
+    /// Retrying can't help, so this attempt to form the ring fails.
     Permanent(String),
 }
 

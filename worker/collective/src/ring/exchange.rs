@@ -1,5 +1,8 @@
-//! Runs one operation that has its links to itself: each direction carries a header, then the
-//! `payload`. On a shortcut, the partner is both the next and the previous rank.
+//! Runs one collective operation with exclusive use of its connections, as opposed to `overlap`,
+//! which interleaves several. In each direction, a header is followed by the values (`payload`).
+//!
+//! Normally a rank sends to the next rank in the ring and receives from the previous one. On a
+//! *shortcut*, a direct connection outside the ring, the same peer plays both roles.
 
 use std::ops::Range;
 
@@ -33,7 +36,8 @@ impl<'a> Exchange<'a> {
         buffer: &'a mut [u8],
         scratch: &'a mut [u64],
     ) -> Self {
-        // On a shortcut, a direction without data has no header either.
+        // On a shortcut, a direction without data has no header either, so mark that header as
+        // already transferred.
         let is_shortcut = matches!(schedule, Schedule::Shortcut(_));
         let skipped = |data: Range<usize>| {
             if is_shortcut && data.is_empty() {
@@ -73,7 +77,8 @@ impl<'a> Exchange<'a> {
         self.received_header.done < HEADER_BYTES || !self.payload.unreceived().is_empty()
     }
 
-    /// Whether no rank can have completed the operation yet.
+    /// Whether every rank still depends on data from this one, so that none can have completed the
+    /// operation yet.
     pub(super) fn blocks_all_ranks(&mut self) -> bool {
         self.payload.blocks_all_ranks()
     }

@@ -44,7 +44,7 @@ pub(super) struct Hello {
     pub(super) sender: Identity,
     /// The rank that the sender wants to reach.
     pub(super) to: Rank,
-    /// The expected incarnation (process) of that rank.
+    /// Identifies the process that the sender expects to have that rank.
     pub(super) to_incarnation: Incarnation,
     /// Set if the sender has a cluster key and requires the listener to prove it.
     pub(super) nonce: Option<Nonce>,
@@ -64,7 +64,8 @@ pub(super) fn prove(key: &ClusterKey, role: Role, hello: &[u8], challenge: &Nonc
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejection {
-    /// Whether a retry may succeed, typically because the listener is still in an older attempt.
+    /// Whether a retry may succeed, typically because the listener is still in an older attempt to
+    /// form the ring.
     pub(super) is_temporary: bool,
     /// For a mismatch, lists each differing field with both values.
     pub(super) reason: String,

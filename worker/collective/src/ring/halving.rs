@@ -1,16 +1,18 @@
-//! The schedule of an all-reduce over shortcuts: a reduce-scatter by recursive halving, then the
-//! same transfers backwards as an all-gather. See `convoy_common::topology` for the terms.
+//! The schedule of an all-reduce in a logarithmic number of hops: a reduce-scatter by recursive
+//! halving, then the same transfers in reverse as an all-gather. It uses *shortcuts*, which are
+//! direct connections to *partners* outside the ring (see `convoy_common::topology`).
 //!
-//! After a merge of `n` members, the one at position `p` holds the `p`-th of `n` parts of their
-//! sum. That part lies within the one that it held before, also if the halves differ by a member.
-//! So it gives the rest to its partners, and the group sends no more than it would around the ring.
-//! The nearest ranks, which often share a host, exchange the most.
+//! Each round merges two halves into one subgroup. After a merge of `n` members, the member at
+//! position `p` holds the `p`-th of `n` parts of their sum. That part lies within the part that it
+//! held before, even if the halves differ in size by one. So a member only has to send the rest of
+//! its old part to its partners, and the group sends no more in total than it would around the
+//! ring. The nearest ranks, which often share a host, exchange the most data.
 //!
-//! Parts are whole blocks. A buffer of one block therefore goes up a binomial tree to rank 0 and
-//! down again, in `2 * (n - 1)` messages.
+//! Parts consist of whole blocks of `BLOCK_BYTES`. A buffer of a single block therefore travels up
+//! a binomial tree to rank 0 and down again, in `2 * (n - 1)` messages.
 //!
-//! **Invariant:** each sum is finished by one member and copied to the others, so that all have the
-//! same bits.
+//! **Invariant:** each sum is computed by one member and copied to the others, so that all members
+//! get bit-identical results.
 
 use std::ops::Range;
 
@@ -18,17 +20,19 @@ use convoy_common::topology::Partner;
 
 use super::schedule::PIPELINED_SEGMENT_BYTES;
 
-/// Takes about as long to send as a message takes to arrive, so that smaller parts would only add
-/// messages.
+/// The smallest part of a buffer. Transmitting this much takes about as long as a message's
+/// latency, so smaller parts would add messages without saving time.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// Halving saves more hops the larger the group is, but its long transfers use the CPU's caches
-/// worse than the ring's. Without latency, the two break even at segments of about 1.5 KiB for
-/// each member of the group (on loopback, with 5 to 64 members). This leaves a wide margin.
+/// Halving is used if the ring's segments would be smaller than this times the group size. It saves
+/// more hops in larger groups, but its long transfers use the CPU's caches less efficiently than
+/// the ring does. Without network latency, the two break even at about 1.5 KiB per member (measured
+/// on loopback with 5 to 64 members), so this value leaves a wide margin.
 const SEGMENT_BYTES_PER_MEMBER: usize = 768;
 
-/// Whether a buffer of `bytes` takes the shortcuts, because its segments in the ring would be
-/// short. Members of all builds must decide alike.
+/// Whether a buffer of `bytes` is reduced over shortcuts instead of the ring, because its ring
+/// segments would be short. All members must decide the same way, even if they run different
+/// builds.
 pub(super) fn beats_ring(bytes: usize, world: u32) -> bool {
     let world = world as usize;
     let segment_bytes = (world * SEGMENT_BYTES_PER_MEMBER).min(PIPELINED_SEGMENT_BYTES);
@@ -48,6 +52,8 @@ impl Transfer {
     /// The transfer with `partner` in the reduce-scatter of a buffer of `bytes`.
     pub(super) fn scatter(partner: &Partner, bytes: usize) -> Self {
         let size = partner.merged_size;
+        // The bytes that the member at position `from` held before the merge, and that the member
+        // at position `to` keeps after it.
         let moved = |from: u32, to: u32| {
             // The lower half has the even positions, and the extra member if there is one.
             let half_size = (size + 1 - from % 2) / 2;
@@ -73,7 +79,8 @@ impl Transfer {
     }
 }
 
-/// A boundary depends only on the fraction `index / parts`, so that rounding keeps parts nested.
+/// The byte range of part `index` out of `parts`. Each boundary depends only on the fraction `index
+/// / parts`, so parts stay nested within coarser parts despite rounding to blocks.
 fn part(bytes: usize, parts: u32, index: u32) -> Range<usize> {
     let blocks = bytes.div_ceil(BLOCK_BYTES);
     let boundary = |index: u32| {

@@ -1,5 +1,7 @@
-//! Joins a ring by running the handshakes with all peers concurrently. Running them in
-//! sequence would deadlock, because each peer waits for its own peers too.
+//! Connects one worker to its peers in an all-reduce ring: the next rank, the previous rank and, in
+//! large groups, *partners* with which it has direct connections (*shortcuts*). All handshakes run
+//! concurrently. Running them in sequence would deadlock, because each peer waits for its own peers
+//! too.
 
 use std::io;
 use std::iter::{once, zip};
@@ -26,7 +28,7 @@ use super::tls::TlsSession;
 pub(super) struct Join<'a> {
     identity: &'a Identity,
     peers: &'a Peers,
-    /// For the next rank, then for the lower partners in their order.
+    /// One for the next rank, followed by one for each partner with a lower rank.
     dialers: Vec<Dialer>,
     acceptor: Acceptor<'a>,
     key: Option<ClusterKey>,
@@ -47,8 +49,9 @@ impl<'a> Join<'a> {
         wake: &'a WakeEvent,
     ) -> Self {
         let now = Instant::now();
-        // The higher rank dials a shortcut, against the direction of the ring. So no rank dials
-        // another twice, and the sender of a hello identifies the connection.
+        // Shortcuts are dialled by the higher rank, which is the opposite of the ring's direction.
+        // As a result no rank dials the same peer twice, and a listener can identify each
+        // connection by the rank that dialled it.
         let shortcuts = peers.shortcuts.iter().copied();
         let (lower, higher): (Vec<_>, Vec<_>) =
             shortcuts.partition(|peer| peer.rank < identity.rank);
@@ -125,7 +128,7 @@ impl<'a> Join<'a> {
         let (mut missing, mut ranks) = (Vec::new(), Vec::new());
         let mut add = |rank: Rank, description: String| {
             missing.push(description);
-            // Two ranks may have two connections.
+            // A peer may be missing on two connections, but its rank is listed only once.
             if !ranks.contains(&rank) {
                 ranks.push(rank);
             }

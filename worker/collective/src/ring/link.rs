@@ -22,7 +22,7 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 pub(super) struct Link {
     stream: TcpStream,
     peer: Peer,
-    /// In a cell, because a shortcut is borrowed for sending and for receiving at once.
+    /// In a `RefCell`, because one link may be borrowed for sending and for receiving at once.
     tls: Option<RefCell<TlsSession>>,
 }
 
@@ -119,7 +119,7 @@ pub(super) fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")
 }
 
-/// `None` if `transfer` would block.
+/// Runs `transfer`, retrying if it is interrupted. Returns `None` if it would block.
 pub(super) fn try_io<T>(mut transfer: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
     loop {
         match transfer() {

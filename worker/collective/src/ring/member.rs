@@ -18,7 +18,7 @@ use crate::sync::locked;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub job: JobId,
-    /// The attempt that this ring is built for.
+    /// Identifies the try to form a group of workers that this ring belongs to.
     pub attempt: Attempt,
     /// This member's index in `0..world`.
     pub rank: Rank,
@@ -62,7 +62,7 @@ pub struct Peer {
     pub rank: Rank,
     /// Where it listens.
     pub address: SocketAddr,
-    /// The expected process. Any other incarnation is rejected.
+    /// Identifies the expected process, so that an earlier or later one with this rank is rejected.
     pub incarnation: Incarnation,
     /// Whether connections with it use TLS, under the listener's key. Both ends must be given the
     /// same value: it is not negotiated, so a man in the middle can't turn it off.
@@ -74,7 +74,9 @@ pub struct Peer {
 pub struct Peers {
     pub next: Peer,
     pub previous: Peer,
-    /// The rank's [`partners`], in their order. Empty on all ranks of a group without shortcuts.
+    /// The rank's [`partners`] in order: peers outside the ring with which it has direct
+    /// connections for faster all-reduces. Empty on all ranks if the group does not use these
+    /// shortcuts.
     pub shortcuts: Vec<Peer>,
 }
 
@@ -100,6 +102,7 @@ impl Peers {
         })
     }
 
+    /// Checks that these are the ranks to which `identity` must be connected.
     pub(super) fn check(&self, identity: &Identity) -> Result<(), CollectiveError> {
         let Identity { rank, world, .. } = *identity;
         let [next, previous] = identity.neighbours()?;

@@ -1,6 +1,7 @@
-//! The ring over TCP: each rank sends to the next one and receives from the previous one.
-//! Large groups also have *shortcuts*, for all-reduces whose time would otherwise go into the hops
-//! around the ring (`halving`).
+//! All-reduce over a TCP ring: each rank sends to the next one and receives from the previous one.
+//! Large groups also have *shortcuts*, which are direct connections between ranks that are not
+//! neighbours. Small all-reduces use those (see `halving`), since the many hops around the ring
+//! would dominate their time.
 //!
 //! [`TcpRing::connect`] runs the handshakes with all peers on the caller's thread (see `join`).
 //! After that, a background progress thread owns the sockets. It starts TLS on the links that are
@@ -49,7 +50,7 @@ pub use member::{Identity, Peer, Peers, RingKey, RingListener};
 pub struct TcpRing {
     identity: Identity,
     queue: Arc<Queue<Request>>,
-    /// None in a ring of one.
+    /// The progress thread. `None` in a ring with a single rank.
     thread: Option<JoinHandle<()>>,
 }
 

@@ -1,11 +1,14 @@
-//! Runs queued all-reduces around the ring at the same time, so that the gradient buckets of a step
-//! wait for the ring's latency together. Each keeps its schedule, and so the bits of its result.
+//! Runs several all-reduces around the ring concurrently, so that the gradient buckets of a step
+//! pay the ring's latency once and not one after another. Each operation adds its values in the
+//! same order as it would alone, so overlapping does not change the results.
 //!
-//! They share the connection in *chunks*, each with its operation's header and a length. A rank
-//! that starts an operation sends one byte back to the previous rank, as a *credit*.
+//! The operations share the connection by sending *chunks*, each prefixed with its operation's
+//! header and a length. When a rank starts an operation, it sends one byte back to the previous
+//! rank. This *credit* says that it is ready to receive that operation's chunks.
 //!
-//! **Invariant:** a chunk overtakes bytes of an earlier operation only if the receiver has given
-//! the credit for it. So no operation waits for the submission of a later one.
+//! **Invariant:** a chunk is sent ahead of an earlier operation's remaining bytes only if the
+//! receiver has sent the credit for the chunk's operation. Otherwise the chunk could block the
+//! connection, and the earlier operation would have to wait until the later one is submitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,19 +24,22 @@ use crate::buffer::SharedBuffer;
 use crate::error::CollectiveError;
 use crate::operation::{Operation, Request};
 
-/// Each operation has one segment in flight on a link. No further one starts once they have this
-/// size together: a socket's send buffer holds no more, and they would only leave the CPU's caches.
+/// No further operation starts once the in-flight segments (one per operation) total this size. A
+/// socket's send buffer holds no more, and extra data would only be evicted from the CPU's caches.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// Bounds the search for the next chunk. It fills the window with segments of 32 KiB.
+/// The limit on concurrent operations, which bounds the search for the next chunk. It is enough to
+/// fill `WINDOW_BYTES` with segments of 32 KiB.
 const MAX_OPERATIONS: usize = 64;
 
 /// The all-reduces in progress.
 pub(super) struct Overlap {
     /// Oldest first, with consecutive sequence numbers.
     running: VecDeque<Running>,
-    /// How many of them, from the oldest, this rank has sent a credit for.
+    /// The number of running operations, counted from the oldest, for which this rank has sent a
+    /// credit to the previous rank.
     credits_sent: usize,
+    /// The same count for credits received from the next rank.
     credits_received: usize,
     outgoing: Chunk,
     incoming: Chunk,
@@ -104,8 +110,9 @@ impl Overlap {
         });
     }
 
-    /// Releases the oldest operation's buffer if it is complete. That includes its credits, because
-    /// closing a socket with unread bytes would discard what it has yet to send.
+    /// Removes the oldest operation and releases its buffer if it is complete. Returns whether it
+    /// was. Its credits must have been exchanged too, because closing a socket that has unread
+    /// bytes would discard the data that it has yet to send.
     pub(super) fn finish_oldest(&mut self) -> bool {
         let is_complete = self.credits_sent.min(self.credits_received) > 0
             && self.running[0].payload.unsent().is_empty()
@@ -182,7 +189,8 @@ impl Overlap {
         running.position(|one| !one.payload.unreceived().is_empty())
     }
 
-    /// A chunk of the oldest operation that may send whole elements now.
+    /// Prepares a chunk of the oldest operation that has whole elements ready to send. Operations
+    /// after the oldest unfinished one qualify only if their credit has arrived.
     fn choose_chunk(&mut self) -> Option<Chunk> {
         let first = self.first_unsent()?;
         (first..self.credits_received.max(first + 1)).find_map(|index| {
@@ -242,7 +250,8 @@ impl Overlap {
         Ok(received > 0)
     }
 
-    /// Checks the received header against its operation, or else against the one at `expected`.
+    /// Finds the operation that the received chunk header belongs to, and validates the header. An
+    /// unknown sequence number is reported as a mismatch with the operation at index `expected`.
     fn accept_chunk(&mut self, previous: &Link, expected: usize) -> Result<(), CollectiveError> {
         let received = &self.incoming.header;
         let (sequence, bytes) = wire::chunk_extent(received);

@@ -29,7 +29,7 @@ pub(super) fn new_scratch() -> Scratch {
     vec![0; SCRATCH_BYTES / size_of::<u64>()].into_boxed_slice()
 }
 
-/// How far the values of an operation have been sent and received.
+/// Tracks how much of an operation's values has been sent and received.
 pub(super) struct Payload {
     pub(super) header: Header,
     pub(super) schedule: Schedule,
@@ -56,9 +56,10 @@ impl Payload {
         }
     }
 
-    /// Whether no rank can have completed the operation yet.
+    /// Whether every rank still depends on data from this one, so that none can have completed the
+    /// operation yet.
     pub(super) fn blocks_all_ranks(&mut self) -> bool {
-        // Moves the cursor past the finished steps.
+        // Called only for its side effect of moving the cursor past finished steps.
         self.unsent();
         self.schedule.blocks_all_ranks(self.sending.step())
     }
@@ -137,7 +138,8 @@ impl Payload {
             .remaining(schedule.steps(), |step| schedule.incoming(step))
     }
 
-    /// The bytes that the next send may take.
+    /// How many bytes may be sent now. Sending can't run further ahead of receiving than the
+    /// schedule's head start, because later bytes are not final yet.
     pub(super) fn sendable(&mut self) -> usize {
         let unsent = self.unsent().len().min(SEND_BYTES);
         let send_limit = self.schedule.head_start(self.sending.step()) + self.receiving.total();

@@ -1,6 +1,7 @@
-//! The progress thread of a TCP ring. It owns the sockets and runs the queued operations in
-//! order: one at a time, unless they `overlap`. When it ends it closes all sockets, so that a
-//! failure also spreads over the shortcuts.
+//! The background thread of a TCP ring. It owns the sockets and runs the queued operations in
+//! order, one at a time except for large all-reduces (see `overlap`). Besides its two ring
+//! neighbours, a rank in a large group has direct connections to other ranks, called *shortcuts*.
+//! When the thread ends it closes all sockets, so that all these peers notice the failure.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ use super::overlap::Overlap;
 use super::payload::{Scratch, new_scratch};
 use super::schedule::{AllReduceSchedule, BroadcastSchedule, PIPELINED_SEGMENT_BYTES, Schedule};
 
-/// The wake event, both ring neighbours and the shortcuts. Fixed, so that a wait allocates nothing.
+/// The most file descriptors that one poll watches: the wake event, both ring neighbours and the
+/// shortcuts. A fixed limit lets the poll avoid allocating.
 const MAX_INTERESTS: usize = 3 + MAX_PARTNERS;
 
 /// The connections of a ring member.
@@ -56,7 +58,8 @@ pub(super) fn run(identity: Identity, links: Links, queue: Arc<Queue<Request>>) 
     };
     let error = thread.run();
     tracing::debug!(rank = %thread.identity.rank, attempt = %thread.identity.attempt, reason = %error, "ring ended");
-    // Callers may use their buffers as soon as they see the error.
+    // Release the running operations' buffers now, because callers may use them as soon as they see
+    // the error.
     drop(thread);
     // Close the sockets first, so that neighbours notice the failure while local callers wake up.
     drop(links);
@@ -90,7 +93,8 @@ impl ProgressThread<'_> {
         }
     }
 
-    /// Runs them concurrently, since each peer has other handshakes too.
+    /// Runs the TLS handshakes of all links concurrently. In sequence they could deadlock, since
+    /// each peer is waiting for other handshakes too.
     fn run_tls_handshakes(&self) -> Result<(), CollectiveError> {
         loop {
             let mut pending = Vec::new();
@@ -132,13 +136,14 @@ impl ProgressThread<'_> {
         Ok(())
     }
 
-    /// Whether an operation is sent in chunks, so that it can overlap with others. All ranks
-    /// choose alike. Older members know neither chunks nor shortcuts, and groups that are too small
-    /// for shortcuts have few hops.
+    /// Whether an operation is sent in chunks, so that it can overlap with others. All ranks make
+    /// the same choice. Groups without shortcuts never use chunks: they either have members of an
+    /// older build that does not support them, or are so small that the ring has few hops.
     fn overlaps(&self, header: &Header) -> bool {
         let bytes = header.elements as usize * header.dtype.bytes();
-        // Chunks take more system calls, so the first operation of a phase uses none.
-        // The first bucket of a step is small, and starts long before the others.
+        // Chunks cost extra system calls, so the first operation of a phase (bucket 0) uses none.
+        // It would gain little: a step's first gradient bucket is small and starts long before the
+        // others.
         matches!(header.op, Op::Reduce(_))
             && header.tag.bucket > 0
             && bytes > 0
@@ -146,7 +151,8 @@ impl ProgressThread<'_> {
             && !beats_ring(bytes, self.identity.world)
     }
 
-    /// Runs `first` and the overlapping operations that are submitted until all are complete.
+    /// Runs `first`, together with any operations submitted meanwhile that can overlap with it,
+    /// until all are complete.
     fn perform_overlapping(&mut self, first: Operation<Request>) -> Result<(), CollectiveError> {
         let ring = [&self.links.next, &self.links.previous];
         let mut submitted = Some(first);
@@ -170,6 +176,8 @@ impl ProgressThread<'_> {
             if has_advanced {
                 continue;
             }
+            // Nothing can move, so sleep until a socket is ready. Also watch the shortcuts for
+            // hangups, but only while no peer can have finished and disconnected normally.
             let transfers = ring.into_iter().zip(self.overlap.interests());
             let blocks_all = self.overlap.blocks_all_ranks();
             let waiting = self.links.shortcuts.iter().filter(|_| blocks_all);
@@ -185,7 +193,8 @@ impl ProgressThread<'_> {
     fn ring_schedule(&self, header: &Header) -> Schedule {
         let Identity { rank, world, .. } = self.identity;
         let min_piece_bytes = match self.links.shortcuts.is_empty() {
-            // As older members expect.
+            // A group without shortcuts may have members of an older build, which expect the
+            // default piece size.
             true => 0,
             false => world as usize * PIPELINED_SEGMENT_BYTES,
         };
@@ -199,7 +208,7 @@ impl ProgressThread<'_> {
         ))
     }
 
-    /// Runs an operation around the ring or over the shortcuts. All ranks choose alike.
+    /// Runs an operation around the ring or over the shortcuts. All ranks make the same choice.
     fn route(
         &mut self,
         header: Header,
@@ -226,8 +235,8 @@ impl ProgressThread<'_> {
         header: Header,
         buffer: &mut [u8],
     ) -> Result<(), CollectiveError> {
-        // Ranks that disagree about the operation may choose different routes. Without this, they
-        // would wait for each other on different sockets.
+        // Compare headers around the ring first. Ranks that disagree about the operation may choose
+        // different routes, and would otherwise wait for each other on different sockets forever.
         self.exchange(header, Schedule::Header, None, buffer)?;
         let shortcuts = self.links.shortcuts.iter().enumerate();
         for (index, (partner, _)) in shortcuts.clone() {
@@ -241,8 +250,8 @@ impl ProgressThread<'_> {
         Ok(())
     }
 
-    /// Runs `schedule` on the shortcut with this index, or else on the ring. Sleeps while both
-    /// directions would block.
+    /// Runs `schedule` on the shortcut with the index `shortcut`, or on the ring if that is `None`.
+    /// Sleeps while both directions would block.
     fn exchange(
         &mut self,
         header: Header,
@@ -275,7 +284,9 @@ impl ProgressThread<'_> {
                 unsent.then_some((next, send_flags)),
                 unreceived.then_some((previous, PollFlags::IN)),
             ];
-            // A peer may disconnect once it has the result, so watch only those that can't have it.
+            // A peer may disconnect normally once it has the result. So watch for hangups only on
+            // shortcuts whose peer still needs data from this rank. The all-gather visits the
+            // shortcuts in reverse order, so those with a lower index are still to come.
             let blocks_all = exchange.blocks_all_ranks();
             let waiting = shortcuts
                 .iter()

@@ -24,8 +24,9 @@ use crate::holders::Holders;
 /// forwarded, even if all ranks share that cache.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// In a group with shortcuts, pieces grow so that their segments keep this size. It takes 0.2 ms at
-/// 10 Gbit/s, which is longer than a hop in a data centre, so that the links never idle.
+/// In a group with shortcuts (large groups, see `halving`), pieces are enlarged so that their
+/// segments have at least this size. Sending it takes 0.2 ms at 10 Gbit/s, which is longer than a
+/// hop in a data centre, so the links are never idle.
 pub(super) const PIPELINED_SEGMENT_BYTES: usize = 256 << 10;
 
 /// Segments of a full piece are a multiple of this many elements, so that they fill whole cache
@@ -39,7 +40,7 @@ pub(super) enum Schedule {
     Broadcast(BroadcastSchedule),
     /// Only compares the operation's header with that of the previous rank.
     Header,
-    /// One part of an all-reduce over shortcuts.
+    /// One transfer of an all-reduce over direct connections outside the ring; see `halving`.
     Shortcut(Transfer),
 }
 
@@ -94,7 +95,8 @@ impl Schedule {
     /// Whether no rank can complete the operation while this one has yet to send `step`.
     pub(super) fn blocks_all_ranks(&self, step: u64) -> bool {
         match self {
-            // Only the last piece's all-gather is not needed by all.
+            // Every rank depends on every step, except for the steps of the last piece's
+            // all-gather.
             Self::AllReduce(all_reduce) => step + all_reduce.world_size <= all_reduce.steps(),
             Self::Broadcast(_) => false,
             Self::Header => true,
@@ -207,7 +209,7 @@ impl AllReduceSchedule {
         } else {
             start + self.piece_elements
         };
-        // Adding two full circles prevents an underflow, since a piece has fewer steps than that.
+        // Adding `2 * world_size` prevents an underflow, since a piece has fewer steps than that.
         let segment = (self.rank + 2 * self.world_size - step_in_piece) % self.world_size;
         let elements = part(end - start, self.world_size, segment);
         self.byte_offset(start + elements.start)..self.byte_offset(start + elements.end)

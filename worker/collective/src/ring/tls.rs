@@ -1,7 +1,8 @@
-//! TLS 1.3 on the non-blocking socket of a link.
+//! TLS 1.3 on a non-blocking connection between two workers.
 //!
-//! **Invariant:** the poll loop needs to know nothing of TLS buffers. Bytes count as sent only once
-//! the kernel has all their records, and a receive would block only if nothing is left to decrypt.
+//! **Invariant:** the caller's poll loop need not know about TLS buffers. Bytes count as sent only
+//! once the kernel has accepted all their records, and a receive returns `WouldBlock` only if
+//! nothing is left to decrypt.
 
 use std::io::{self, BufReader, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -30,8 +31,9 @@ pub(super) struct TlsSession {
 }
 
 impl TlsSession {
-    /// Starts TLS on the side of the member `own`. The TLS key depends on the attempt and on both
-    /// members, so that a man in the middle can't swap two links of a job.
+    /// Starts TLS between this member (`own`) and `peer`. The TLS key is derived from the cluster
+    /// key, both members' identities and the attempt that forms the ring, so that a man in the
+    /// middle can't swap two connections of a job.
     pub(super) fn new(
         stream: &TcpStream,
         key: &ClusterKey,

@@ -9,12 +9,14 @@ const MAGIC: u32 = 0x6d67_4f43;
 
 pub(super) const HEADER_BYTES: usize = 48;
 
+// The byte offsets of the header's fields.
 const MAGIC_AT: usize = 0;
 const DTYPE_AT: usize = 4;
 const OP_AT: usize = 5;
 const PHASE_AT: usize = 6;
 const BUCKET_AT: usize = 8;
-/// Only for a copy. Other operations have zero here, or the length of a chunk.
+/// A copy stores the digest of its source ranks here. An all-reduce stores zero or, if it is sent
+/// in chunks, the chunk's length.
 const HOLDERS_AT: usize = 12;
 const CHUNK_LENGTH_AT: usize = HOLDERS_AT;
 const SEQUENCE_AT: usize = 16;

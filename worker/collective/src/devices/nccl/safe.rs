@@ -24,7 +24,7 @@ pub(in crate::devices) struct Nccl {
     version: Version,
 }
 
-/// As `ncclGetVersion` gives it: 22809 for 2.28.9.
+/// An NCCL version as `ncclGetVersion` encodes it: 22809 for 2.28.9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::devices) struct Version(pub(in crate::devices) i64);
 
