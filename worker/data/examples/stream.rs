@@ -1,5 +1,6 @@
-//! Convoy's side of `deploy/benchmarks/stream.py`: loads one epoch of a spec's streamed training
-//! split as a worker would, and prints the number of images and the seconds, indexing included.
+//! Convoy's side of the benchmark `deploy/benchmarks/stream.py`. Loads one epoch of a streamed
+//! training split as a worker would, then prints the number of images and the elapsed seconds,
+//! including the time to index the data.
 
 use std::error::Error;
 use std::sync::Arc;

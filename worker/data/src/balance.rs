@@ -66,6 +66,7 @@ impl BalancedEpochs {
     /// The sample index for an entry of an epoch.
     pub(crate) fn sample(&self, epoch: EpochIndex, entry: u64) -> u64 {
         let classes = self.classes.len() as u64;
+        // The entry's class, and how many entries of each epoch belong to that class.
         let class = entry % classes;
         let samples = &self.classes[class as usize];
         let entries_per_epoch = (self.entries - class).div_ceil(classes);

@@ -1,5 +1,7 @@
-//! Micro-batch requests, and the [`BatchMaker`] that builds each batch from a dataset. A *position*
-//! here is an index into an epoch's sample order.
+//! Micro-batch requests, and the [`BatchMaker`] that builds each batch from a dataset.
+//!
+//! A *position* is an index into an epoch's shuffled order. Shuffling maps it to an *epoch entry*,
+//! which is the sample's index in the dataset unless classes are balanced.
 
 mod streamed;
 
@@ -84,8 +86,9 @@ pub struct Batch {
     pub fields: Vec<Vec<f32>>,
     /// Each sample's index in the split. Empty for synthetic images.
     pub samples: Vec<u64>,
-    /// Wrapping sum of [`sample_hash`] over the batch's epoch entries (sample indexes, unless
-    /// classes are balanced or the plan counts draws). Used for sample accounting.
+    /// Wrapping sum of [`sample_hash`] over the batch's epoch entries or, if the job trains by
+    /// steps, over its draws (positions counted across passes). Audits use it to check that no
+    /// sample was lost or repeated.
     pub sample_hash_sum: u64,
     /// Number of broken samples that were replaced by blank ones.
     pub skipped: u64,
@@ -191,7 +194,8 @@ impl BatchMaker {
         Self { pin, ..self }
     }
 
-    /// Shuffles a streamed dataset within windows, which need the `plan` that requests follow.
+    /// Makes a streamed dataset shuffle within *windows*: groups of blocks that are fetched
+    /// together. `plan` must be the epoch plan from which the requests are made.
     #[must_use]
     pub fn with_windows(self, plan: EpochPlan) -> Self {
         let SampleOrdering::Shuffled { seed } = self.ordering else {
@@ -205,7 +209,7 @@ impl BatchMaker {
         Self { windows, ..self }
     }
 
-    /// Orders and counts training samples by the `plan` that requests follow.
+    /// Like [`Self::with_windows`], and also uses `plan` to compute [`Batch::sample_hash_sum`].
     #[must_use]
     pub fn with_plan(self, plan: SamplePlan) -> Self {
         Self {

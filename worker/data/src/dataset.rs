@@ -175,13 +175,15 @@ pub trait Dataset: Send + Sync {
     /// Visits the files that [`Dataset::get`] reads, beyond those that were opened with the split.
     fn for_each_file(&self, _visit: &mut dyn FnMut(&Path)) {}
 
-    /// [`Dataset::len`], extrapolated to the shards that a command has not scanned.
+    /// The size of the whole split. It exceeds [`Dataset::len`] if a CLI command has scanned only
+    /// some of the split's shards, and is then extrapolated from those.
     fn estimated_len(&self) -> u64 {
         let factor = self.as_streamed().map_or(1.0, TaskDataset::sampling_factor);
         (self.len() as f64 * factor).round() as u64
     }
 
-    /// The dataset with its blocks, if it is streamed.
+    /// The concrete dataset, which knows how its samples are fetched, if it is streamed from remote
+    /// storage.
     fn as_streamed(&self) -> Option<&TaskDataset> {
         None
     }

@@ -24,8 +24,8 @@ pub enum DataError {
     NotForClassifiers,
     /// Some samples have no label, so balanced sampling would never pick them.
     #[error(
-        "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} \
-         have none: label them, or remove the key"
+        "training.balance_classes = \"sampling\" needs a class for every sample, and \
+         {unlabelled} have none: label them, or remove training.balance_classes"
     )]
     Unlabelled { unlabelled: usize },
     /// Every sample that was tried in a split is broken.

@@ -48,7 +48,8 @@ pub struct Files {
 /// The archives that are read as folders. Each is indexed on first access.
 #[derive(Debug)]
 struct Archives {
-    /// Whether tar archives count. Zip archives and those unpacked by a reader always do.
+    /// Whether tar archives are read as folders. Zip archives, and archives that a reader has
+    /// unpacked, always are.
     includes_tar: bool,
     indexes: Mutex<BTreeMap<PathBuf, Arc<Archive>>>,
 }
@@ -64,13 +65,15 @@ impl From<Shared> for Files {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// If set, serves all paths. While recording, serves only the downloaded files.
+    /// If set, all paths are looked up in this list. While recording, it has only the downloaded
+    /// files, and other paths go to the disk.
     pinned: Option<Arc<PinnedFiles>>,
     /// The paths accessed on disk. `Some` only while recording.
     recorded: Option<Mutex<BTreeMap<Vec<u8>, PathUse>>>,
     /// Maps the logical path of each file that a reader unpacked to its real location.
     unpacked: Mutex<BTreeMap<PathBuf, PathBuf>>,
     progress: Arc<Progress>,
+    /// Whether only some of the data's shards were scanned.
     is_sampled: AtomicBool,
     /// See [`Files::is_estimate`].
     is_estimate: bool,
@@ -78,8 +81,8 @@ struct Shared {
     ignored_indexes: Mutex<BTreeMap<PathBuf, String>>,
 }
 
-/// What a reader found at a path. The order matters: a recording keeps the greatest, so a file that
-/// was read once stays `ReadFile`.
+/// How a reader used a path. The order of the variants matters: a recording keeps the greatest
+/// value, so a file that was read once stays `ReadFile`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathUse {
     Folder,
@@ -132,7 +135,7 @@ impl Files {
         splits::open_in(self, &spec, classes, task)
     }
 
-    /// Extends the hash of a dataset's index by the content of all pinned files.
+    /// Combines the hash of a dataset's index with the content hashes of all pinned files.
     #[must_use]
     pub fn hash_with_contents(&self, index_hash: [u8; 32]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(&index_hash);
@@ -268,7 +271,8 @@ impl Files {
         })
     }
 
-    /// The pinned list that serves `path`, if any. Downloaded files have relative paths.
+    /// The pinned list in which `path` must be looked up, or `None` if it is read from disk. While
+    /// recording, only downloaded files are in the list; they have relative paths.
     fn pinned_list_for(&self, path: &Path) -> Option<&PinnedFiles> {
         // Advancing by 0 signals that the work is still going on.
         let _ = self.shared.progress.advance(0);

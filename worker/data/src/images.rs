@@ -69,8 +69,8 @@ pub(crate) fn path_exists(path: &Path) -> bool {
     path.exists() || sources::find(&files, "data", path).is_ok()
 }
 
-/// Whether `folder` exists but is unlikely to be the dataset: it is empty, or it is the node's
-/// working folder `base` or an ancestor (as `.` and `..` are).
+/// Whether `folder` exists but is unlikely to be the dataset, because it is empty, or is the node's
+/// working folder `base` or one of its ancestors (as `.` and `..` are).
 pub(crate) fn is_incidental_folder(folder: &Path, base: &Path) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     let holds_base = real(base)
@@ -98,7 +98,8 @@ pub fn read_classified(
     Ok((list.images, names))
 }
 
-/// Like [`read_classified`]. The labels of the list's images are their classes.
+/// Like [`read_classified`], but returns the whole sample list. Each image's label is its class
+/// index.
 fn read_classified_list(
     resolved: &ResolvedSpec,
     split: Split,

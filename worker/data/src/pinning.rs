@@ -100,13 +100,13 @@ impl DataSource {
         self.index_options.peers = peers;
     }
 
-    /// Makes [`DataSource::list`] ignore the remote files that `earlier_list` does not name. That
-    /// only narrows a listing, so the list need not be trusted.
+    /// Makes [`DataSource::list`] ignore the remote files that `earlier_list` does not name. This
+    /// can only remove files from the result, so `earlier_list` need not be trusted.
     pub fn ignore_files_added_since(&mut self, earlier_list: FileList) {
         self.earlier_list = Some(earlier_list.into());
     }
 
-    /// Starts this node's cache for the `pinned` data, if they are streamed. Sends no request.
+    /// Starts this node's cache for the `pinned` data, if it is streamed. Sends no network request.
     ///
     /// # Errors
     /// If the cache can't be made in `store`, or the settings for a bucket are wrong.
@@ -132,8 +132,8 @@ impl DataSource {
         .map(Some)
     }
 
-    /// The addresses of streamed objects that were written after `time`. Some may be missing, as
-    /// only the start of a large folder is searched.
+    /// The addresses of streamed objects that were written after `time`. The result may be
+    /// incomplete, because only the start of a large folder is searched.
     ///
     /// # Errors
     /// If a bucket can't be listed.
@@ -199,7 +199,8 @@ impl DataSource {
     }
 
     /// Downloads remote data, opens the dataset as a worker would, and lists every file needed to
-    /// open it or read its samples. Only files that are not cached in `stamps` are hashed.
+    /// open it or read its samples. `stamps` caches the hashes of unchanged files, so that only the
+    /// others are read.
     ///
     /// # Errors
     /// If the data can't be used, or a file can't be read or downloaded.
@@ -270,6 +271,8 @@ pub fn path_identity(path: &Path) -> Vec<u8> {
     stamp.map_or_else(Vec::new, |stamp| stamp.0.to_vec())
 }
 
+/// Turns the recorded accesses into list entries. Files that were read are hashed, and `kind` makes
+/// their entry.
 fn hash_entries(
     record: BTreeMap<Vec<u8>, PathUse>,
     kind: fn(ContentId) -> EntryKind,

@@ -33,6 +33,7 @@ pub(super) fn color_jitter(image: &mut Canvas, spec: &AugmentSpec, rng: &mut Sam
     let (Some(strengths), pixels) = (spec.color_jitter, &mut image.pixels) else {
         return;
     };
+    // Shuffle the four adjustments (Fisher-Yates).
     let mut order = [BRIGHTNESS, CONTRAST, SATURATION, HUE];
     for last in (1..order.len()).rev() {
         order.swap(last, rng.below(last as u64 + 1) as usize);
@@ -111,6 +112,7 @@ fn rotate_hue(pixels: &mut [u8], fraction: f32) {
             4.0 + (red - green) / range
         };
         let hue = hue + 6.0 * fraction;
+        // Convert back from HSV to RGB. The offsets 5, 3 and 1 select red, green and blue.
         let value = |offset: f32| {
             let sector = (hue + offset).rem_euclid(6.0);
             let weight = (sector.min(4.0 - sector)).clamp(0.0, 1.0);

@@ -87,6 +87,7 @@ fn convolve_1d(
             let value = |index: usize| values[start + index * pixel_stride];
             let mut sum = weights[0] * value(index);
             for (distance, weight) in weights.iter().enumerate().skip(1) {
+                // Indexes beyond either end of the line are reflected back into it.
                 let before = index.abs_diff(distance);
                 let after = index + distance;
                 let after = if after < len {

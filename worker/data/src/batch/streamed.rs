@@ -1,4 +1,6 @@
-//! Finds the blocks of streamed data that batches need, for the read-ahead.
+//! Finds the *blocks* of streamed data that upcoming batches need, so that they can be fetched
+//! ahead of time. A block is the unit that is downloaded and cached, and a *window* is a group of
+//! blocks whose samples are shuffled together.
 
 use super::{BatchMaker, BatchRequest};
 use crate::stream::Stream;
@@ -6,7 +8,7 @@ use crate::stream::block::Block;
 use crate::stream::order::WindowOrder;
 
 impl BatchMaker {
-    /// For a streamed dataset: its source, and about how many steps a window lasts.
+    /// For a streamed dataset, returns its source and roughly how many steps one window lasts.
     pub(crate) fn stream(&self) -> Option<(&Stream, u64)> {
         let steps = self.windows.as_ref().map_or(0, WindowOrder::window_steps);
         Some((self.dataset.as_streamed()?.stream()?, steps))
@@ -31,8 +33,9 @@ impl BatchMaker {
             .collect()
     }
 
-    /// The blocks that the request's data shard needs in the later windows of this epoch, if the
-    /// cache should fetch them together with their neighbours.
+    /// The blocks that the request's data shard will need in later windows of this epoch. Knowing
+    /// them lets the cache fetch adjacent blocks in one request. Empty if the dataset does not
+    /// combine requests.
     pub(crate) fn expected_blocks(&self, request: &BatchRequest) -> Vec<Block> {
         let dataset = self.dataset.as_streamed();
         let dataset = dataset.filter(|dataset| dataset.coalesces_requests);

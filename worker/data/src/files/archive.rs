@@ -18,7 +18,8 @@ use super::Files;
 const MAX_DEPTH: usize = 64;
 /// Tar headers begin at multiples of this.
 pub(crate) const TAR_BLOCK_BYTES: u64 = 512;
-/// Two blocks of zeros end a tar archive, and writers pad it to a record of 20 blocks.
+/// The most bytes that may follow the last entry: two blocks of zeros end a tar archive, and
+/// writers pad it to a multiple of 20 blocks.
 const MAX_TAR_END_BYTES: u64 = 22 * TAR_BLOCK_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Lets dataset readers report which files they use, what they skip and what they may misread.
+//! Lets dataset readers report which files they use, what they skip and what they may misread. In
+//! this file, a *command* is a CLI command that checks a dataset, such as `convoy validate`.
 //!
 //! Readers report to the [`Audit`] in their [`Files`]. A command that checks a dataset attaches an
 //! [`Auditor`], which turns the reports into warnings. A training worker attaches none, so its

@@ -34,7 +34,8 @@ impl Files {
         Self { guard, ..self }
     }
 
-    /// Must be called before opening `path`. Relative paths refer to downloads and are always
+    /// Checks `path` against the policy; call it before opening the file. Relative paths refer to
+    /// downloaded files and are always allowed.
     /// allowed.
     pub(crate) fn check_access(&self, path: &Path) -> io::Result<()> {
         let guard = match &self.guard {

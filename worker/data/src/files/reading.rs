@@ -1,4 +1,6 @@
-//! Finds, lists and reads the files of a source: the disk, an archive, or a job's pinned list.
+//! The methods of `Files` that find, list and read files. A file may be on disk, inside an archive,
+//! streamed from remote storage, or in a job's *pinned list*: the fixed set of files that was
+//! recorded for the job.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -115,7 +117,7 @@ impl Files {
     pub(crate) fn register_unpacked(&self, source: &Path, logical_path: &Path) -> PathBuf {
         let path = match self.pinned_list_for(source) {
             Some(pinned) => pinned.unpacked_path(source, logical_path),
-            // An empty path makes creating the file fail.
+            // If access is denied, return an empty path, so that creating the file fails.
             None if self.check_access(logical_path).is_err() => PathBuf::new(),
             None => Store::unpacked_in_view(source, logical_path)
                 .unwrap_or_else(|| logical_path.to_path_buf()),
@@ -152,8 +154,8 @@ impl Files {
         Ok(bytes)
     }
 
-    /// Returns a sequential reader and the file's length. Pinned files were already verified during
-    /// staging.
+    /// Returns a sequential reader and the file's length. A pinned file's hash is not checked here,
+    /// because that was done when it was copied to this node.
     ///
     /// # Errors
     /// If the file or its archive can't be opened.
@@ -172,6 +174,7 @@ impl Files {
         Ok((Box::new(file), bytes))
     }
 
+    /// Reads a file of a streamed dataset. `None` if `path` is not streamed.
     fn read_streamed(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
         let stream = self.streamed.as_ref()?;
         Some(stream.client.read(stream.locate(path)?))
@@ -180,7 +183,8 @@ impl Files {
     /// Indexes the archive at or containing `path`, if there is one.
     ///
     /// # Errors
-    /// If the archive is corrupt. Methods such as `is_file` would just find nothing in it.
+    /// If the archive is corrupt. Call this to get that error, since methods such as `is_file`
+    /// treat a corrupt archive as empty.
     pub fn check_archive(&self, path: &Path) -> Result<(), ImagesError> {
         let archive = self.enclosing_archive(path);
         let archive = archive.as_ref().map_or(path, |(archive, _)| archive);

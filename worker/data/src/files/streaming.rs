@@ -1,4 +1,6 @@
-//! Connects a source of files to the cache of a streamed dataset.
+//! The methods of `Files` for streamed datasets, whose images stay in remote storage and are
+//! fetched on demand. A *block server* downloads and caches them in blocks, and serves them over a
+//! local socket. The job's *pinned list* names the files that make up the dataset.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,8 +35,9 @@ impl Files {
         }
     }
 
-    /// For commands: indexes `addresses` into `store`, and returns a source that streams
-    /// them. It has each under its [`Files::streamed_path`].
+    /// For CLI commands, which have no agent to run a block server: indexes the data at `addresses`
+    /// into `store`, starts a server, and returns a `Files` that streams from it. The data of each
+    /// address appears under its [`Files::streamed_path`].
     ///
     /// # Errors
     /// If they can't be listed or indexed.
@@ -83,8 +86,9 @@ impl Files {
         .with_block_server(server))
     }
 
-    /// Lets [`Files::open`] keep streamed tar shards by their counts, so that memory does not grow
-    /// with the samples. It skips the checks of commands, which look at each sample.
+    /// Lets [`Files::open`] keep only the sample counts of streamed tar shards, instead of an entry
+    /// per sample, so that memory use does not grow with the dataset. This skips the checks that
+    /// CLI commands run on each sample.
     #[must_use]
     pub fn for_training(&self) -> Self {
         Self {
@@ -93,7 +97,7 @@ impl Files {
         }
     }
 
-    /// An address without its secrets.
+    /// The path under which the data at `address` appears: the address without its secrets.
     #[must_use]
     pub fn streamed_path(address: &Path) -> PathBuf {
         download::root_name(address)
@@ -104,13 +108,14 @@ impl Files {
         self.streamed.is_some()
     }
 
-    /// See [`IndexOptions::max_scanned_bytes`].
+    /// Whether only some shards were scanned; see [`IndexOptions::max_scanned_bytes`].
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         self.shared.is_sampled.load(Ordering::Relaxed)
     }
 
-    /// Whether a check has left out shards of the very splits that it reads.
+    /// Whether a data check has skipped shards of the splits that it reads, so that its counts are
+    /// only estimates.
     pub(crate) fn is_estimate(&self) -> bool {
         self.shared.is_estimate
     }
@@ -126,11 +131,12 @@ impl Files {
     }
 
     pub(crate) fn ignore_index(&self, name: &Path, reason: &str) {
-        tracing::warn!(file = ?name, reason, "an index is ignored");
+        tracing::warn!(file = ?name, reason, "the index file of a streamed shard can't be used and is ignored");
         locked(&self.shared.ignored_indexes).insert(name.to_owned(), reason.to_owned());
     }
 
-    /// Applies to all pipelines of streamed data, until `check` is dropped or replaced.
+    /// Sets a callback that can end a data pipeline's wait for streamed data. It stays in effect
+    /// until `check` is dropped or replaced.
     pub fn set_wait_check(&self, check: &Arc<WaitCheck>) {
         if let Some(stream) = &self.streamed {
             *locked(&stream.wait_check) = Some(Arc::downgrade(check));
@@ -144,14 +150,15 @@ impl Files {
         stream.is_some_and(|stream| stream.client.has_failed_object.load(Ordering::Relaxed))
     }
 
-    /// Whether a read waits because requests to the store fail, or a download takes many seconds.
+    /// Whether a read is currently blocked, because requests to the remote store are failing or a
+    /// download is taking many seconds.
     #[must_use]
     pub fn is_store_stalled(&self) -> bool {
         let stream = self.streamed.as_ref();
         stream.is_some_and(|stream| stream.client.stalled_reads.load(Ordering::Relaxed) > 0)
     }
 
-    /// Why a read of streamed data is waiting, or was within the last seconds.
+    /// Why a read of streamed data is waiting, or had to wait within the last few seconds.
     #[must_use]
     pub fn wait_reason(&self) -> Option<String> {
         self.streamed.as_ref()?.client.wait_reason()

@@ -141,7 +141,8 @@ impl Header {
         })
     }
 
-    /// With four dimensions, a small last one is the channels (NHWC); otherwise the second (NCHW).
+    /// Builds the header from the dimensions. For images with four dimensions, the last is taken as
+    /// the channels if it is small enough (NHWC), and otherwise the second (NCHW).
     fn from_dims(
         element: ElementType,
         dims: &[u32],

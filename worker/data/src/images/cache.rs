@@ -31,8 +31,8 @@ impl CacheBudget {
         Self(Arc::new(bytes.into()))
     }
 
-    /// The first request that does not fit exhausts the budget, so that no more images are
-    /// needlessly decoded in full.
+    /// Takes `bytes` from the budget, and returns whether they fit. The first request that does not
+    /// fit empties the budget, so that later images are not decoded in full only to be rejected.
     fn try_reserve(&self, bytes: u64) -> bool {
         let subtract = |remaining: u64| Some(remaining.saturating_sub(bytes));
         let before = self

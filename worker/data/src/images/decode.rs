@@ -26,6 +26,7 @@ use crate::files::Files;
 pub(super) const MAX_FILE_BYTES: u64 = 512 << 20;
 
 thread_local! {
+    /// Set while this thread runs a decoder, so that the panic hook prints nothing.
     static IS_DECODING: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -46,6 +47,7 @@ pub(super) fn decode_with_background(
     background: Option<&Colour>,
 ) -> Result<RgbImage, String> {
     run_decoder(bytes, |format| {
+        // Use our own TIFF reader directly for files that the image crate would get wrong.
         let can_use_own_reader = format == ImageFormat::Tiff && tiff::has_supported_colours(bytes);
         let needs_own_reader = can_use_own_reader
             && (tiff::has_overhanging_planes(bytes)
@@ -86,7 +88,8 @@ pub(super) fn raster(bytes: &[u8]) -> Result<Raster, String> {
     })
 }
 
-/// Whether the header shows at most 8 bits, no extra bands and no alpha.
+/// Whether the header shows at most 8 bits per value, no extra bands and no alpha. Also true if the
+/// header can't be read.
 pub(super) fn is_plain(bytes: &[u8]) -> bool {
     let is_plain = run_decoder(bytes, |format| {
         if format == ImageFormat::Tiff && tiff::has_supported_colours(bytes) {

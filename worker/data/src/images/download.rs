@@ -26,28 +26,31 @@ use crate::stream::indexing::{IndexOptions, Indexer, is_streamed};
 /// A file of unknown length is checked against the store's size limit at this interval.
 const LIMIT_CHECK_INTERVAL_BYTES: u64 = 256 << 20;
 
-/// Hides the latency of a bucket without running into rate limits.
+/// Enough parallel downloads to hide a bucket's latency without hitting its rate limits.
 const CONCURRENT_DOWNLOADS: usize = 8;
 
-/// Far below any timeout for lack of progress.
+/// How often server activity is reported as progress. This is far shorter than any timeout for lack
+/// of progress.
 const ACTIVITY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Claims that keep a CLI command's downloads in the store until the process exits.
 static IN_USE: Mutex<Vec<Claim>> = Mutex::new(Vec::new());
 
-/// The name of a URL in a file list: without its signature and trailing slash.
+/// The name under which a URL appears in a job's file list: the URL without its signature and
+/// trailing slash.
 pub(crate) fn root_name(url: &Path) -> PathBuf {
     let url = url.to_string_lossy();
     let redacted_url = redacted(&url);
     redacted_url.trim_end_matches('/').into()
 }
 
-/// The folder of the files of `root`, whose [`RemoteFiles::entry`] is `entry`.
+/// The folder that contains the files of the URL `root`. That is `root` itself if it names a folder
+/// (`entry` is empty), and its parent if it names a file. `entry` is [`RemoteFiles::entry`].
 pub(crate) fn base_of<'a>(root: &'a Path, entry: &str) -> &'a Path {
     root.parent().filter(|_| !entry.is_empty()).unwrap_or(root)
 }
 
-/// The name in a file list of one of the files of `root`.
+/// The name in a job's file list of `file`, which is one of the files at the URL `root`.
 pub(crate) fn list_name(root: &Path, entry: &str, file: &RemoteFile) -> PathBuf {
     match file.name == entry {
         true => root.to_owned(),
@@ -106,8 +109,9 @@ pub(crate) fn all_into_store(
     Ok((entries, claims))
 }
 
-/// Downloads what is not in `store` yet. The list's base is the folder that holds the files.
-/// `files` must be the disk, where a manifest is copied in order to list its images.
+/// Downloads the files at `url` that are not in `store` yet, and returns their list and a claim on
+/// them. The list's base is the remote folder that holds the files. `files` must read from disk,
+/// because a manifest (a table that names images) is copied there in order to list its images.
 fn into_store(
     files: &Files,
     url: &Path,
@@ -133,7 +137,8 @@ fn into_store(
     progress.start_stage("waiting for another download of the same data", 0);
     let _lease = store.lease(&origin.key(), progress)?;
     progress.end_stage();
-    // The input's id depends on the digests, so claim it by origin until they are known.
+    // The list's id depends on the files' digests, which are not known yet. Until they are, claim
+    // the space under a key derived from the URL.
     let temporary_claim = store.claim(origin.key())?;
     let contents = with_server_progress(&root, progress, || {
         download(&listing, &root, &temporary_claim, progress)
@@ -181,8 +186,9 @@ fn origin(root: &Path, base: PathBuf) -> ListOrigin {
     ListOrigin { base, roots }
 }
 
-/// Runs `work`, counting server responses without data and server-requested backoff as `progress`.
-/// It also shows why requests to the store of `root` are retried.
+/// Runs `work`, while a second thread keeps `progress` from looking stalled: server responses
+/// without data, and backoff that the server requested, count as progress. That thread also shows
+/// the user why requests to `root` are being retried.
 fn with_server_progress<T>(root: &Path, progress: &Progress, work: impl FnOnce() -> T) -> T {
     let (done_sender, done) = mpsc::channel::<()>();
     thread::scope(|scope| {
@@ -201,6 +207,7 @@ fn with_server_progress<T>(root: &Path, progress: &Progress, work: impl FnOnce()
                 }
             }
         });
+        // Dropping the sender when `work` returns or panics ends the other thread.
         let _done_sender = done_sender;
         work()
     })
@@ -288,8 +295,8 @@ fn parent_download_lookup(
     }
 }
 
-/// A file without its own version is assumed to change only with the manifest that lists it. `None`
-/// if neither has a version.
+/// The stamp of `file`. A file without its own version is assumed to change only together with the
+/// manifest that lists it. `None` if neither has a version.
 fn stamp_of(listing: &RemoteFiles, root: &Path, file: &RemoteFile) -> Option<Stamp> {
     let manifest_version = || {
         let manifest = listing
@@ -310,6 +317,7 @@ fn version_stamp(root: &Path, name: &str, version: &str, bytes: Option<u64>) -> 
     ])
 }
 
+/// The place in the store to which files are downloaded.
 struct Destination<'a> {
     claim: &'a Claim,
     object_writer: &'a ObjectWriter<'a>,
@@ -353,6 +361,8 @@ impl Destination<'_> {
     }
 }
 
+/// Writes one downloaded file to the store. It saves a local failure in `failure`, since `Write`
+/// can only return an I/O error.
 struct Sink<'a> {
     object: PartialObject,
     destination: &'a Destination<'a>,
@@ -365,6 +375,7 @@ impl Sink<'_> {
         let before = self.object.written_bytes();
         self.object.append(bytes)?;
         let after = self.object.written_bytes();
+        // If the file grows beyond its reserved size, extend the claim at regular intervals.
         if after > self.reserved_bytes
             && before / LIMIT_CHECK_INTERVAL_BYTES != after / LIMIT_CHECK_INTERVAL_BYTES
         {

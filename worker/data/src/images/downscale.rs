@@ -6,10 +6,11 @@ use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 
 use super::view;
 
-/// Recommended for training by FFCV and others: smaller files with no visible difference.
+/// The quality that FFCV and others recommend for training. It gives smaller files with no visible
+/// difference.
 const JPEG_QUALITY: u8 = 90;
 
-/// Scales the image down, keeping its aspect ratio, and encodes it as JPEG.
+/// Scales the image down so that its longer side is `longest` pixels, and encodes it as JPEG.
 pub fn downscale(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
     let (width, height) = image.dimensions();
     let side = width.max(height);

@@ -113,7 +113,8 @@ impl Drawing {
         (index >= 1.0).then(|| Self::colour(index as usize))
     }
 
-    /// The edges and the class of each box in the values of a field, without its padding rows.
+    /// The edges and the class of each box in `values`, a flat list of box rows. Skips the rows
+    /// that pad the list to a fixed length.
     pub fn labelled_boxes(values: &[f32]) -> impl Iterator<Item = ([f64; 4], usize)> {
         let (rows, _) = values.as_chunks::<BOX_VALUES>();
         // `row[4]` is the class, which is negative in padding rows.

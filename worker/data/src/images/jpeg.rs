@@ -56,8 +56,8 @@ fn headers(bytes: &[u8]) -> Option<(Vec<Segment<'_>>, &[u8])> {
 }
 
 /// Whether the scan has data for every 8x8 block of the frame, or `None` if that can't be
-/// determined. Computes the number of blocks from the headers, then skips through those after the
-/// last restart marker to see whether the data run out.
+/// determined. Computes the number of blocks from the headers. Then it skips through the blocks
+/// after the last restart marker, to see whether the data runs out before they do.
 fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
     let (segments, scan) = headers(bytes)?;
     let segments_of = |kind: u8| {
@@ -69,6 +69,8 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
     let frame = segments_of(BASELINE_FRAME)
         .chain(segments_of(EXTENDED_FRAME))
         .next()?;
+    // The frame header has the precision, the height, the width and the number of components, and
+    // then three bytes per component: its id, sampling factors and quantisation table.
     let (&[_, height_0, height_1, width_0, width_1, count], components) =
         frame.split_first_chunk()?;
     let (&scanned, selectors) = segments_of(START_OF_SCAN).next()?.split_first()?;
@@ -79,6 +81,7 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
         1 => [1, 1],
         _ => [component[1] >> 4, component[1] & 0xf].map(usize::from),
     };
+    // The number of MCUs along one axis. `None` unless the first scan has all components.
     let mcus = |side: [u8; 2], axis: usize| {
         let factor = components
             .iter()
@@ -94,6 +97,7 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
         .and_then(<[u8]>::first_chunk);
     let interval = usize::from(interval.map_or(0, |bytes| u16::from_be_bytes(*bytes)));
     let tables = parse_huffman_tables(segments_of(HUFFMAN_TABLES))?;
+    // The DC and AC Huffman tables for each block of one MCU.
     let mut blocks = Vec::new();
     for (component, [_, selector]) in components.iter().zip(selectors.as_chunks().0) {
         let table = |index: u8| tables.get(usize::from(index))?.as_ref();

@@ -11,22 +11,23 @@ use super::error::quote_truncated;
 
 /// What `json.dump` writes for numbers that JSON lacks.
 const NON_FINITE_WORDS: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
-/// No valid word is longer, so a longer one need not be kept in memory.
+/// No valid number or keyword is longer than this, so a longer one need not be buffered.
 const MAX_WORD_BYTES: usize = 1 << 10;
 /// Limits the length of an error. Errors that quote ordinary keys and values are shorter.
 const MAX_ERROR_BYTES: usize = 300;
 
-/// Parses `text`, with null for the numbers that are not finite.
+/// Parses `text`, reading non-finite numbers as null.
 pub(crate) fn from_text<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     serde_json::from_str(text).or_else(|_| from_reader(text.as_bytes()))
 }
 
-/// Like [`from_text`]. It is slower than `serde_json`, so call it after that has failed.
+/// Like [`from_text`], but for a reader. This is slower than plain `serde_json`, so call it only
+/// after that has failed.
 pub(crate) fn from_reader<T: DeserializeOwned>(source: impl BufRead) -> Result<T, String> {
     from_reader_with_line(source).map_err(|(_, reason)| reason)
 }
 
-/// Like [`from_reader`], with the number of the line in an error.
+/// Like [`from_reader`], but the error includes its line number.
 pub(crate) fn from_reader_with_line<T: DeserializeOwned>(
     source: impl BufRead,
 ) -> Result<T, (u64, String)> {
@@ -44,7 +45,8 @@ pub(crate) fn from_reader_with_line<T: DeserializeOwned>(
     Ok(value)
 }
 
-/// An error quotes the file's own keys and values, which may be long or have control characters.
+/// Formats an error, escaping and truncating it if necessary. It may quote the file's keys and
+/// values, which can be long or contain control characters.
 fn describe(error: impl ToString) -> String {
     let text = error.to_string();
     if text.len() > MAX_ERROR_BYTES || text.contains(char::is_control) {
@@ -80,7 +82,7 @@ impl TryFrom<Value> for Coordinate {
     }
 }
 
-/// Replaces [`NON_FINITE_WORDS`] outside of strings.
+/// A reader that replaces [`NON_FINITE_WORDS`] with `null`, except inside strings.
 struct NonFiniteAsNull<R> {
     source: R,
     context: Context,
@@ -89,6 +91,7 @@ struct NonFiniteAsNull<R> {
     output: io::Cursor<Vec<u8>>,
 }
 
+/// Whether the current byte is inside a JSON string (`Text`) or outside (`Structure`).
 #[derive(Clone, Copy, PartialEq)]
 enum Context {
     Structure,
@@ -110,7 +113,7 @@ impl Context {
 }
 
 impl<R: BufRead> NonFiniteAsNull<R> {
-    /// Converts the next bytes of the source. The output stays empty only at its end.
+    /// Converts the next bytes of the source. The output stays empty only at the end of the source.
     fn refill(&mut self) -> io::Result<()> {
         let mut output = Vec::new();
         while output.is_empty() {

@@ -1,5 +1,6 @@
 //! The supported dataset layouts. A *layout* is the way that images and labels are arranged on
-//! disk, such as class folders or COCO. Each submodule reads one into a [`SampleList`].
+//! disk, such as class folders or COCO. Each submodule reads one into a [`SampleList`]. The *task*
+//! says what to read: it lists the model's inputs and targets, together called *fields*.
 //!
 //! **Invariant:** reading never guesses the layout. Either the spec names it in `data.layout`, or
 //! the split's path implies it by [`implied_layout`], whose rules must not change because stored

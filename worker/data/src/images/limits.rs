@@ -3,15 +3,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A gigabyte in 8-bit RGB.
+/// An image with this many pixels takes about a gigabyte in 8-bit RGB.
 const MAX_PIXELS: u64 = 360_000_000;
 /// Longer than the side of any camera image.
 const MAX_SIDE_PX: u32 = 50_000;
 
 static PIXEL_LIMIT: AtomicU64 = AtomicU64::new(MAX_PIXELS);
 
-/// Lowers the limit on the pixels of images and masks for this process. The memory that decoding
-/// takes is proportional to it, which fuzz targets check at a small limit.
+/// Lowers this process's limit on the pixels of an image or mask. Fuzz targets use a small limit to
+/// check that the memory used for decoding stays proportional to it.
 pub fn lower_pixel_limit(pixels: u64) {
     PIXEL_LIMIT.fetch_min(pixels, Ordering::Relaxed);
 }

@@ -1,4 +1,7 @@
 //! A compact list of a split's images and labels. Each image costs a few dozen bytes plus its name.
+//!
+//! A *share* is a fraction of the images that is held out as a test or validation split. An image's
+//! name is hashed to a number from 0 to 1, and a share is a range of those numbers.
 
 use std::ffi::OsStr;
 use std::io;
@@ -27,9 +30,10 @@ pub struct Listing {
     archives: Arc<[Archive]>,
     /// Empty unless the images are stored in archives.
     locations: Vec<ArchiveLocation>,
-    /// The class of each numeric label, if some labels here are placeholders for unread ones.
+    /// Set if some labels here are placeholders, because the real ones are read only with their
+    /// images (`data.lazy_index`). Maps each numeric label to its class index.
     pub(crate) deferred_classes: Option<Arc<[u32]>>,
-    /// Whether a share takes whole archives, instead of single images.
+    /// Whether shares consist of whole archives instead of single images.
     pub(crate) holds_out_archives: bool,
 }
 
@@ -39,7 +43,7 @@ struct Archive {
     path: PathBuf,
     local_path: PathBuf,
     version: FileVersion,
-    /// Is hashed with the names of its images to choose a share. Usually empty.
+    /// Hashed together with each image's name to decide its share. Usually empty.
     salt: PathBuf,
 }
 
@@ -174,8 +178,9 @@ impl Listing {
         self.partition(|index| is_selected[index])
     }
 
-    /// Makes shares depend on the path of each archive below `base`. Otherwise many small archives
-    /// with the same names in them would all have the same few images held out, or none.
+    /// Includes each archive's path below `base` in the hash that decides an image's share.
+    /// Otherwise, many small archives that use the same image names would all have the same few
+    /// images held out, or none at all.
     pub(crate) fn split_by_paths_below(&mut self, base: &Path) {
         for archive in Arc::make_mut(&mut self.archives) {
             let below = archive.path.strip_prefix(base);
@@ -224,6 +229,7 @@ impl Listing {
         (rest, selected)
     }
 
+    /// Adds the names, labels and locations of all images to `hasher`.
     pub(crate) fn hash(&self, hasher: &mut blake3::Hasher) {
         let mut hasher = ImageHasher::new(hasher);
         for index in 0..self.len() {
@@ -236,7 +242,8 @@ impl Listing {
     }
 }
 
-/// Adds images to the hash of a split. Jobs have recorded that, so these bytes must not change.
+/// Feeds images into the hash that identifies a split. Existing jobs have stored that hash, so the
+/// hashed bytes must not change.
 pub(crate) struct ImageHasher<'a> {
     hasher: &'a mut blake3::Hasher,
     buffer: Vec<u8>,
@@ -265,7 +272,8 @@ impl<'a> ImageHasher<'a> {
         self.buffer.extend_from_slice(&label.to_le_bytes());
     }
 
-    /// For the last image, if it is in an archive. Repacking the images then changes the hash.
+    /// Adds the location of the most recently added image in its archive, so that repacking the
+    /// images changes the hash.
     #[inline]
     pub(crate) fn add_location(&mut self, offset: u64, bytes: u64) {
         self.buffer.extend_from_slice(&offset.to_le_bytes());

@@ -15,7 +15,8 @@ use super::folders::{images_within, is_image};
 use crate::files::Files;
 use crate::files::archive::normalised;
 
-/// Parent folders included in an index key. In `video/frames/1.jpg`, only `video` may be unique.
+/// The number of parent folders included in an index key. Two are needed because in
+/// `video/frames/1.jpg`, only `video` may be unique.
 const MAX_KEY_FOLDERS: usize = 2;
 /// Label Studio prefixes an uploaded file's name with this many hex digits and a dash.
 const UPLOAD_PREFIX_LEN: usize = 8;
@@ -173,7 +174,8 @@ pub(crate) struct FileLookup {
     /// Whether any name so far was a file's exact path. If so, a match in another folder is
     /// suspicious and gets reported.
     has_exact_names: bool,
-    /// Picks `a.png` over `a.jpg` when both match, as specs without a layout do.
+    /// Whether to pick the last of several matches in one folder, such as `a.png` over `a.jpg`.
+    /// Specs without `data.layout` do so.
     pub(crate) prefers_last: bool,
 }
 

@@ -32,8 +32,9 @@ impl<'b> OrientedJpeg<'b> {
         self.swap_if_transposed((self.header.width, self.header.height))
     }
 
-    /// How far the reduced image extends beyond the left and top edges, in original pixels. Its
-    /// last column and row each cover a whole block, and mirroring moves them to the front.
+    /// How far the reduced image extends beyond the left and top edges, in original pixels. If a
+    /// side is not a multiple of the reduction, its last reduced pixel covers area beyond the
+    /// image. Mirroring moves that excess from the end to the front.
     pub(super) fn padding(&self, reduction: Reduction) -> (u32, u32) {
         let padding = |side: u32, is_mirrored: bool| {
             u32::from(is_mirrored) * (side.next_multiple_of(reduction as u32) - side)

@@ -1,5 +1,5 @@
-//! Measures the pixels of image files, for commands that check a dataset. The loops are here
-//! because the crates of the command line are optimised less.
+//! Computes statistics of the pixels in image files, for CLI commands that check a dataset. This
+//! code is here and not in the CLI's crates, because those are compiled with less optimisation.
 
 use std::collections::HashMap;
 
@@ -25,6 +25,7 @@ pub struct PixelStats {
     pub levels: Option<(Depth, [f32; 2])>,
     /// The extreme values of those files; see [`update_extremes`].
     pub extremes: Vec<f32>,
+    /// Whether any file is a TIFF with more than one page.
     pub has_more_pages: bool,
     /// For files with transparency: `[weighted brightness sum, weight sum]` of the opaque parts,
     /// then of the transparent parts.
@@ -43,7 +44,8 @@ pub fn fits_jpeg(bytes: &[u8]) -> bool {
 }
 
 impl PixelStats {
-    /// Skips files that can't be decoded; another check reports them.
+    /// Measures the given file contents. Skips files that can't be decoded, since another check
+    /// reports them.
     pub fn new(files: impl Iterator<Item = Vec<u8>>) -> Self {
         let (mut stats, mut values) = (Self::default(), 0);
         let mut has_more_pages = false;

@@ -38,7 +38,8 @@ fn fixed_image() -> RgbImage {
     })
 }
 
-/// This part of the digest is the same on every machine.
+/// Hashes the pixels of valid JPEG and WebP files. Unlike the damaged JPEG, this part of the digest
+/// is expected to be the same on every machine.
 pub(super) fn hash_of_intact_files() -> blake3::Hasher {
     let (image, mut hasher) = (fixed_image(), blake3::Hasher::new());
     for format in [ImageFormat::Jpeg, ImageFormat::WebP] {

@@ -78,7 +78,8 @@ impl ImageReader {
         })
     }
 
-    /// Like [`labelled_images`]. If they are streamed, this reader then reads only them.
+    /// Like [`labelled_images`]. If the split is streamed, this also connects the reader to the
+    /// stream, after which it can read only that split's images.
     ///
     /// # Errors
     /// See [`labelled_images`].

@@ -22,8 +22,10 @@ use crate::stream::INDEX_EXTENSION;
 /// A Parquet file ends with the length of its footer and four magic bytes.
 const PARQUET_TAIL_BYTES: u64 = 8;
 
-/// A server may give another version in a listing than for one file, and the lists of earlier jobs
-/// have the latter. So a listing is used only where requests for each file would take minutes.
+/// Up to this many names are looked up with one request each, and more with a listing. A listing is
+/// faster, but a server may report a different version for a file there, which would not match the
+/// versions that earlier jobs recorded. So it is used only where single requests would take
+/// minutes.
 const MAX_NAMES_WITHOUT_LISTING: usize = 20_000;
 
 /// The files that an address in `data.train`, `data.test` or `data.validation` refers to.
@@ -73,8 +75,8 @@ pub(crate) fn remote_files(
     })
 }
 
-/// The addresses of the files at `address` that were written after `time`, as far as a short
-/// listing of its bucket shows.
+/// The addresses of the dataset's files at `address` that were written after `time`. Only a short
+/// listing of the bucket is made, so some may be missed.
 pub(crate) fn written_after(
     address: &str,
     environment: &Environment,
@@ -96,7 +98,8 @@ pub(crate) fn written_after(
     Ok(newer.iter().map(file_address).collect())
 }
 
-/// Opens the folder of `address` without a request. Also returns [`RemoteFiles::entry`].
+/// Opens the remote folder that contains the data at `address`, without sending a request. Also
+/// returns [`RemoteFiles::entry`].
 pub(crate) fn open(
     address: &str,
     environment: &Environment,
@@ -108,7 +111,7 @@ pub(crate) fn open(
     }
 }
 
-/// See [`RemoteFiles::entry`].
+/// The file name or pattern at the end of `address`, or an empty string if it names a folder.
 pub(crate) fn entry_of(address: &str) -> Result<String, StoreError> {
     let name = file_name(address)?;
     let is_zip = Format::from_path(Path::new(&name)) == Some(Format::Zip);
@@ -120,7 +123,8 @@ pub(crate) fn entry_of(address: &str) -> Result<String, StoreError> {
     }
 }
 
-/// The files with these names. Many are looked up by a listing, which saves a request for each.
+/// Looks up the files with these names. If there are very many, uses a listing instead of one
+/// request per file.
 fn find_all(remote: &Remote, names: &[String]) -> Result<Vec<RemoteFile>, StoreError> {
     if names.len() <= MAX_NAMES_WITHOUT_LISTING {
         return remote.stat_all(names);

@@ -55,7 +55,8 @@ impl ResolvedSpec {
                 *spec_path = root.join(spec_path.strip_prefix(".").unwrap_or(spec_path));
                 *spec_path = spec_path.components().collect();
                 if files.is_streamed() {
-                    // Messages show this address, so it keeps both slashes.
+                    // `components` has collapsed the `//` of the URL. Restore it, since messages
+                    // show this path.
                     *spec_path = spec_path.to_string_lossy().replacen(":/", "://", 1).into();
                 }
             }
@@ -70,7 +71,8 @@ impl ResolvedSpec {
         })
     }
 
-    /// For a command that reads only `split`, so that the shards of others need no scan.
+    /// Like `new`, for a CLI command that reads only `split`. If the data is streamed, the shards
+    /// of other splits are not scanned.
     pub(crate) fn for_split(spec: &ImagesSpec, split: Split) -> Result<Self, ImagesError> {
         let path = match split {
             Split::Train => None,
@@ -85,8 +87,8 @@ impl ResolvedSpec {
         Self::new(&with_streaming(&Files::default(), spec, &path)?, spec)
     }
 
-    /// The share of the samples returned by [`Self::read`] for `split` that is held out for other
-    /// splits.
+    /// Which of the samples that [`Self::read`] returns for `split` are held out for other splits,
+    /// as a range of fractions from 0. It is empty except for the training split.
     pub(crate) fn held_out_shares(&self, split: Split) -> Range<f64> {
         let held_out = [Some(self.spec.test_split()), self.spec.validation_split()];
         let shares = held_out.into_iter().flatten().map(|origin| match origin {
@@ -130,7 +132,9 @@ impl ResolvedSpec {
     }
 }
 
-/// Sets up streaming if `spec` needs it and a command has not. Indexes every label at `pattern`.
+/// Returns `source` with streaming set up, if `spec` streams its data and `source` still reads from
+/// disk. Only shards whose names start like `pattern` are scanned, and all their labels are
+/// indexed.
 fn with_streaming(source: &Files, spec: &ImagesSpec, pattern: &Path) -> Result<Files, ImagesError> {
     let Some(sizes) = spec.streaming().filter(|_| source.is_disk()) else {
         return Ok(source.clone());

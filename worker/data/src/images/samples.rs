@@ -1,5 +1,5 @@
-//! The sample list that every layout reader produces. Each sample has an image and one [`Cell`] per
-//! field (input or target) of the task.
+//! The sample list that the reader of every dataset layout produces. Each sample has an image and
+//! one [`Cell`] for each *field*, which is an input or target of the model.
 
 pub mod annotation;
 
@@ -41,9 +41,11 @@ pub struct SampleList {
     pub(crate) class_names: Vec<String>,
     /// Whether numeric labels are class names rather than indexes.
     pub(crate) labels_are_names: bool,
-    /// The labels `0`, `1` and so on, if some samples get theirs only when they are read.
+    /// If some samples' labels are read only during training (`data.lazy_index`): the indexes in
+    /// `labels` of the possible labels `0`, `1` and so on. Otherwise empty.
     pub(crate) deferred_labels: Vec<u32>,
-    /// If set, holds all samples, and `images` holds only one example per label.
+    /// A compact form of the samples of streamed shards. If it is set, it holds all samples, and
+    /// `images` holds only one example per label.
     pub(crate) by_shard: Option<ShardSamples>,
 }
 
@@ -60,15 +62,17 @@ pub struct LabelInterner {
     has_explicit_layout: bool,
     /// `data.labels.numeric_labels`.
     pub(crate) has_numeric_labels: bool,
-    /// The table row that is being read. Set only while a command checks the data.
+    /// The table row that is being read. Set only while a CLI command checks the data.
     pub(crate) line: Option<u64>,
-    /// The first lines with each label that may mark a missing value, in its file of `entries`.
+    /// For each label that may mean "missing", such as `NA`: the first few lines that have it, in
+    /// the file where it first occurred. Warnings quote them.
     marker_lines: HashMap<String, Vec<u64>>,
 }
 
 impl LabelInterner {
     /// Returns the label's index in `entries`, adding it if it is new.
     pub(crate) fn add(&mut self, label: &str) -> u32 {
+        // Read a float such as `1.0` as the integer `1`, if labels are known to be numbers.
         let integer = numeric::as_integer(label).filter(|integer| {
             self.has_numeric_labels || self.shard_index_map.contains_key(integer)
         });

@@ -1,4 +1,5 @@
-//! The split that a command has chosen for an evaluation, and its encoding for the worker.
+//! The dataset split that a CLI command has chosen to evaluate, and its JSON encoding for passing
+//! it to the worker process.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -10,7 +11,7 @@ use serde::de::Error;
 
 use crate::batch::Split;
 
-/// The ASCII characters to encode. Bytes outside ASCII always are.
+/// The ASCII characters that are percent-encoded in paths. Non-ASCII bytes are always encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// One split of a dataset.
@@ -33,7 +34,7 @@ impl SelectedSplit {
         Self::new(spec, Split::Train)
     }
 
-    /// Paths are percent-encoded, since they need not be UTF-8.
+    /// Serialises the split. Paths are percent-encoded, since they need not be valid UTF-8.
     ///
     /// # Errors
     /// If the spec can't be serialised.

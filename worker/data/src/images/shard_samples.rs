@@ -1,11 +1,14 @@
-//! The samples of streamed shards, without an entry in memory for each. A counted tar shard needs
-//! only its count, and a Parquet file its row groups. The [`SampleTable`] of any other tar shard
-//! lies on the node's disk.
+//! Represents the samples of streamed shards (tar or Parquet files) without keeping an entry in
+//! memory for each sample. A *counted* tar shard, whose contents are not indexed, needs only its
+//! number of samples, and a Parquet file only its row groups. Any other tar shard has a
+//! [`SampleTable`], which is kept on the node's disk once memory runs short.
 //!
-//! The split's usual list then has one *example* of each distinct label, which passes through the
-//! same checks and gets its class in the same way as any sample. Its position there is its *row*.
+//! The split's ordinary sample list then holds only one *example* of each distinct label. The
+//! examples go through the same checks and get their classes in the same way as any sample. A
+//! sample's *row* is the position in that list of the example with the sample's label.
 //!
-//! **Invariant:** samples, classes and blocks are those that a list of all samples would have.
+//! **Invariant:** the samples, their classes and the blocks in which they are fetched are the same
+//! as with a full list of all samples.
 
 mod labels;
 
@@ -31,12 +34,12 @@ use crate::stream::counted::CountedShard;
 use crate::stream::sample_table::{SampleTable, TableSample};
 use crate::stream::shard_index::ShardIndex;
 
-/// The tables of a split's first 600,000 or so samples stay in memory. Tests have few samples, and
-/// must reach the disk too.
+/// The memory for a split's sample tables, enough for about 600,000 samples. Further tables go to
+/// the disk. Tests use a tiny limit, so that their few samples exercise the disk too.
 const MAX_MEMORY_BYTES: usize = if cfg!(test) { 10_000 } else { 32 << 20 };
 
 pub(crate) struct ShardSamples {
-    /// Only those with samples.
+    /// The shards, without any empty ones.
     shards: Vec<Shard>,
     pub(crate) len: usize,
     labels: Arc<DistinctLabels>,
@@ -48,7 +51,7 @@ pub(crate) struct ShardSamples {
 #[derive(Clone)]
 struct Shard {
     path: PathBuf,
-    /// Its position among all shards of the split's address.
+    /// The shard's position among all shards of the split, including empty ones.
     archive: u32,
     first_sample: usize,
     content: Content,
@@ -61,7 +64,7 @@ enum Content {
     Indexed(Arc<SampleTable>),
 }
 
-/// What a list of all samples would have about one.
+/// The entry that a full sample list would have for one sample.
 pub(crate) struct ListedSample<'a> {
     pub(crate) name: &'a [u8],
     pub(crate) row: usize,
@@ -69,20 +72,21 @@ pub(crate) struct ListedSample<'a> {
     pub(crate) bytes: u64,
 }
 
-/// Whether the spec takes samples out of a split one by one, by their names or labels.
+/// Whether the spec removes individual samples from a split, by their names or labels. That
+/// requires a full list of samples.
 pub(crate) fn selects_samples(spec: &ImagesSpec) -> bool {
     let markers = spec.labels.missing_values.as_deref().unwrap_or_default();
     (has_share(spec) && !spec.lazy_index) || !markers.is_empty()
 }
 
-/// The name of an image in a counted shard.
+/// The name given to an image in a counted shard, whose real name is not known.
 pub(crate) fn placeholder_name(number: usize) -> String {
     format!("image {number}")
 }
 
 impl Content {
-    /// `None` if the shard's samples must be listed. A table goes to the disk unless `memory_left`
-    /// suffices.
+    /// Loads the index of the shard at `path`. Returns `None` if its samples must be listed
+    /// individually. A table larger than `memory_left` bytes is moved to the disk.
     fn load(stream: &Stream, path: &Path, memory_left: usize) -> Result<Option<Self>, ImagesError> {
         let cache_path = stream.index_cache_path(path);
         if let Some(table) = cache_path.as_deref().and_then(SampleTable::open) {
@@ -102,7 +106,7 @@ impl Content {
         if let Some(path) = cache_path.filter(|_| table.memory_bytes() > memory_left)
             && let Err(error) = table.move_to(&path)
         {
-            tracing::warn!(%error, ?path, "the index of a shard stays in memory");
+            tracing::warn!(%error, ?path, "cannot write to the disk cache, so the index of a shard stays in memory");
         }
         Ok(Some(Self::Indexed(table.into())))
     }
@@ -117,7 +121,8 @@ impl Content {
 }
 
 impl ShardSamples {
-    /// Also returns the examples, by row. `None` if some shard's samples must be listed.
+    /// Loads all shards, and also returns the example of each label, in row order. Returns `None`
+    /// if any shard's samples must be listed individually.
     pub(crate) fn load(
         stream: &Stream,
         archives: &[PathBuf],
@@ -180,12 +185,13 @@ impl ShardSamples {
         }
     }
 
-    /// The labels of counted shards are numbers below this. 0 if there is no such shard.
+    /// The number of classes in shards whose labels are read only during training. Their labels are
+    /// numbers below this. 0 if there is no such shard.
     pub(crate) fn deferred_classes(&self) -> u32 {
         self.labels.by_number.len() as u32
     }
 
-    /// The shard of a sample, and the sample's number there.
+    /// The shard that holds sample `index`, and the sample's number within that shard.
     fn find(&self, index: usize) -> (&Shard, usize) {
         let after = self
             .shards
@@ -194,7 +200,7 @@ impl ShardSamples {
         (shard, index - shard.first_sample)
     }
 
-    /// Has only the sample's number if its name can't be read.
+    /// The sample's path. If its name is unknown or can't be read, a placeholder name is used.
     pub(crate) fn path(&self, index: usize) -> PathBuf {
         let (shard, number) = self.find(index);
         let join = |sample: TableSample<'_>| shard.path.join(OsStr::from_bytes(sample.name));
@@ -205,6 +211,8 @@ impl ShardSamples {
         path.unwrap_or_else(|| shard.path.join(placeholder_name(number)))
     }
 
+    /// The sample's row. If its label is not known yet, the row is a placeholder that cycles
+    /// through the classes.
     pub(crate) fn row(&self, index: usize) -> io::Result<usize> {
         let (shard, number) = self.find(index);
         match &shard.content {
@@ -227,8 +235,8 @@ impl ShardSamples {
         }
     }
 
-    /// Objects are named by their positions. If a table can't be read, the iterator sets `failure`
-    /// and ends.
+    /// The runs of samples that are stored together, in order. Each run identifies its file by the
+    /// shard's position. If a table can't be read, the iterator sets `failure` and ends.
     pub(crate) fn runs(
         &self,
         failure: &OnceCell<ImagesError>,
@@ -288,7 +296,8 @@ impl ShardSamples {
                     offset: number as u64,
                     bytes: 0,
                 });
-                // A division would take longer than hashing the sample.
+                // Wrap around without `%`, since a division would take longer than hashing the
+                // sample.
                 class += 1;
                 if class == rows.len() {
                     class = 0;

@@ -1,7 +1,9 @@
-//! Chooses the images of a held-out share by the hashes of their names. With `data.lazy_index` it
-//! chooses whole tar shards, which needs no image's name and cuts no block.
+//! Chooses which training images are held out as a test or validation split. Each name is hashed to
+//! a number from 0 to 1, and a split's *share* is a range of those numbers. With `data.lazy_index`,
+//! whole tar shards are chosen by their file names instead, because the images' names are not known
+//! and a shard's blocks must stay together.
 //!
-//! **Invariant:** added data move nothing from one split to another.
+//! **Invariant:** adding data never moves an existing image from one split to another.
 
 use std::ops::Range;
 use std::path::Path;
@@ -23,7 +25,8 @@ pub(crate) fn is_in_shares(hash: blake3::Hash, shares: &Range<f64>) -> bool {
     bounds.contains(&(mix(u64::from_le_bytes(hash)) >> 32))
 }
 
-/// For each shard, whether it is within `shares`. That does not depend on its folder.
+/// For each shard, whether the hash of its file name is within `shares`. The shard's folder does
+/// not matter.
 pub(crate) fn shards_in_shares<'a>(
     shards: impl Iterator<Item = &'a Path>,
     shares: Range<f64>,

@@ -105,8 +105,8 @@ pub(crate) fn open(
     })
 }
 
-/// Like [`Samples::read`]. If only some shards were scanned, the classes of other splits are added,
-/// since the remaining training shards may have them.
+/// Like [`Samples::read`]. If a data check scanned only some shards, classes that occur only in the
+/// other splits are added, since the unscanned training shards may contain them.
 fn read_training_split(
     resolved: &ResolvedSpec,
     task: Option<&Task>,

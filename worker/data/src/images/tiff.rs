@@ -1,8 +1,9 @@
 //! Decodes TIFF files with all their bands, in any layout and sample format.
 //!
 //! The tiff crate rejects palettes and depths of 9 to 15 bits, drops bands beyond RGB, and
-//! misplaces the tiles of planar images. So it gets a copy of the file whose directory declares
-//! plain bands, and only decompresses strips and tiles. This module assembles them.
+//! misplaces the tiles of planar images. So it is given a copy of the file whose header is patched
+//! to declare plain grey bands, and is used only to decompress strips and tiles. This module
+//! assembles those into the image.
 
 mod directory;
 mod fax;
@@ -17,10 +18,12 @@ use super::raster::{Alpha, Depth, Raster};
 use directory::Directory;
 use fax::FaxDecoder;
 
+// Values of the tag `PhotometricInterpretation`.
 const WHITE_IS_ZERO: u64 = 0;
 const BLACK_IS_ZERO: u64 = 1;
 const RGB: u64 = 2;
 const PALETTE: u64 = 3;
+/// The value of the tag `PlanarConfiguration` for an image that stores each band separately.
 const SEPARATE_PLANES: u64 = 2;
 
 /// Checks that no entry claims more values than the file has bytes, since decoders allocate the
@@ -194,7 +197,8 @@ fn decode_chunks(
     Ok(())
 }
 
-/// Whole-byte samples are in native byte order. Others are packed most significant bit first.
+/// Reads value number `index` of a row. Whole-byte samples are in native byte order. Others are
+/// packed most significant bit first.
 fn read_sample(row: &[u8], index: usize, depth: Depth) -> f32 {
     fn bytes_at<const N: usize>(row: &[u8], index: usize) -> [u8; N] {
         row.as_chunks().0[index]

@@ -99,6 +99,7 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
 }
 
 /// The paths are relative to `root`.
+/// Lists the images in each of the `classes` folders.
 fn list_images_by_class(
     files: &Files,
     root: &Path,
@@ -109,7 +110,8 @@ fn list_images_by_class(
         let images = images_within(files, &root.join(class))?;
         Ok(Vec::from_iter(images.iter().map(|image| class.join(image))))
     };
-    // List every folder even after an error, so that the first error is always the same.
+    // List every folder even after an error, so that the reported error does not depend on thread
+    // timing.
     let Ok(lists) = parallel_map(THREADS, classes.len(), |index| {
         Ok::<_, Infallible>(list_class(index))
     });
@@ -125,7 +127,8 @@ fn find_classes(
 ) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let mut root = folder.to_path_buf();
     let mut listing = entries(files, &root)?;
-    // Descend through lone folders. One without subfolders is a class, not a wrapper.
+    // Descend while a folder has exactly one subfolder and no images. Stop at a subfolder that has
+    // no subfolders itself: that is a class, not a wrapper.
     while let ([only], true) = (&listing.folders[..], listing.images.is_empty()) {
         let inner = root.join(only);
         let inner_listing = entries(files, &inner)?;

@@ -83,7 +83,8 @@ pub(crate) fn parse_json<T: DeserializeOwned>(
     parse_standard(files, path)?.map_or_else(|| parse_lenient(files, path, format), Ok)
 }
 
-/// The fast parser. `None` unless the file is standard JSON for a `T`.
+/// Parses with the fast, strict parser. Returns `None` unless the file is standard JSON that
+/// matches `T`.
 fn parse_standard<T: DeserializeOwned>(
     files: &Files,
     path: &Path,
@@ -95,7 +96,7 @@ fn parse_standard<T: DeserializeOwned>(
     Ok(serde_json::from_reader(reader).ok())
 }
 
-/// Also accepts `NaN`, and names the field in an error.
+/// Parses with the slow parser, which also accepts `NaN` and names the offending field in errors.
 fn parse_lenient<T: DeserializeOwned>(
     files: &Files,
     path: &Path,
@@ -110,7 +111,8 @@ fn parse_lenient<T: DeserializeOwned>(
     parsed.map_err(|reason| unusable(path, format!("it is not in {format} format: {reason}")))
 }
 
-/// After a UTF-16 byte order mark, a file must be decoded as a whole.
+/// Whether the file starts with a UTF-16 byte order mark. Such a file can't be streamed, and must
+/// be decoded as a whole.
 fn is_utf16(reader: &mut impl BufRead, path: &Path) -> Result<bool, ImagesError> {
     let start = reader.fill_buf().map_err(ImagesError::io(path))?;
     Ok(matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]))
@@ -137,7 +139,7 @@ fn parse<S: SegmentationField>(files: &Files, path: &Path) -> Result<Coco<S>, Im
     parse_json(files, path, FORMAT)
 }
 
-/// Images and classes are ordered by id, as in COCO's reference tool.
+/// Reads one split. Images and classes are ordered by id, as in COCO's reference tool.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let files = request.files;
     if request.task.fields().any(|field| is_mask(&field.kind)) {
@@ -229,8 +231,8 @@ fn build_samples<S: SegmentationField>(
     Ok(list)
 }
 
-/// If the task has a class field, annotations without a box or shape label the whole image, as in
-/// iNaturalist.
+/// Builds one image's annotation. If the model has a class input or target, annotations without a
+/// box or shape label the whole image, as in iNaturalist.
 fn annotation(
     unit: CoordinateUnit,
     mut objects: Vec<AnnotatedObject>,
@@ -305,8 +307,8 @@ fn drop_parent_categories<S>(coco: &mut Coco<S>) {
     coco.categories.retain(|_| dropped.next() == Some(false));
 }
 
-/// Searches next to the JSON file, and in COCO's own layout: `train2017` for
-/// `annotations/instances_train2017.json`.
+/// Finds the folder that contains `image`. Searches next to the JSON file at `path`, and where COCO
+/// itself puts it: `train2017` for `annotations/instances_train2017.json`.
 fn find_image_folder(files: &Files, path: &Path, image: &str) -> PathBuf {
     let (json_folder, stem) = (parent(path), stem(path));
     let split = stem.rsplit('_').next().unwrap_or_default();

@@ -165,7 +165,7 @@ fn inner_text(
         .to_owned())
 }
 
-/// Samples are in file order, and classes in the order of the declared labels.
+/// Reads one split. Samples are in file order, and classes in the order of the declared labels.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let mut images = request.lookup();
     let mut list = request.empty_list(&images.folder);

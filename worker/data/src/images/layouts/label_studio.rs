@@ -23,7 +23,7 @@ use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::{LabelInterner, SampleList};
 
-/// Values of a brush mask for each pixel: red, green, blue and opacity.
+/// A brush mask has four values per pixel: red, green, blue and opacity.
 const BRUSH_CHANNELS: u64 = 4;
 
 #[derive(Deserialize)]
@@ -108,8 +108,8 @@ pub(crate) fn is_region(value: &Value) -> bool {
     keys.any(|key| key == "original_width" || key == "value")
 }
 
-/// Accepts full result objects, or their bare values with the image size inline, as in table
-/// exports.
+/// Converts the regions of one annotation. Accepts full result objects, or their bare values with
+/// the image size inline, as in table exports.
 pub fn parse_regions(
     audit: &Audit,
     results: &[Value],
@@ -160,10 +160,11 @@ pub fn parse_regions(
     Ok(annotation)
 }
 
-/// Either a box or a shape.
+/// An object's box edges or its shape; exactly one is set.
 type Object = (Option<[f64; 4]>, Option<Shape>);
 
-/// Coordinates in `value` are percentages of the image's width and height.
+/// Parses the geometry of a region, or returns `None` for an unsupported type. Coordinates in
+/// `value` are percentages of the image's width and height.
 fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, String> {
     let scaled =
         |x: &Value, y: &Value| Some([x.as_f64()? * width / 100.0, y.as_f64()? * height / 100.0]);

@@ -34,7 +34,7 @@ pub(crate) use patterns::remove_masks;
 pub use sets::ImageSet;
 
 const IMAGE_FOLDER_NAMES: [&str; 5] = ["images", "jpegimages", "image", "img", "imgs"];
-/// Files with a line for each class.
+/// Conventional locations of a file with one class name per line.
 const CLASS_LIST_FILES: [&str; 4] = [
     "classes.txt",
     "labels/classes.txt",
@@ -76,7 +76,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         yolo_folders: BTreeSet::new(),
         folders: HashMap::new(),
     };
-    // Every field needs a file for at least one image. A view is derived from the image itself.
+    // Every field needs a file for at least one image. The exception is a view (which part of the
+    // image the model sees), which is computed and not read.
     let mut is_found = Vec::from_iter(task.fields().map(|field| field.kind == FieldKind::View));
     for set in &sets {
         let columns = task
@@ -134,7 +135,7 @@ fn class_names(request: &SplitRequest<'_>, root: &Path) -> Result<Vec<String>, I
 struct Reader<'a> {
     request: &'a SplitRequest<'a>,
     list: SampleList,
-    /// Folders with YOLO label files. Collected only while a command checks the data.
+    /// Folders with YOLO label files. Collected only while a CLI command checks the data.
     yolo_folders: BTreeSet<PathBuf>,
     /// Cached listings per `(folder, pattern)`: label files keyed by the normalised name that they
     /// share with their image.
@@ -171,7 +172,8 @@ impl<'a> Reader<'a> {
                 folders.push((labels.clone(), layout_extensions));
             }
         } else if !are_image_extensions(layout_extensions) || pattern.is_some() {
-            // Without a name pattern, an image would be found here as its own mask.
+            // Look among the images only if label files can be told apart by their extension or a
+            // name pattern. Otherwise an image would be found as its own mask.
             folders.push((set.images.clone(), layout_extensions));
         }
         for (folder, extensions) in folders {

@@ -1,8 +1,9 @@
 //! Reads Parquet datasets: tables of labels with either file names or embedded images, as on
 //! Hugging Face.
 //!
-//! Embedded images are compressed together, which prevents random access. They are unpacked once
-//! into a tar archive next to the file. Streamed images have the same paths, but no archive.
+//! Embedded images are compressed together, which prevents random access. So they are unpacked once
+//! into a tar archive next to the Parquet file. If the data is streamed, images are named by the
+//! same paths, but the archive is never written.
 //!
 //! ```text
 //! train.parquet        columns `image.bytes`, `mask.bytes` and `label`
@@ -67,7 +68,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     let files = request.files;
     let tables = match sources::find(files, request.key, request.path)? {
         Source::Tables(tables) => tables,
-        // Partitions may lie beside other folders, such as that of the images.
+        // The files may be in Hive-style partitions (`split=train/`), next to other folders such as
+        // that of the images.
         Source::Folders(folder) => partitions::tables(files, &folder)?,
         Source::Manifest(_) | Source::Shards(_) => Vec::new(),
     };
@@ -78,7 +80,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         ));
     };
     let base = common_folder(tables.iter().map(|table| parent(table)));
-    // The files of partitions are not numbered as one series.
+    // Check the numbering of shards only without partitions, whose files don't form one series.
     let is_partitioned = base != parent(first);
     if !is_partitioned {
         files.check(Subject::Shards(request.path, &tables))?;
@@ -92,7 +94,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     let open = |table: &PathBuf| partitions::open(files, table, request.path, &base);
     let sheets = tables.iter().map(open);
     if is_manifest(files, first)? {
-        // The names in the rows are relative to the folder that has this path.
+        // The rows hold file names, which are resolved relative to the folder of `path`.
         let path = if is_partitioned { &base } else { first };
         return table::read_all(&SplitRequest { path, ..*request }, sheets);
     }
@@ -139,7 +141,7 @@ fn with_offsets(
         .peekable();
     for (archive_index, archive) in (0..).zip(&archives) {
         let mut entries = Vec::new();
-        // A streamed image is found by its name.
+        // A streamed image is looked up by its name, so it gets a placeholder location.
         let streamed = files.is_streamed().then_some(ArchiveLocation {
             archive: archive_index,
             offset: 0,
@@ -272,7 +274,8 @@ impl Table {
         unusable(&self.path, reason)
     }
 
-    /// Whether the archive has all requested image columns. Every archive has the first.
+    /// Whether the archive has all requested image columns. Every archive has the first column, so
+    /// only the last one needs to be checked.
     fn is_complete(&self, archive: &Path) -> bool {
         let (mut entries, image_column) = (Vec::new(), self.image_columns.len().saturating_sub(1));
         let expected = PathBuf::from(archive_entry_name(0, image_column));

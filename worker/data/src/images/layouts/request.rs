@@ -1,4 +1,5 @@
-//! What a layout's reader is asked to read, and the lookups that several readers share.
+//! The request that is passed to the reader of a dataset layout (such as class folders or COCO) to
+//! read one split, and the lookups that several readers share.
 
 use std::path::{Path, PathBuf};
 
@@ -40,8 +41,8 @@ impl SplitRequest<'_> {
         self.spec.layout.is_some()
     }
 
-    /// Without an explicit layout, a URL yields the same samples and classes as it would for a
-    /// classifier.
+    /// Whether to read the data exactly as a classifier would, with the same samples and classes.
+    /// That is done for a URL without an explicit layout, if the model needs only classes.
     pub(super) fn reads_as_classifier(&self) -> bool {
         self.is_url && !self.has_explicit_layout() && takes_only_classes(self.task)
     }
@@ -105,7 +106,7 @@ impl SplitRequest<'_> {
         let (mut images, mut paths) = (FileLookup::new(self.files, folder), Vec::new());
         images.prefers_last = !self.has_explicit_layout();
         let mut add = |name: &str| {
-            // Further words may follow the name.
+            // If the whole line is not a file name, try its first word: a label may follow it.
             let file = match images.try_find_within(name)? {
                 None => images.try_find_within(sheet::first_word(name))?,
                 file => file,

@@ -32,7 +32,8 @@ use crate::images::samples::cells::Cell;
 use crate::images::samples::values::{ValueReader, cell_text, parse_number};
 use crate::images::sheet::{FILE_COLUMNS, Sheet, column_name, scalar};
 
-/// Only the leading columns are inspected, since one column per class may follow.
+/// Only this many leading columns are inspected, since a table may go on to have one column for
+/// each of thousands of classes.
 pub const MAX_COLUMNS_INSPECTED: usize = 64;
 
 /// Reads one table. Samples are in row order.
@@ -160,7 +161,8 @@ impl TableReader<'_> {
     ) -> Result<(), ImagesError> {
         let (request, task, path) = (self.request, self.request.task, &sheet.path);
         let audit = &request.files.audit;
-        // If the spec selects no subset, watch the unused columns for one that names splits.
+        // If the spec selects no subset, collect the values of unused columns, so that the user can
+        // be warned if one of them assigns rows to splits.
         let checks_unused =
             audit.is_active() && request.subset.is_none() && request.key == "data.train";
         let used = columns

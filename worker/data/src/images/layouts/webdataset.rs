@@ -1,4 +1,6 @@
-//! Reads images from tar archives (*shards*) without unpacking them. Supports two layouts:
+//! Reads images from tar archives (*shards*) without unpacking them. With `data.lazy_index`, a
+//! streamed shard is only *counted*: its names and labels are not read until training, and
+//! placeholders stand in for them. Two layouts are supported:
 //!
 //! ```text
 //! 1.jpg, 1.cls, 2.jpg, 2.json    WebDataset: a sample's files agree up to the first dot
@@ -40,7 +42,8 @@ pub struct ArchivedImage {
     /// Whether the label file has a name like `a.b.cls`, which WebDataset would not read as a
     /// label. Such labels are used only with `data.layout`.
     has_extra_dots: bool,
-    /// If not 0, the shard was only counted, and `label` stands in for a number below this.
+    /// Non-zero if the shard was only counted. `label` is then a placeholder, and the real label is
+    /// a number below this.
     deferred_classes: u32,
 }
 
@@ -59,13 +62,16 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     read_shards(request, archives)
 }
 
-/// `archives` may also be Parquet files that were indexed by their footers.
+/// Reads the samples of `archives`, which may also be Parquet files that were indexed by their
+/// footers.
 pub(super) fn read_shards(
     request: &SplitRequest<'_>,
     archives: &[PathBuf],
 ) -> Result<SampleList, ImagesError> {
     let files = request.files;
     let key = request.key;
+    // If the samples are kept per shard, `images` gets only one example per label, and the shards
+    // need no scan.
     let (by_shard, examples) = read_by_shard(request, archives)?.unzip();
     let mut images = examples.unwrap_or_default();
     let mut embedded_class_lists = Vec::new();
@@ -102,14 +108,16 @@ pub(super) fn read_shards(
     list.class_names = read_classes_file(files, &first())?;
     check_embedded_class_lists(&files.audit, &embedded_class_lists, &list.class_names)?;
     list.images = Listing::from_archives(files, archives).map_err(ImagesError::io(&first()))?;
-    // An estimate may have read none of the shards that the job holds out.
+    // With a lazy index, whole shards are held out for evaluation. But a data check that scanned
+    // only some shards may have read none of those, so it holds out single images.
     list.images.holds_out_archives = request.spec.lazy_index && !files.is_estimate();
     push_images(&mut list, images, archives, request.task)?;
     list.by_shard = by_shard;
     Ok(list)
 }
 
-/// The samples with an example of each label, unless all samples must be listed.
+/// Loads the samples in a compact form per shard, together with one example image per label.
+/// Returns `None` if every sample must be listed individually.
 fn read_by_shard(
     request: &SplitRequest<'_>,
     archives: &[PathBuf],
@@ -171,7 +179,9 @@ fn push_images(
     Ok(())
 }
 
-/// `lists` has an entry for each archive whose class list differs from the previous archive's.
+/// Checks the class lists inside the archives: they must all agree, and a warning is given if they
+/// differ from the list that is `used`. `lists` has an entry for each archive whose class list
+/// differs from the previous archive's.
 fn check_embedded_class_lists(
     audit: &Audit,
     lists: &[(&PathBuf, Vec<String>)],
@@ -214,7 +224,7 @@ pub(crate) fn parse_classes(file: &Path, bytes: &[u8]) -> Result<Vec<String>, Im
     Ok(names.map(|name| name.trim().to_owned()).collect())
 }
 
-/// Some web servers return an HTML page for any missing file.
+/// Whether `bytes` is an HTML page, which some web servers return in place of any missing file.
 pub(crate) fn is_html_page(bytes: &[u8]) -> bool {
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     let text = text.trim_ascii_start();
@@ -274,7 +284,8 @@ pub fn scan(
     Ok(tar.classes)
 }
 
-/// Stands in for the images of a shard that was only counted, with each class equally often.
+/// Creates `count` placeholder images for a shard that was only counted. Their labels cycle through
+/// the classes.
 fn placeholders(images_before: usize, count: usize, classes: u32) -> TarIndex {
     let image = |number: usize| TarImage {
         name: placeholder_name(number).into(),

@@ -96,7 +96,8 @@ pub fn is_config(path: &Path) -> bool {
 pub struct YoloConfig {
     path: PathBuf,
     pub keys: yaml::TopLevelKeys,
-    /// See [`yaml::find_unusual_space`].
+    /// Describes a character in the file that only looks like a space; see
+    /// [`yaml::find_unusual_space`].
     unusual_space: Option<String>,
 }
 
@@ -123,7 +124,8 @@ impl YoloConfig {
             keys,
             unusual_space: unusual_space.filter(|_| mentions_classes),
         };
-        // Only a warning, since earlier releases trained with what was left of such a file.
+        // This is only a warning, because earlier releases trained on whatever they could parse
+        // from such a file, and those jobs must still resume.
         if let Some(reason) = &config.unusual_space {
             files
                 .audit
@@ -138,6 +140,7 @@ impl YoloConfig {
         reason.map_or(Ok(()), |reason| Err(unusable(&self.path, reason)))
     }
 
+    /// The values of a top-level key, without empty and null ones.
     pub fn values(&self, key: &str) -> impl Iterator<Item = &String> {
         let texts = self.keys.get(key).into_iter().flat_map(|(texts, _)| texts);
         texts.filter(|text| !["", "~", "null"].contains(&text.as_str()))

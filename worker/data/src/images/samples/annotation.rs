@@ -109,7 +109,8 @@ impl Annotation {
         self.objects.iter().filter_map(bounding_box).collect()
     }
 
-    /// An object with only a box gives a region without a class, whose pixels are ignored.
+    /// Converts the objects to mask regions. An object that has a box but no outline becomes a
+    /// region without a class, so that its pixels are ignored.
     fn regions(&self, audit: &Audit, image: &Path) -> Regions {
         let region =
             |object: &AnnotatedObject| match object.edges.filter(|_| object.shapes.is_empty()) {

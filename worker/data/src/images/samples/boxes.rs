@@ -5,7 +5,7 @@ use convoy_common::task::{BOX_VALUES, MISSING};
 
 use crate::images::view::Placement;
 
-/// A row without a box.
+/// The row that fills a box target's unused entries.
 pub(crate) const PADDING: [f32; BOX_VALUES] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
 /// Rounding by labelling tools can put a box this far outside its image.
 const TOLERANCE_PX: f64 = 1.5;

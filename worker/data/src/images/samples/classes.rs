@@ -37,6 +37,7 @@ pub fn assign(
     let has_background =
         cells.any(|(field, cell)| is_mask(&field.kind) && matches!(cell, Cell::Regions(_)));
     let classes = ClassMap::new(list, task, known_classes, has_background);
+    // Find the labels that samples actually have. Any other label may be unknown without an error.
     let mut used = vec![false; list.labels.entries.len()];
     for_each_label(list, task, &mut |label| used[*label as usize] = true);
     for label in &list.deferred_labels {
@@ -111,7 +112,8 @@ fn add_missing_background(
     names
 }
 
-/// Skips instance masks: instances are numbered per image, so their labels are not classes.
+/// Visits the label indexes in all cells. Skips instance masks: instances are numbered per image,
+/// so their labels are not classes.
 fn for_each_label(list: &mut SampleList, task: &Task, visit: &mut dyn FnMut(&mut u32)) {
     for (field, cell) in task.fields().cycle().zip(&mut list.cells) {
         if !matches!(field.kind, FieldKind::Instances { .. }) {
@@ -171,7 +173,8 @@ impl ClassMap {
         let is_index =
             |label| !dataset_names.is_empty() && !listed.contains(label) && number(label).is_some();
         let labels_are_names = list.labels_are_names && !labels.clone().any(is_index);
-        // Keep numeric labels as indexes, even if some never occur.
+        // If there is no class list and all labels are numbers within the model's class count, use
+        // them as indexes, even if some indexes never occur.
         let foreground_classes = task.classes.saturating_sub(index_offset);
         let fits = |label| number(label).is_some_and(|index| index < foreground_classes);
         let may_be_indexes = !task.is_classifier && !labels_are_names && !is_unlabelled;
@@ -229,8 +232,8 @@ impl ClassMap {
     }
 }
 
-/// A model's class names are spelled as in its training data, so this has their normalised forms
-/// too.
+/// Maps each class name to its index. A model's class names are spelled as in its training data, so
+/// the map also has their normalised spellings.
 fn indexes_by_spelling(names: &[String], labels: &LabelInterner) -> BTreeMap<String, u32> {
     let mut indexes: BTreeMap<String, u32> = names.iter().cloned().zip(0..).collect();
     for (name, index) in names.iter().zip(0..) {

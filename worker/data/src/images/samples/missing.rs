@@ -1,7 +1,8 @@
 //! Labels such as `NA` or `-1` (*markers*), which programs write for a missing value.
 //!
 //! **Invariant:** a marker is a class like any other unless `data.labels.missing_values` lists it,
-//! so that existing jobs keep their samples. Commands warn about the markers that are not listed.
+//! so that existing jobs keep their samples. CLI commands that check data warn about markers that
+//! are not listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ const STANDARD_MARKERS: [&str; 18] = [
     "NA", "N/A", "n/a", "#N/A", "#NA", "#NV", "<NA>", "NaN", "nan", "NAN", "-nan", "NULL", "null",
     "\\N", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!",
 ];
-/// These are often classes too.
+/// Labels that may mark a missing value, but are often real classes too.
 const AMBIGUOUS_MARKERS: [&str; 16] = [
     "",
     "-1",
@@ -51,13 +52,14 @@ pub(super) fn may_be_marker(label: &str) -> bool {
     is_standard_marker(label) || AMBIGUOUS_MARKERS.contains(&integer.as_deref().unwrap_or(label))
 }
 
-/// Whether `data.labels.missing_values` has the label. Its `-1` also stands for `-1.0`.
+/// Whether `data.labels.missing_values` lists the label. A listed `-1` also matches `-1.0`.
 pub(super) fn is_listed(spec: &LabelsSpec, label: &str) -> bool {
     let mut markers = spec.missing_values.iter().flatten();
     markers.any(|marker| marker == label || as_integer(label).as_ref() == Some(marker))
 }
 
-/// Removes the labels that the spec lists as missing values, and a classifier's samples with them.
+/// Removes the labels that the spec lists as missing values. For a classifier, also removes the
+/// samples that had such a label.
 pub(crate) fn remove_listed(list: &mut SampleList, spec: &LabelsSpec, task: &Task) {
     let is_removed = Vec::from_iter(list.labels.texts().map(|label| is_listed(spec, label)));
     if !is_removed.contains(&true) {
@@ -87,8 +89,8 @@ pub(crate) fn remove_listed(list: &mut SampleList, spec: &LabelsSpec, task: &Tas
     }
 }
 
-/// Returns whether the sample had any of the labels. The pixels of a region without a class are
-/// ignored.
+/// Removes the labels marked in `is_removed` from `cell`, and returns whether it had any. A mask
+/// region keeps its shape but loses its class, so that its pixels are ignored.
 fn remove_labels(cell: &mut Cell, is_removed: &[bool]) -> bool {
     let is_removed = |label: u32| is_removed[label as usize];
     let had_label = present_labels(cell).into_iter().any(is_removed);
@@ -135,7 +137,7 @@ pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Ta
         return;
     }
     let labels = BTreeSet::from_iter(list.labels.texts());
-    // -1 is an ordinary class of a binary task, and of a scale that goes on below it.
+    // -1 is probably a real class if the labels are just -1 and 1, or if -2 occurs too.
     let has_signed_classes = labels == ["-1", "1"].into() || labels.contains("-2");
     let is_suspect = |label: &str| may_be_marker(label) && !(has_signed_classes && label == "-1");
     let suspects = (0..)
@@ -173,7 +175,7 @@ pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Ta
     }
 }
 
-/// The first lines with the marker or, outside of tables, its first images.
+/// Lists where the marker occurs: its first lines in a table, or otherwise its first images.
 fn examples(list: &SampleList, marker: &str, samples: &[usize]) -> String {
     let image = |index: &usize| format!("{:?}", list.images.name(*index));
     let mut examples = match list.labels.marker_lines.get(marker) {
@@ -186,6 +188,7 @@ fn examples(list: &SampleList, marker: &str, samples: &[usize]) -> String {
     examples.join(", ")
 }
 
+/// The advice to add `markers` to `data.labels.missing_values`, with the resulting list.
 fn how_to_list<'a>(spec: &'a LabelsSpec, markers: impl Iterator<Item = &'a str>) -> String {
     let listed = spec.missing_values.iter().flatten().map(String::as_str);
     let all = Vec::from_iter(listed.chain(markers));

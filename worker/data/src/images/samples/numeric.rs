@@ -1,12 +1,13 @@
-//! Class indexes that were written as floats, as by `numpy.savetxt`.
+//! Handles class indexes that were written as floats, such as the `1.000e+00` of `numpy.savetxt`.
 //!
-//! Without a class list, earlier releases took such labels as names, and their jobs must keep those
-//! classes. So that case needs `data.labels.numeric_labels`.
+//! If a dataset has no class list, earlier releases treated such labels as class names, and
+//! existing jobs must keep those classes. So in that case, floats are read as indexes only if the
+//! spec sets `data.labels.numeric_labels`.
 
 use super::{SampleList, missing};
 use crate::images::error::quote_truncated;
 
-/// Larger floats are ids or measurements.
+/// Larger floats are assumed to be ids or measurements, not class indexes.
 const MAX_INTEGER: f64 = 1e9;
 
 /// Returns `1` for `1.00` or `1e+00`, and `None` unless it is a whole number written as a float.
@@ -20,7 +21,8 @@ pub fn as_integer(label: &str) -> Option<String> {
     is_integer.then(|| (number as i64).to_string())
 }
 
-/// The first label that is written as a float, if all are whole numbers or mark missing values.
+/// The first label that is written as a float, provided that every label is a whole number or a
+/// missing-value marker.
 pub fn find_float<'a>(mut labels: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
     let is_number = |label: &str| label.parse::<i64>().is_ok() || as_integer(label).is_some();
     let are_numbers = labels
@@ -40,7 +42,8 @@ pub(crate) fn warn_about_floats(list: &SampleList) {
     }
 }
 
-/// Turns the floats that the class list does not have as names into integers.
+/// If there is a class list, rewrites labels such as `1.0` as integers, unless the list has a class
+/// with exactly that name.
 pub(crate) fn match_class_list(list: &mut SampleList) {
     if list.class_names.is_empty() {
         return;

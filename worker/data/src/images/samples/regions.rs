@@ -1,6 +1,6 @@
 //! Masks stored as polygons or run lengths. They are rasterised when their sample is read.
 //!
-//! A pixel belongs to a polygon if its centre does.
+//! A pixel belongs to a polygon if the pixel's centre is inside it.
 
 use std::ops::Range;
 
@@ -170,6 +170,7 @@ impl Shape {
     }
 }
 
+/// The mask that is being drawn, with one value per pixel in row-major order.
 struct Canvas {
     values: Vec<f32>,
     width: usize,

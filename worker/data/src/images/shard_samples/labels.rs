@@ -1,4 +1,5 @@
-//! The distinct labels of a split, each with the first sample that has it.
+//! Collects the distinct labels of a streamed split, each with the first sample that has it. These
+//! examples stand in for all samples when labels are checked and mapped to classes.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -9,19 +10,21 @@ use std::path::PathBuf;
 use super::placeholder_name;
 use crate::stream::sample_table::TableSample;
 
-/// Gives each distinct label an index. An image without a label file counts by its folder.
+/// Gives each distinct label an index. For an image without a label file, its folder serves as the
+/// label.
 #[derive(Default)]
 pub(super) struct DistinctLabels {
     by_label: HashMap<Box<[u8]>, usize>,
     by_folder: HashMap<Box<[u8]>, usize>,
-    /// The indexes of the labels `0`, `1` and so on, which stand in for those of counted shards.
+    /// The indexes of the labels `0`, `1` and so on. They are placeholders for the labels of shards
+    /// that are not read until training.
     pub(super) by_number: Vec<usize>,
     pub(super) examples: Vec<Example>,
 }
 
 /// The first sample with some label.
 pub(crate) struct Example {
-    /// The position of its shard among all of the split.
+    /// The position of the sample's shard among all shards of the split.
     pub(crate) archive: u32,
     pub(crate) name: PathBuf,
     pub(crate) label: Option<String>,

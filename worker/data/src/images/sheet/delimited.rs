@@ -7,7 +7,7 @@ use crate::files::Audit;
 use crate::images::error::quote_truncated;
 use crate::images::folders::is_image;
 
-/// Allows one column per class of the largest network, plus some others.
+/// Enough for one column per class at the maximum number of classes, plus some other columns.
 const MAX_COLUMNS: usize = 100_100;
 /// The header is searched for in this many lines.
 const MAX_LEADING_LINES: usize = 32;

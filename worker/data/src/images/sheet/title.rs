@@ -15,7 +15,8 @@ impl Sheet {
         index.map_or(Ok(()), |index| self.skip_to_line(index))
     }
 
-    /// Guesses the header of a table whose columns are not known, by the cells that name files.
+    /// Guesses where the header is, for a table whose column names are not known in advance.
+    /// `is_file` recognises cells that name an image file, which mark the data rows.
     pub fn skip_title(&mut self, is_file: impl Fn(&String) -> bool) -> Result<(), ImagesError> {
         let index = header_below_title(&self.leading_lines(), is_file);
         index.map_or(Ok(()), |index| self.skip_to_line(index))
@@ -53,8 +54,10 @@ fn has_column<S: AsRef<str>>(cells: &[String], names: &[S]) -> bool {
     cells.iter().any(|cell| names.contains(&column_name(cell)))
 }
 
-/// The index of the header among the first `lines`, if a title is above it. It is the last line
-/// before the first that names an image, and must look more like a header than the first line.
+/// The index of the header among the first `lines`, or `None` if there is no title above it. The
+/// header must come before the first line that names an image. A line with conventional column
+/// names is preferred. Otherwise it is the last non-empty line before that image, provided that it
+/// has several cells while the title has only one.
 fn header_below_title(lines: &[Vec<String>], is_file: impl Fn(&String) -> bool) -> Option<usize> {
     let first_row = lines.iter().position(|cells| cells.iter().any(&is_file))?;
     let title = lines.iter().position(|cells| !cells.is_empty())?;
@@ -62,7 +65,7 @@ fn header_below_title(lines: &[Vec<String>], is_file: impl Fn(&String) -> bool) 
         .iter()
         .rposition(|cells| !cells.is_empty())?;
     let usual_names = [FILE_COLUMNS, LABEL_COLUMNS].concat();
-    // The rows above the first image that exists may name images that don't.
+    // Search all earlier lines, because the first data rows may name images that don't exist.
     let usual_header = lines[..first_row]
         .iter()
         .position(|cells| cells.len() > 1 && has_column(cells, &usual_names));

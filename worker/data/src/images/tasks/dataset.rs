@@ -40,7 +40,8 @@ pub struct TaskDataset {
     pub(super) on_broken: OnBroken,
     /// Set if the images are streamed.
     pub(super) blocks: Option<Arc<Blocks>>,
-    /// See [`Blocks::gain_from_coalescing`].
+    /// Whether adjacent blocks of streamed data are fetched in one request; see
+    /// [`Blocks::gain_from_coalescing`].
     pub(crate) coalesces_requests: bool,
 }
 
@@ -135,7 +136,8 @@ impl TaskDataset {
         Ok(Sample::labelled(pixels, class))
     }
 
-    /// [`Dataset::get`], where a mosaic takes its other samples from `window` if there is one.
+    /// Like [`Dataset::get`]. For streamed data, `window` holds the samples that are currently
+    /// being shuffled together, and a mosaic takes its other three samples from there.
     pub(crate) fn get_within(
         &self,
         index: usize,
@@ -150,7 +152,7 @@ impl TaskDataset {
         }
         match self.sample(index, rng, window) {
             Err(error @ ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => {
-                tracing::warn!(%error, "left out");
+                tracing::warn!(%error, "skipped a broken sample");
                 Ok(self.skipped_sample())
             }
             // Never skip on an I/O error: another machine may read the file, and all workers must

@@ -77,6 +77,8 @@ impl TaskDataset {
     }
 }
 
+/// Joins the boxes of all tiles and pads them to `length` rows. Returns `None` if they don't fit,
+/// or if a tile's boxes are missing.
 fn merge_boxes(tiles: &[Vec<f32>], length: usize) -> Option<Vec<f32>> {
     let rows = tiles
         .iter()

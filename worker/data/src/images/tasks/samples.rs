@@ -1,5 +1,5 @@
-//! The validated samples of a split: one cell per field of the task, with labels resolved to class
-//! indexes.
+//! The validated samples of a split. Each has one *cell* (a parsed value) per input or target of
+//! the model, with labels resolved to class indexes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,7 +21,8 @@ use crate::images::shares::shards_in_shares;
 
 #[derive(Default)]
 pub(crate) struct Samples {
-    /// The listing's label is each image's row index in `cells`, unless `labels_are_classes`.
+    /// The images. If `labels_are_classes`, each image's label is its class; otherwise it is the
+    /// index of the image's row in `cells`.
     pub(super) images: Listing,
     /// The base folder of the files that cells refer to.
     pub(super) folder: PathBuf,
@@ -30,7 +31,8 @@ pub(crate) struct Samples {
     field_count: usize,
     /// True for a classifier, whose samples have no cells. That saves memory on large datasets.
     pub(super) labels_are_classes: bool,
-    /// If set, `images` has only an example of each label, which [`Samples::row`] finds.
+    /// A compact form of the samples of streamed shards. If it is set, `images` has only one
+    /// example of each label, and [`Samples::row`] maps a sample to its example.
     pub(super) by_shard: Option<Arc<ShardSamples>>,
 }
 
@@ -103,7 +105,7 @@ impl Samples {
         }
     }
 
-    /// The position in `images` that has the label and the cells of a sample.
+    /// The position in `images` of the entry that has the label and cells of sample `index`.
     pub(super) fn row(&self, index: usize) -> Result<usize, ImagesError> {
         let Some(samples) = &self.by_shard else {
             return Ok(index);
@@ -139,7 +141,8 @@ impl Samples {
         Ok(())
     }
 
-    /// Hashes the same bytes as for a list of all samples, which earlier jobs have recorded.
+    /// Hashes the same bytes as a full list of samples would, so that the hash matches the one that
+    /// existing jobs have stored.
     fn hash_as_listed(
         &self,
         samples: &ShardSamples,
@@ -168,7 +171,7 @@ impl Samples {
         })
     }
 
-    /// See [`Listing::split`].
+    /// Returns `(rest, selected)`; see [`Listing::split`].
     pub(super) fn split(&self, shares: Range<f64>) -> (Self, Self) {
         let with = |images, by_shard| Self {
             images,

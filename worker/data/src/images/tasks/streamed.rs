@@ -1,4 +1,9 @@
-//! What a dataset of image files does differently if it is streamed.
+//! The parts of `TaskDataset` that apply only to streamed data, which stays in remote storage and
+//! is fetched in *blocks* of consecutive samples.
+//!
+//! With `data.lazy_index`, shards are only counted in advance. Labels are then *deferred*: each is
+//! read together with its image. A test or validation *share* of the training data then consists of
+//! whole shards.
 
 use std::cell::OnceCell;
 use std::io;
@@ -44,6 +49,7 @@ impl TaskDataset {
                 self.group(images.map(SampleRun::from), shuffle_mb)?
             }
         };
+        // The blocks end at the first image that has no address in the stream.
         let located = blocks
             .count()
             .checked_sub(1)
@@ -80,6 +86,8 @@ impl TaskDataset {
         Ok(blocks)
     }
 
+    /// Whether the classes are mixed in storage order, as opposed to sorted by class. False if the
+    /// labels are not known yet.
     fn has_shuffled_classes(&self) -> Result<bool, ImagesError> {
         if self.has_deferred_labels() {
             return Ok(false);
@@ -97,7 +105,7 @@ impl TaskDataset {
         Ok(order.is_shuffled())
     }
 
-    /// Whether the workers of a job with `spec` hold an entry for each sample in memory.
+    /// Whether the workers of a job with `spec` must keep an entry for each sample in memory.
     #[must_use]
     pub fn needs_sample_list(&self, spec: &ImagesSpec) -> bool {
         selects_samples(spec) || !(self.is_in_tar_shards() || self.has_deferred_labels())
@@ -115,7 +123,8 @@ impl TaskDataset {
             && self.can_hold_out_shards(spec).unwrap_or(false)
     }
 
-    /// Fails if `data.lazy_index` may have taken whole classes out of this training split.
+    /// Fails if holding out whole shards for `data.lazy_index` may have removed entire classes from
+    /// this training split.
     pub(super) fn check_held_out_shards(&self, spec: &ImagesSpec) -> Result<(), ImagesError> {
         let takes_shards =
             self.samples.images.holds_out_archives || (spec.lazy_index && self.is_in_tar_shards());
@@ -123,12 +132,13 @@ impl TaskDataset {
             return Ok(());
         }
         let reason = "data.lazy_index holds out whole shards, but the shards seem to be sorted by \
-             class; give the test and validation splits their own shards, or remove that key";
+             class; give the test and validation splits their own shards, or remove data.lazy_index";
         Err(unusable(&spec.train, reason))
     }
 
     fn can_hold_out_shards(&self, spec: &ImagesSpec) -> Result<bool, ImagesError> {
-        // With a share, only shuffled shards are counted.
+        // If the spec holds out a share, shards are counted (and their labels deferred) only if
+        // they were found to be shuffled.
         Ok(!has_share(spec) || self.has_deferred_labels() || self.has_shuffled_classes()?)
     }
 
@@ -153,13 +163,14 @@ impl TaskDataset {
         self.blocks.as_ref()
     }
 
-    /// How many times larger the split is than the shards that a command has scanned.
+    /// How many times larger the whole split is than the shards that a data check has scanned.
     #[must_use]
     pub fn sampling_factor(&self) -> f64 {
         self.sampled_bytes()
             .map_or(1.0, |(total, scanned)| total / scanned)
     }
 
+    /// The size of all shards and of the scanned ones, if only some were scanned.
     fn sampled_bytes(&self) -> Option<(f64, f64)> {
         let stream = self.stream().filter(|_| self.source.is_sampled())?;
         let (total, scanned) = stream.scanned_bytes(self.samples.images.archives());
@@ -176,9 +187,10 @@ impl TaskDataset {
         self.source.streamed.as_deref()
     }
 
-    /// The blocks with a sample's image and masks. Errors are left to the read of the sample.
+    /// The blocks that hold a sample's image and masks. Errors are ignored here; they are reported
+    /// when the sample is read.
     pub(crate) fn blocks_of(&self, index: usize) -> impl Iterator<Item = Block> {
-        // Such shards have no masks.
+        // Samples that are kept per shard have no masks.
         let cells = match self.samples.by_shard {
             Some(_) => &[],
             None => self.samples.cells(index),
@@ -191,7 +203,7 @@ impl TaskDataset {
         image.into_iter().chain(files).map(|address| address.block)
     }
 
-    /// `None` unless the image is streamed.
+    /// Where the image of sample `index` is stored remotely. `None` unless it is streamed.
     pub(super) fn address(&self, index: usize) -> io::Result<Option<Address>> {
         let mut address = match (&self.samples.by_shard, self.stream()) {
             (Some(samples), _) => Some(samples.address(index)?),
@@ -204,7 +216,7 @@ impl TaskDataset {
         Ok(address)
     }
 
-    /// The class of a sample whose shard was only counted; otherwise `None`.
+    /// Reads the class of a sample whose label is deferred. `None` for any other sample.
     pub(super) fn deferred_class(&self, index: usize) -> Result<Option<u32>, ImagesError> {
         let Some((classes, stream)) = self
             .samples

@@ -85,6 +85,7 @@ impl<'b> Directory<'b> {
             return;
         };
         let value = value.min(u32::MAX.into());
+        // Rewrite the entry's type, count and inline value.
         for (offset, length, number) in [
             (2, 2, LONG),
             (4, self.word_bytes, 1),
@@ -106,6 +107,7 @@ impl<'b> Directory<'b> {
 
     /// The offsets of the entries that are entirely within the file.
     fn entries(&self) -> impl Iterator<Item = usize> {
+        // The sizes of the directory's entry count and of one entry.
         let (header_bytes, entry_bytes) = if self.word_bytes == 8 {
             (8, 20)
         } else {

@@ -10,8 +10,10 @@ use super::directory::Directory;
 const MODIFIED_HUFFMAN: u64 = 2;
 const GROUP_3: u64 = 3;
 const GROUP_4: u64 = 4;
-/// Bit 0 selects 2D coding, where each row is coded relative to the one above.
+/// The options of Group 3 compression. Bit 0 selects 2D coding, where each row is coded relative to
+/// the one above.
 const T4_OPTIONS: Tag = Tag::Unknown(292);
+/// The value of the tag `FillOrder` for bytes whose least significant bit comes first.
 const LOWEST_BIT_FIRST: u64 = 2;
 
 pub(super) struct FaxDecoder<'b> {

@@ -9,7 +9,8 @@ use crate::sample_rng::SampleRng;
 /// `RandomResizedCrop`'s default range of aspect ratios, here relative to the output's aspect
 /// ratio.
 const ASPECT_RATIOS: [f64; 2] = [3.0 / 4.0, 4.0 / 3.0];
-/// The radius of the widest filter, in source or output pixels, whichever are larger.
+/// The radius of the widest resampling filter. The unit is a source pixel or an output pixel,
+/// whichever is larger.
 const FILTER_RADIUS: f64 = 2.0;
 /// Random crops to try before falling back to a centre crop.
 const MAX_ATTEMPTS: u32 = 10;

@@ -16,7 +16,7 @@ pub(in crate::images) struct Placement {
     /// Width and height of the original image.
     pub(in crate::images) source: (u32, u32),
     tile: Tile,
-    /// Shared by the images of a mosaic.
+    /// Records the augmentations that moved pixels after scaling. The images of a mosaic share it.
     canvas: Rc<Canvas>,
 }
 
@@ -75,6 +75,7 @@ impl View {
         image: &DecodedImage,
         placement: &Placement,
     ) -> Result<Pixels<'static>, String> {
+        // Scales one axis of the crop from the first image's size (`from`) to this image's (`to`).
         let span = |start: f64, length: f64, from: u32, to: u32| {
             let (factor, side) = (f64::from(to) / f64::from(from), f64::from(to));
             let start = (start * factor).floor().min(side - 1.0);

@@ -43,6 +43,8 @@ pub(super) fn crop_and_resize(
     values
 }
 
+/// Computes the taps for `count` output pixels that cover `length` source pixels from `start`, on
+/// an axis of `side` pixels.
 fn taps([start, length]: [f64; 2], side: usize, count: u32, filter: Interpolation) -> Vec<Taps> {
     let step = length / f64::from(count);
     let filter_scale = step.max(1.0);

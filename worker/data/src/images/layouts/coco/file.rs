@@ -64,6 +64,7 @@ pub(super) enum Rotation {
     None,
     /// CVAT's `attributes.rotation`, about the centre of the box.
     Degrees(f64),
+    /// The name of another key that looks like a rotation angle, but whose meaning is unknown.
     UnknownKey(Box<str>),
 }
 
@@ -84,7 +85,7 @@ pub(super) struct Category {
     pub(super) supercategory: Value,
 }
 
-/// A text or a number.
+/// A category's name, which the file may give as a string or a number.
 #[derive(Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct CategoryName(pub(super) String);
@@ -98,7 +99,7 @@ impl TryFrom<Value> for CategoryName {
     }
 }
 
-/// `7` and `"7"` are the same id.
+/// The id of an image or category. `7` and `"7"` are the same id.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(from = "Value")]
 pub(super) enum Id {
@@ -172,7 +173,7 @@ impl From<Value> for Crowd {
     }
 }
 
-/// `None` if the JSON value is null or empty.
+/// An annotation's `bbox`. `None` if the JSON value is null or empty.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Option<Vec<Coordinate>>")]
 pub(super) struct Bbox(pub(super) Option<[f64; 4]>);
@@ -297,8 +298,9 @@ impl<'de> Visitor<'de> for Segmentation {
     }
 }
 
-/// Also accepts a polygon without the list around it, a list of points as a polygon, an empty text,
-/// and numbers in quotes. It is slower than [`Segmentation`], and may round numbers differently.
+/// Like [`Segmentation`], but also accepts a polygon without the list around it, a polygon given as
+/// a list of points, an empty string, and numbers in quotes. It is slower, and may round numbers
+/// differently.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct LooseSegmentation(Segmentation);

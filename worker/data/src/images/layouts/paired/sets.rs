@@ -1,5 +1,6 @@
-//! Resolves a split of a paired layout into sets of images, one per image folder, each with the
-//! location of its label files.
+//! Finds the images of one split for layouts in which each image is paired with its own label
+//! files. The result is one set of images per image folder, each with the location of its label
+//! files.
 //!
 //! The split's path may be:
 //!
@@ -43,7 +44,7 @@ impl ImageSet {
         ancestors.find(|folder| is_image_folder(folder))
     }
 
-    /// The folder that contains the target folders.
+    /// The folder that contains both the image folder and the label folders.
     pub(super) fn root(&self) -> &Path {
         self.image_root().map_or(&self.images, parent)
     }

@@ -1,5 +1,5 @@
-//! Streams the images of a Parquet file by *chunks*: one column of one row group, which is the
-//! least that can be decoded without further metadata.
+//! Streams the images of a remote Parquet file in *chunks*. A chunk is one column of one row group,
+//! which is the smallest part that can be decoded without further metadata.
 
 use std::io::Read;
 use std::ops::Range;
@@ -26,13 +26,13 @@ use crate::stream::block::{DecodedBlock, MAX_BLOCK_BYTES};
 use crate::stream::range_reader::RangeReader;
 use crate::stream::shard_index::ShardIndex;
 
-/// A Parquet file without its images.
+/// Everything in a Parquet file except its images: the labels, and where to fetch the images.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ParquetIndex {
     pub(super) header: Vec<String>,
     pub(super) rows: Vec<Value>,
     pub(super) types: ColumnTypes,
-    /// For each of [`ColumnTypes::images`].
+    /// The chunks of each image column, in the order of [`ColumnTypes::images`].
     pub(crate) image_chunks: Vec<Vec<ImageChunk>>,
 }
 
@@ -43,10 +43,12 @@ pub(crate) struct ImageChunk {
     pub(crate) format: ChunkFormat,
 }
 
+/// What is needed to decode a chunk without the file's footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ChunkFormat {
     pub(crate) rows: usize,
     codec: Codec,
+    /// The Parquet definition level of a value that is not null.
     non_null_level: i16,
 }
 
@@ -57,7 +59,7 @@ enum Codec {
     Snappy,
     Gzip,
     Zstd,
-    /// With the framing of Hadoop.
+    /// LZ4 with Hadoop's framing.
     Lz4,
     Lz4Raw,
 }
@@ -85,7 +87,7 @@ pub(crate) fn index(
     })
 }
 
-/// The index that stands in for the file, if that is streamed.
+/// The stored index of the file at `path`, or `None` if the data is not streamed.
 pub(super) fn streamed_index(
     files: &Files,
     path: &Path,
@@ -95,6 +97,7 @@ pub(super) fn streamed_index(
     stream.map(|stream| stream.index(path)).transpose()
 }
 
+/// Unwraps an index that has the file's rows. Fails for any other kind of index.
 pub(super) fn require_rows(index: ShardIndex, path: &Path) -> Result<ParquetIndex, ImagesError> {
     match index {
         ShardIndex::Parquet(index) => Ok(index),
@@ -162,7 +165,7 @@ impl ChunkFormat {
         })
     }
 
-    /// Returns an item for each row, which is empty for a null.
+    /// Decodes a chunk into one image per row. A null image becomes an empty item.
     pub(crate) fn decode(self, path: &Path, bytes: Vec<u8>) -> Result<DecodedBlock, ImagesError> {
         catch_reader_panic(path, || {
             self.try_decode(bytes.into())

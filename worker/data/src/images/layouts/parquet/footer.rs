@@ -1,5 +1,6 @@
-//! Indexes a Parquet file of images and class numbers by its footer alone, for `data.lazy_index`.
-//! The labels of a row group are then fetched with its images.
+//! Indexes a streamed Parquet file of images and class numbers by reading only its footer, which is
+//! what `data.lazy_index` asks for. The labels of a row group are then fetched together with its
+//! images, during training.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -17,7 +18,7 @@ use crate::images::error::ImagesError;
 use crate::images::sheet::{LABEL_COLUMNS, column_name};
 use crate::stream::range_reader::RangeReader;
 
-/// What a job pins of such a file.
+/// The index of such a file, which is stored with the job's inputs.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FooterIndex {
     pub(crate) columns: Columns,
@@ -25,7 +26,8 @@ pub(crate) struct FooterIndex {
     pub(crate) groups: RowGroups,
 }
 
-/// Must be the same in all files of a split. Names are normalised by [`column_name`].
+/// The file's columns, which must be the same in all files of a split. Names are normalised by
+/// [`column_name`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Columns {
     pub(super) names: Vec<String>,
@@ -36,8 +38,8 @@ pub(crate) struct Columns {
 }
 
 impl FooterIndex {
-    /// `None` unless the footer shows that each row has one image and a class number. Without
-    /// `label_column`, that column must have a conventional name.
+    /// Returns `None` unless the footer shows that each row has one image and a class number. If
+    /// `label_column` is not given, the label column must have a conventional name.
     pub(crate) fn read(
         files: &Files,
         reader: RangeReader,
@@ -51,7 +53,8 @@ impl FooterIndex {
         })
     }
 
-    /// Whether the file shows that the labels of its split are class indexes, and not names.
+    /// Whether the file shows that its split's labels are zero-based class indexes, as opposed to
+    /// class names that happen to be numbers.
     pub(crate) fn has_class_indexes(&self) -> bool {
         self.lowest_label == 0 || !self.columns.class_names.is_empty()
     }
@@ -116,7 +119,7 @@ impl Table {
     }
 }
 
-/// `None` unless all values are class indexes.
+/// The lowest and highest label of a row group. `None` unless all labels are valid class indexes.
 fn label_range(statistics: &Statistics) -> Option<RangeInclusive<u32>> {
     let (lowest, highest) = if let Statistics::Int32(values) = statistics {
         (i64::from(*values.min_opt()?), i64::from(*values.max_opt()?))

@@ -1,5 +1,6 @@
-//! Reads a split whose Parquet files were indexed by their footers. They give an image and a class
-//! for each sample, so they are read like counted tar shards.
+//! Reads a split whose Parquet files were indexed by their footers alone (`data.lazy_index`). Only
+//! the number of samples is known in advance, and each sample is an image and a class. The same
+//! holds for lazily indexed tar shards, so the WebDataset reader does the rest.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,7 @@ use crate::images::layouts::{SplitRequest, field_aliases, webdataset};
 use crate::images::samples::SampleList;
 use crate::stream::shard_index::ShardIndex;
 
-/// `None` if the files have a full index.
+/// Reads the split, or returns `None` if the files have a full index and not a lazy one.
 pub(super) fn read(
     request: &SplitRequest<'_>,
     tables: &[PathBuf],
@@ -49,6 +50,7 @@ pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
     unusable(table, reason)
 }
 
+/// The columns that all `tables` share. `None` if the files were not indexed by their footers.
 fn common_columns(
     request: &SplitRequest<'_>,
     tables: &[PathBuf],
@@ -58,7 +60,8 @@ fn common_columns(
         return Ok(None);
     };
     let mut common = None;
-    // If only some files were sampled, assume class indexes: the evidence may be in the others.
+    // If a data check scanned only some files, assume that the labels are class indexes, since the
+    // evidence for that may be in the other files.
     let mut has_class_indexes = request.files.is_sampled();
     for table in tables {
         request.files.progress().advance(0)?;
@@ -70,7 +73,7 @@ fn common_columns(
                     return Err(mixed_files_error(table));
                 }
             }
-            // This file is not among those that the data check sampled.
+            // An empty index is the placeholder for a file that the data check did not scan.
             ShardIndex::Tar(tar) if tar.images.is_empty() => {}
             ShardIndex::Parquet(_)
             | ShardIndex::Tar(_)
@@ -84,7 +87,8 @@ fn common_columns(
     Ok(common)
 }
 
-/// Whether a full index would fill `field` from the image or the label column.
+/// Whether the model's input or target `field` comes from the image or the label column, which are
+/// all that a lazy index reads.
 fn provides(columns: &Columns, field: &Field, request: &SplitRequest<'_>) -> bool {
     if field.kind != FieldKind::Class {
         return field.kind == FieldKind::View;

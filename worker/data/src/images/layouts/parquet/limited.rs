@@ -1,6 +1,7 @@
-//! Limits what a Parquet file decompresses to, since a few kilobytes of zstd can fill the memory or
-//! the disk. Pages are counted as they are read, because the sizes in the footer may be false. The
-//! format limits one page to 2 GiB.
+//! Limits the decompressed size of a Parquet file, since a few kilobytes of zstd can expand to fill
+//! the memory or the disk. The types here wrap the `parquet` crate's readers and count each page as
+//! it is read, because the sizes in the footer may be false. A single page can't exceed 2 GiB,
+//! which is the format's own limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,8 @@ use parquet::schema::types::Type as Schema;
 
 /// Any file may decompress to this much.
 const BASE_BYTES: u64 = 1 << 30;
-/// About the most that gzip can reach, so that only newer codecs meet the limit.
+/// The allowed compression ratio beyond `BASE_BYTES`. It is about the most that gzip can reach, so
+/// only newer codecs can exceed it.
 const MAX_RATIO: u64 = 1_000;
 
 /// The decompressed bytes that all readers of one file may produce together.

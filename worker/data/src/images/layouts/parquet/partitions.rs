@@ -18,10 +18,10 @@ use crate::images::folders::{MAX_LEVELS, entries, has_extension, images_within};
 use crate::images::lookup::parent;
 use crate::images::sheet::Sheet;
 
-/// The value in the folder name of the rows that have none.
+/// What a folder's name has in place of the value if the column is null.
 const NULL_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 
-/// The column and the encoded value in a folder's name.
+/// Splits a folder name `column=value` into the column and the percent-encoded value.
 fn parse(name: &OsStr) -> Option<(&str, &str)> {
     let pair = name.to_str()?.split_once('=');
     pair.filter(|(column, _)| !column.is_empty())
@@ -43,8 +43,8 @@ pub fn root(file: &Path) -> Option<&Path> {
         .find(|folder| !is_partition(folder))
 }
 
-/// The Parquet files in the partitions of `root`, sorted. There are none if images lie below such a
-/// folder, since it is the folder of a class or a split then.
+/// The Parquet files in the partitions of `root`, sorted. Returns none if a folder that is named
+/// like a partition contains images, since it is then the folder of a class or a split.
 pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let mut tables = Vec::new();
     let mut pending = vec![PathBuf::new()];
@@ -70,8 +70,8 @@ pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesE
     Ok(tables)
 }
 
-/// Opens a Parquet file, with the columns of its partitions below `root`. The paths of its embedded
-/// images are relative to `base`.
+/// Opens a Parquet file as a table, and adds a column for each partition folder between `root` and
+/// the file. The paths of its embedded images are relative to `base`.
 pub fn open(files: &Files, table: &Path, root: &Path, base: &Path) -> Result<Sheet, ImagesError> {
     let mut sheet = Sheet::open(files, table, true)?;
     let below = |folder: &Path| parent(table).strip_prefix(folder).unwrap_or(Path::new(""));

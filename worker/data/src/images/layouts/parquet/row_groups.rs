@@ -1,4 +1,5 @@
-//! Locates and decodes the samples of a Parquet file of which a job has pinned only the footer.
+//! Locates and decodes the samples of a streamed Parquet file that was indexed by its footer alone
+//! (`data.lazy_index`). Each row group is fetched as a whole, both its images and its labels.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,7 +13,8 @@ use crate::images::error::{ImagesError, unusable};
 use crate::stream::block::{Address, Block, DecodedBlock, Encoding};
 use crate::stream::blocks::SampleRun;
 
-/// The default limit of Arrow's writers. The cache does not count labels among its bytes in flight.
+/// The most rows in a row group, which is the default limit of Arrow's writers. A limit is needed
+/// because the download cache does not count labels toward its limit on bytes in flight.
 const MAX_GROUP_ROWS: usize = 1 << 20;
 /// Twice the uncompressed size of the labels in the largest allowed row group.
 const MAX_LABEL_BYTES: u64 = 16 * MAX_GROUP_ROWS as u64;
@@ -22,20 +24,20 @@ pub(crate) struct RowGroups {
     pub(crate) file_bytes: u64,
     /// Labels are numbers below this.
     pub(crate) classes: u32,
-    /// Only those with rows.
+    /// The row groups, without any empty ones.
     groups: Vec<RowGroup>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct RowGroup {
     first_row: usize,
-    /// Of the images.
+    /// The byte range of the images in the file.
     bytes: Range<u64>,
     images: ChunkFormat,
     labels: LabelChunk,
 }
 
-/// The class numbers of one row group.
+/// Where the class numbers of one row group are in the file, and how to decode them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct LabelChunk {
     pub(super) start: u64,
@@ -66,6 +68,7 @@ impl RowGroups {
         self.groups.last().map_or(0, RowGroup::end_row)
     }
 
+    /// Whether the groups cover consecutive rows and stay within all limits.
     pub(crate) fn is_consistent(&self) -> bool {
         let mut next_row = 0;
         for group in &self.groups {
@@ -78,7 +81,7 @@ impl RowGroups {
         next_row as u64 <= self.file_bytes && (1..=MAX_CLASSES).contains(&self.classes)
     }
 
-    /// The samples of each row group.
+    /// Describes each row group as a run of consecutive samples in the file `object`.
     pub(crate) fn runs<O: Copy>(&self, object: O) -> impl Iterator<Item = SampleRun<O>> {
         self.groups.iter().map(move |group| SampleRun {
             object,

@@ -20,11 +20,12 @@ const IMAGE_COLUMN_NAMES: [&str; 6] = ["image", "img", "bytes", "image_bytes", "
 /// Further names that identify the input among several image columns.
 const INPUT_COLUMN_NAMES: [&str; 4] = ["pixel_values", "photo", "rgb", "jpg"];
 
-/// Empty for a table without embedded images. Column names are normalised like the keys of rows.
+/// The image columns of a table and its class names. Both are empty for a table without embedded
+/// images. Column names are normalised with `column_name`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ColumnTypes {
     pub images: Vec<String>,
-    /// Per column, the names of the class indexes in its values or objects.
+    /// For each column that holds class indexes, directly or inside objects, the classes' names.
     pub class_names: BTreeMap<String, Vec<String>>,
 }
 
@@ -33,9 +34,9 @@ impl ColumnTypes {
         !self.images.is_empty()
     }
 
-    /// The image column that is likeliest to be the network's input. Avoids `targets` above all,
-    /// then names that suggest labels, such as `mask`. Among the rest, conventional names come
-    /// first.
+    /// The image column that is most likely the model's input. Columns in `targets` are the last
+    /// choice, preceded by those whose names suggest labels, such as `mask`. Among the rest,
+    /// conventional names come first.
     pub fn input_column(&self, targets: &[String]) -> Option<&String> {
         self.images.iter().min_by_key(|name| {
             let priority = IMAGE_COLUMN_NAMES

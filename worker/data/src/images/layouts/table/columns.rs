@@ -1,7 +1,7 @@
 //! Maps each field (input or target) of a task to table columns, and parses its value from a row.
 //!
 //! `data.labels.columns` lists a field's columns, such as `["class", "x", "y", "w", "h"]` for
-//! boxes. A field that it omits uses the column named like the field.
+//! boxes. A field that is not listed there uses the column with the field's own name.
 
 use convoy_common::spec::{LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind, Task};
@@ -58,7 +58,8 @@ impl FieldColumns {
         if field.kind == FieldKind::View {
             return Ok(Self::None);
         }
-        // With embedded images, the class column may be under any key of `data.labels.columns`.
+        // If the table embeds its images and the model needs only classes, the first entry of
+        // `data.labels.columns` names the class column, whatever its key is.
         let first_entry = labels_spec
             .columns
             .values()
@@ -107,7 +108,8 @@ impl FieldColumns {
         }
     }
 
-    /// Interprets the listed columns by their count. `names` are `spec_names`, normalised.
+    /// Decides from the number of columns that the spec lists what each one holds. `names` are the
+    /// normalised `spec_names`. Returns `None` if that number doesn't fit the field's kind.
     fn from_spec_columns(
         kind: &FieldKind,
         spec_names: &[String],
@@ -270,7 +272,8 @@ pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> R
     }
 }
 
-/// If the cell is empty, fails in strict mode, and otherwise falls back to another label column.
+/// Reads a label exactly as written. If the cell is empty, fails in strict mode, and otherwise
+/// falls back to another label column.
 fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, String> {
     if let Some(label) = scalar(&row[column]) {
         return Ok(label);

@@ -66,8 +66,9 @@ impl UnusedColumns {
             let is_role_word =
                 |value: &String| SplitRole::from_word(&value.to_lowercase()).is_some();
             let marks_one_split = values.contains("") && values.iter().any(is_role_word);
-            // Values such as `train` and `test` are enough. A name such as `fold`, or one such
-            // value among empty cells, counts only if the test data don't come from elsewhere.
+            // Having values such as `train` and `test` is enough evidence. Weaker evidence is a
+            // column name such as `fold`, or a single split name among empty cells. That counts
+            // only if the spec has no separate test data.
             let is_split = BTreeSet::from_iter(roles).len() > 1
                 || ((has_split_name(&column) || marks_one_split) && !has_separate_test_data);
             if is_split && (2..=MAX_VALUES).contains(&values.len()) {

@@ -36,6 +36,8 @@ pub(crate) struct TarImage {
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
     pub(crate) label: Option<String>,
+    /// Whether the label came from a file with a name like `a.b.cls`, which WebDataset itself would
+    /// not read as a label.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_extra_dots: bool,
     /// The checksum of the bytes from `offset` to the next image.
@@ -116,7 +118,7 @@ pub(crate) fn index(
     })
 }
 
-/// Returns the length of an archive that is not compressed.
+/// Returns the length of the archive. Fails if it is compressed.
 fn checked_length(mut file: impl Read + Seek, path: &Path) -> Result<u64, ImagesError> {
     let mut magic = [0; GZIP_MAGIC.len()];
     let read = file.read(&mut magic).map_err(ImagesError::io(path))?;

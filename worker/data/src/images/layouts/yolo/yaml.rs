@@ -15,7 +15,7 @@ use libyaml_safer::{EventData, Parser};
 /// Limits the file size, and the total string size after alias expansion. 100,000 class names take
 /// 3 MB.
 const MAX_BYTES: usize = 16 << 20;
-/// The parser's time grows with the square of the nesting.
+/// Limits nesting, because the parser's time grows with the square of the depth.
 const MAX_DEPTH: usize = 64;
 
 /// For each key: its scalar values, and whether they are the alternating keys and values of a map.
@@ -48,7 +48,7 @@ impl Node {
     }
 }
 
-/// Syntax errors after `last_key` are ignored.
+/// Parses `text` into its top-level keys. Syntax errors after `last_key` are ignored.
 pub(super) fn top_level_keys(text: &str, last_key: Option<&str>) -> Result<TopLevelKeys, String> {
     let (nodes, root) = parse_document(text, last_key)?;
     let (mut keys, mut maps, mut bytes) = (TopLevelKeys::new(), vec![&root], 0);
@@ -79,8 +79,9 @@ pub(super) fn top_level_keys(text: &str, last_key: Option<&str>) -> Result<TopLe
     Ok(keys)
 }
 
-/// Describes the first character that only looks like a space, and stands where YAML needs one: in
-/// the indentation, or after a key or a dash. Text that is pasted from web pages has them.
+/// Describes the first character that looks like a space but is not one, such as a no-break space,
+/// in a place where YAML needs a real one: in the indentation, or after a key or a dash. Such
+/// characters are common in text pasted from web pages.
 pub(super) fn find_unusual_space(text: &str) -> Option<String> {
     const ZERO_WIDTH_SPACE: char = '\u{200b}';
     let is_unusual = |ch: char| (ch.is_whitespace() && !ch.is_ascii()) || ch == ZERO_WIDTH_SPACE;
@@ -124,6 +125,7 @@ fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String
         let event = match parser.parse() {
             Ok(event) => event.data,
             Err(error) => {
+                // Tolerate the error if `last_key` and its value were already parsed completely.
                 let root = stack.into_iter().next().unwrap_or_default().1;
                 let mut pairs = root.children.as_chunks().0.iter();
                 let has_last_key = pairs

@@ -1,5 +1,5 @@
-//! Counts the pixel values of masks, for commands that guess or check `[data.masks]`. Only pixels
-//! in *flat areas* (runs of equal pixels) count, which separates class values from blurred edges.
+//! Counts the pixel values of masks, for CLI commands that guess or check `[data.masks]`. Only
+//! pixels in runs of equal values are counted, which separates class values from blurred edges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const MAX_SHADES: usize = 1 << 16;
 /// indexes.
 const MAX_SHARED_COLOURS: usize = 32;
 
-/// A shorter run of equal pixels may be an edge.
+/// The shortest run of equal pixels that is counted. A shorter one may be a blurred edge.
 const MIN_RUN: usize = 6;
 
 /// A distinct pixel value: its grey value or palette index, if any, and its RGBA colour.
@@ -49,7 +49,8 @@ impl MaskHistogram {
                     file_indexes.entry(colour).or_default().insert(number);
                 }
             }
-            // If a file uses one colour for several indexes, its indexes must be the classes.
+            // If a file uses one colour for several indexes, its classes must be the indexes and
+            // not the colours, so its palette is left out of the comparison.
             if file_indexes.values().all(|numbers| numbers.len() == 1) {
                 for (colour, numbers) in file_indexes {
                     indexes_by_colour.entry(colour).or_default().extend(numbers);
@@ -62,6 +63,8 @@ impl MaskHistogram {
                 break;
             }
         }
+        // The palettes disagree if one colour has several indexes, or if one index has several
+        // colours and the palettes don't look random.
         let numbers = Vec::from_iter(indexes_by_colour.values().flatten());
         let index_has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
         histogram.palettes_disagree = indexes_by_colour.values().any(|numbers| numbers.len() > 1)
