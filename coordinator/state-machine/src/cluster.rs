@@ -1,5 +1,7 @@
 //! The coordinators' replicated state: jobs, nodes, generations and checkpoints. Only
-//! [`Cluster::apply`] changes it. A job is *open* until it finishes, fails or is cancelled.
+//! [`Cluster::apply`] changes it. A job is *open* until it finishes, fails or is cancelled. A
+//! *generation* is a fixed set of workers that train a job together, and an *incarnation* is one
+//! process of a worker or agent.
 
 mod accounts;
 mod archive;
@@ -65,7 +67,7 @@ pub use recovery::Recovery;
 /// applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The committed cluster version.
+    /// The committed cluster version: the feature level that all coordinators support.
     version: ClusterVersion,
     /// The number of commands applied, including rejected and duplicate ones.
     applied: u64,
@@ -160,7 +162,7 @@ impl Cluster {
         self.newest_incarnation
     }
 
-    /// Includes ended jobs.
+    /// The number of jobs, including ended ones.
     #[must_use]
     pub fn job_count(&self) -> usize {
         self.jobs.len()
@@ -215,7 +217,7 @@ impl Cluster {
         self.nodes.iter()
     }
 
-    /// Includes lost nodes.
+    /// The number of nodes, including lost ones.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()

@@ -59,7 +59,8 @@ pub enum CodecError {
     },
     /// The value was written by another build.
     #[error(
-        "{subject} has format {found}, but this build reads format {supported}: start this replica with the build that wrote it"
+        "{subject} has format {found}, but this build reads format {supported}: use the build of \
+         Convoy that wrote it"
     )]
     UnsupportedFormat {
         subject: &'static str,
@@ -230,7 +231,8 @@ fn decode<T: DeserializeOwned>(
     Ok(value)
 }
 
-/// For `skip_serializing_if`: a field that an older build lacks is left out while it is unused.
+/// For `skip_serializing_if`: omits a field while it has its default value, so that the encoding
+/// stays the same as in older builds that lack the field.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

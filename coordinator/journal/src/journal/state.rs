@@ -1,4 +1,5 @@
-//! The in-memory state of the log. Both replay and appends update it by applying records.
+//! The in-memory state of the write-ahead log, which is stored as a series of segment files. Both
+//! replay at startup and later appends update this state by applying records.
 
 use super::index::{LogIndex, Segments};
 use super::record::Record;
@@ -42,6 +43,7 @@ impl LogState {
         if header.chain != chain {
             return Err((104, "it does not link to the end of the previous segment"));
         }
+        // This header begins a new log, so it need not continue the previous segment's state.
         if header.restarts {
             return Ok(());
         }

@@ -130,7 +130,8 @@ impl<D: Disk> Journal<D> {
         self.is_next_prepared = false;
     }
 
-    /// Durably creates a segment file with its header. Uses the reserve if the disk is full.
+    /// Durably creates a segment file with its header. If the disk is full, uses the reserve, a
+    /// file that was preallocated for that case.
     pub(super) fn create_segment(
         &mut self,
         sequence: u64,

@@ -37,7 +37,7 @@ pub(super) const CHUNK_BYTES: usize = 256 * 1024;
 pub(super) const MAX_CHUNK_BYTES: usize = 4 << 20;
 pub(super) const TRAILER_BYTES: usize = 24;
 
-/// The header and its checksum; None if there are too many members.
+/// Returns the encoded header and its checksum, or `None` if there are too many members.
 pub(super) fn encode_header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
     let groups = [
         &meta.voters,
@@ -138,6 +138,7 @@ fn header_checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
+/// `seed` is the header's checksum, which ties the chunk to its file.
 pub(super) fn chunk_checksum(seed: u32, index: u64, payload: &[u8]) -> u32 {
     let mut prefix = [0; 16];
     set_u32(&mut prefix, 0, seed);

@@ -50,7 +50,8 @@ impl Job {
         self.owner.as_ref().map(|owner| &owner.name)
     }
 
-    /// Whether agents apply [`convoy_common::confinement`] to the job.
+    /// Whether agents apply [`convoy_common::confinement`] to the job, which they do for the jobs
+    /// of non-admin users.
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.owner

@@ -1,4 +1,5 @@
-//! Makes jobs from the records of other jobs in buckets; see [`JobRecord`].
+//! Creates a job that continues an earlier job from its record: the spec, history and evaluations
+//! that the earlier job stored in a bucket next to its checkpoints. See [`JobRecord`].
 
 use convoy_common::ids::{Attempt, Incarnation, SlotIndex, WorkerId};
 use convoy_common::scheduling::JobRequest;
@@ -12,7 +13,8 @@ use crate::records::Checkpoint;
 use crate::spec::StoredSpec;
 
 impl Cluster {
-    /// A cluster that only shows the job of `record`, for [`Cluster::archive`].
+    /// Builds a cluster that contains only the job of `record`, to be merged by
+    /// [`Cluster::archive`].
     #[must_use]
     pub fn from_record(record: JobRecord, spec: StoredSpec) -> Self {
         let (id, is_finished) = (record.id.clone(), record.is_finished);
@@ -35,6 +37,8 @@ pub(super) fn continue_from(job: &mut Job, record: JobRecord) {
     let reason = format!("it continues job {} from the bucket", record.id);
     let newest = record.checkpoints.last().map(Checkpoint::id);
     job.inherit(record);
+    // Fill the job with placeholder workers that have ended and released their slots, like those of
+    // a preempted job.
     let released = AssignedWorker {
         incarnation: Incarnation(0),
         node: bucket_node(),

@@ -28,7 +28,8 @@ impl Cluster {
     ) -> CommandResult {
         let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
-        // Only elastic clusters accept this command, and they allow a checkpoint at the start step.
+        // A generation may write a checkpoint at its start step. Every cluster version that accepts
+        // this command allows that.
         let allow_start_step = true;
         check_step_in_generation(job, generation, key.step, allow_start_step)?;
         let report = check_copies(key.step, &copies)?.report.clone();
@@ -36,7 +37,7 @@ impl Cluster {
             .into_iter()
             .map(|copy| Holder::pending(copy.node, copy.folder))
             .collect();
-        // Each copy has its own folder, but the key has room for only one.
+        // Each copy has its own folder, but the key can store only one, so use the first.
         if let Some(first) = holders.first() {
             key.folder.clone_from(&first.folder);
         }
@@ -70,10 +71,12 @@ impl Cluster {
         let is_ignored = |checkpoint: &Checkpoint| {
             let has_no_holders = checkpoint.holders.is_empty();
             if self.version >= ClusterVersion::COPY_VERIFICATION {
-                // The first holder must have found the checkpoint in the shared folder.
+                // A checkpoint without holders is in a shared folder, so it gains a first holder
+                // only if that node found it there.
                 has_no_holders && !is_shared
             } else {
-                // Earlier versions accept neither a first holder nor a known holder's report.
+                // Earlier versions ignore the report if the checkpoint has no holders, or if this
+                // node already is one.
                 has_no_holders || checkpoint.holder(&agent.node).is_some()
             }
         };

@@ -1,5 +1,6 @@
-//! Fencing checks that reject stale reports. A worker's report carries its incarnation, generation
-//! and attempt; an agent's report carries its incarnation.
+//! Fencing checks that reject stale reports. A worker's report carries a *fence*: its incarnation
+//! (which process it is), its generation (the set of workers that it trains with), and the attempt
+//! that formed that generation. An agent's report carries only its incarnation.
 
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 
@@ -50,9 +51,9 @@ impl Cluster {
         Ok(job)
     }
 
-    /// Like [`Cluster::check_fence`], and requires that the generation is in the job's history and
+    /// Like [`Cluster::check_fence`], and also requires that the generation was not rolled back and
     /// did not end before `step`. A generation may report results after its successor has started,
-    /// also for steps that it inherited.
+    /// even for steps that it inherited from its predecessors.
     pub(super) fn check_fence_in_history(
         &self,
         fence: &Fence,

@@ -1,5 +1,6 @@
-//! Records where drains have copied a job's *files*: its loss files, and the output files of its
-//! script. Unlike checkpoints, these exist only on the node that wrote them until it is drained.
+//! Records where a job's *files* were copied when a node was drained. These are the job's recorded
+//! losses and the output files of its script. Unlike checkpoints, they exist only on the node that
+//! wrote them until that node is drained.
 
 use convoy_common::ids::{Generation, JobId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -14,11 +15,13 @@ use crate::text::truncate_path;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileCopy {
     pub source: NodeId,
-    /// The job's newest generation at the time. A later one may write more files on `source`.
+    /// The job's newest generation (set of workers) at the time of the copy. A later generation may
+    /// write more files on `source`.
     pub generation: Generation,
     /// The node that has the copy; `None` if there was nothing to copy.
     pub holder: Option<NodeId>,
-    /// Where `holder` keeps the output files of drained nodes; `None` if it got none.
+    /// The folder in which `holder` keeps the output files of drained nodes; `None` if it received
+    /// none.
     pub output_folder: Option<String>,
 }
 
@@ -26,7 +29,8 @@ impl Cluster {
     pub(super) fn on_files_copied(&mut self, id: &JobId, mut copy: FileCopy) -> CommandResult {
         copy.output_folder = copy.output_folder.map(truncate_path);
         let job = self.job_mut(id)?;
-        // The copy includes what its source kept for nodes that were drained earlier.
+        // The copy includes the files that its source was holding for nodes drained earlier, so
+        // move their records to the new holder.
         let is_on_source = |earlier: &mut FileCopy| earlier.holder.as_ref() == Some(&copy.source);
         let earlier_copies = Vec::from_iter(job.file_copies.extract_if(.., is_on_source));
         for mut earlier in earlier_copies.into_iter().filter(|_| copy.holder.is_some()) {
@@ -42,7 +46,8 @@ impl Cluster {
 }
 
 impl Job {
-    /// Merges the copy with an earlier one between the same nodes, whose files it never deletes.
+    /// Records the copy, merging it with an earlier one between the same two nodes. Both stay
+    /// valid, because a new copy never deletes the files of an earlier one.
     fn add_file_copy(&mut self, mut copy: FileCopy) {
         let is_same = |other: &FileCopy| other.source == copy.source && other.holder == copy.holder;
         if let Some(index) = self.file_copies.iter().position(is_same) {

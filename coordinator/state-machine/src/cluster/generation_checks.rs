@@ -1,5 +1,6 @@
 //! Validates a proposed generation (a fixed set of workers that train together) against its job:
-//! the attempt, parent, members and data shards.
+//! the attempt that formed it, its parent (the generation whose state it continues from), its
+//! members and their data shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -131,7 +132,8 @@ fn check_continues(job: &Job, formation: &Formation) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks that the members compute bit-identical results to the job's pinned numerics class.
+/// Checks that the members' numerics class matches the job's, which means that they compute
+/// bit-identical results.
 pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result<(), Rejection> {
     match (&job.numerics, given) {
         (Some(pinned), Some(given)) if !given.matches(pinned) => Err(Rejection::NumericsDiffer {
@@ -184,8 +186,8 @@ pub(super) fn check_shards(data_shards: u32, members: &[Member]) -> Result<(), R
     }
 }
 
-/// The lowest index below `len` that does not occur exactly once, or else the first one that is out
-/// of range, with the number of its occurrences.
+/// Checks that each index below `len` occurs exactly once. Returns the lowest one that doesn't, or
+/// else the first index that is out of range, along with its number of occurrences.
 pub(super) fn find_miscounted(
     indexes: impl Iterator<Item = u32> + Clone,
     len: usize,

@@ -107,7 +107,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// `start` is set only for a planned generation.
+    /// Marks a generation as started. `start`, its first step, is set only for a planned
+    /// generation: one that was committed while its predecessor was still training.
     pub(super) fn on_generation_started(
         &mut self,
         fence: &Fence,
@@ -129,7 +130,8 @@ impl Cluster {
     }
 }
 
-/// The first reported numerics class binds all later generations.
+/// Stores the job's numerics class (what determines its results bit for bit), unless it already has
+/// one. All later generations must match it.
 pub(super) fn pin_numerics(job: &mut Job, given: Option<NumericsClass>) {
     if job.numerics.is_none() {
         job.numerics = given.map(NumericsClass::truncated);
@@ -183,6 +185,7 @@ pub(super) fn record_nodes(job: &mut Job, version: ClusterVersion) {
     };
     let nodes = job.nodes_of(&job.generations[newest].members);
     job.generations[newest].nodes = nodes.into_iter().cloned().collect();
+    // Bound the state's size by dropping the node lists of the oldest generations.
     let mut total = 0;
     for generation in job.generations.iter_mut().rev() {
         total += generation.nodes.len();

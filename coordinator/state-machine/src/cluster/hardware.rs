@@ -36,7 +36,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Like [`Self::move_job`], but the job's results stay comparable.
+    /// Accepts a script's changed code as the job's new kind. Unlike [`Self::move_job`], this
+    /// records no move, so the job's results stay comparable.
     pub(super) fn accept_code(
         &mut self,
         id: &JobId,

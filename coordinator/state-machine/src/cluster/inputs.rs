@@ -10,13 +10,14 @@ use crate::job::Job;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// The input kinds that a node may still pin for `job`. Excludes the data if the job has
-    /// trained on it unpinned, because the files may have changed since.
+    /// The kinds of input that a node may still pin for `job`. The data is excluded if the job has
+    /// already trained on it without a pin, because the files may have changed since.
     #[must_use]
     pub fn unpinned_inputs(&self, job: &Job) -> Vec<InputKind> {
         let pins = job.pins();
         let can_pin = |kind: &InputKind| {
-            // A job with a bucket never trains unpinned, but may have inherited its dataset.
+            // A job with a bucket never trains without a pin. If it has a `dataset` already, it
+            // inherited that from the job that it continues, so it may still pin its data.
             let is_too_late =
                 *kind == InputKind::Data && job.dataset.is_some() && !job.spec.has_bucket();
             self.version >= ClusterVersion::PINNED_INPUTS
@@ -26,7 +27,7 @@ impl Cluster {
         InputKind::ALL.into_iter().filter(can_pin).collect()
     }
 
-    /// The first pin of each kind wins.
+    /// Records the pins of the inputs that are still unpinned. An existing pin is never replaced.
     pub(super) fn pin_inputs(&mut self, id: &JobId, mut pins: Pins) -> CommandResult {
         let unpinned = self.unpinned_inputs(self.open_job(id)?);
         pins.retain(|kind, _| unpinned.contains(kind));

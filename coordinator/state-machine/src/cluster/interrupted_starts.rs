@@ -1,4 +1,5 @@
-//! Marks the workers whose node is lost, so that the loss is not counted as a failed start. See
+//! Marks the workers whose node is lost, so that losing them is not counted as their failure to
+//! start. See
 //! [`crate::starts`].
 
 use convoy_common::ids::{NodeId, WorkerRef};

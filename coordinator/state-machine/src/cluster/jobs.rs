@@ -35,6 +35,7 @@ impl Cluster {
             return Err(Rejection::InvalidName { name });
         };
         self.newest_job = number;
+        // Set if the job continues an earlier one from its record in a bucket.
         let record = spec.continues.take();
         let mut job = new_job(id.clone(), number, spec, workers, request);
         if let Some(mut record) = record {

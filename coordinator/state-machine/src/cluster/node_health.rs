@@ -7,7 +7,8 @@ use crate::command::{AgentRef, CommandResult, Outcome};
 use crate::text::truncate_reason;
 
 impl Cluster {
-    /// The fault is stored so that no leader reports it again.
+    /// Records the node's current fault, or clears it. Storing the fault keeps a new leader from
+    /// reporting the same one again.
     pub(super) fn record_node_fault(
         &mut self,
         agent: &AgentRef,
@@ -23,7 +24,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// See [`Cluster::leave_reason`].
+    /// Marks the worker for a graceful restart. [`Cluster::leave_reason`] then makes it leave its
+    /// job.
     pub(super) fn restart_worker(&mut self, worker: &WorkerRef, reason: String) -> CommandResult {
         let (_, assigned) = self.current_worker(worker)?;
         if !assigned.is_live() || assigned.restart_reason.is_some() {

@@ -1,4 +1,6 @@
-//! Commands that register, drain and remove nodes, or mark them as lost.
+//! Commands that register, drain and remove nodes, or mark them as lost. Each start of a node's
+//! agent is a new *incarnation*, which registers with an *offer*: the node's slots, labels and
+//! addresses.
 
 use std::collections::BTreeSet;
 
@@ -50,13 +52,13 @@ impl Cluster {
         let is_alive = self.nodes.get(id).is_some_and(Node::is_alive);
         match is_alive {
             true => self.holders_on(id).next().is_some(),
-            // A lost agent will never report the exits of evicted workers.
+            // On a lost node, ignore evicted workers: its agent will never report their exits.
             false => self.live_workers_on(id).next().is_some(),
         }
     }
 
-    /// The live workers of open jobs on this node. A command's count until they have ended, since
-    /// its next run must wait for that.
+    /// The live workers of open jobs on this node. The workers of a job that runs a command count
+    /// until their exit is recorded, since the job's next run must wait for that.
     fn live_workers_on<'a>(&'a self, id: &'a NodeId) -> impl Iterator<Item = &'a WorkerRef> {
         let holders = self.holders_on(id).map(|(_, worker)| worker);
         holders.filter(|worker| {
@@ -112,7 +114,7 @@ impl Cluster {
         found.is_some_and(|id| self.nodes.remove(&id))
     }
 
-    /// The same agent incarnation registers again, so its workers are kept.
+    /// Handles an agent that registers again without having restarted. Its workers are kept.
     fn reconnect_agent(&mut self, agent: &AgentRef, offer: NodeOffer) -> Outcome {
         let existing = self.nodes.get(&agent.node);
         if existing.is_some_and(|existing| existing.is_alive() && existing.offer == offer) {
@@ -127,6 +129,8 @@ impl Cluster {
         Outcome::Done
     }
 
+    /// Handles an agent that has restarted. `retired` lists the node's earlier incarnations, which
+    /// may not register again.
     fn replace_agent(
         &mut self,
         agent: AgentRef,
@@ -144,7 +148,8 @@ impl Cluster {
             format!("ended with its agent: agent incarnation {old} was replaced by {incarnation}");
         self.end_workers_on(&node, &description);
         if self.version >= ClusterVersion::HARDWARE_MOVES {
-            // It may be another machine or release under the same name.
+            // The node may now be another machine or run another release, so jobs that excluded it
+            // for its hardware may try it again.
             self.lift_hardware_exclusions(Some(&node));
         }
         let existing = self.nodes.get(&node);

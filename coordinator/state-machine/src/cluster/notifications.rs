@@ -1,5 +1,6 @@
-//! What webhooks need to continue at a new leader: how far each has got in the event log, and
-//! which waits are already reported. Addresses and secrets are never part of the state.
+//! The replicated state that lets a new leader continue sending webhooks: each webhook's position
+//! in the event log, and which jobs' long waits are already reported. Webhook URLs and secrets are
+//! never part of the state.
 
 use convoy_common::ids::JobId;
 
@@ -22,11 +23,13 @@ impl Cluster {
         })
     }
 
-    /// The jobs whose current wait has had its event.
+    /// The jobs whose current wait has already been reported with an event.
     pub fn long_waits(&self) -> impl Iterator<Item = &JobId> {
         self.long_waits.iter().map(|(job, _)| job)
     }
 
+    /// Moves the webhook's cursor forward to `event`. A new webhook starts at the newest event, so
+    /// that it isn't sent old ones.
     pub(super) fn advance_webhook(&mut self, name: String, event: u64) -> Outcome {
         let newest = self.events.newest();
         let cursor = self.webhook_cursor(&name);

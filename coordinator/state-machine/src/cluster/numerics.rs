@@ -1,5 +1,6 @@
 //! Commands that exclude a node from a job because it computes different results, and that record
-//! up to which step the members' results are verified.
+//! up to which step the workers' results have been verified to agree. A hardware *kind* is a group
+//! of nodes that compute bit-identical results.
 
 use convoy_common::ids::{NodeId, StepIndex, WorkerRef};
 
@@ -25,15 +26,16 @@ impl Cluster {
         let node = assigned.node.clone();
         let is_new_exclusion = job.exclusion(&node).is_none();
         let eviction_outcome = self.evict_worker(worker, reason.clone())?;
-        // A command proposed just before the upgrade lacks the hardware kind. Don't exclude the
-        // node, so that it is tried again and its kind is recorded.
+        // A command proposed just before the cluster was upgraded to `HARDWARE_MOVES` lacks the
+        // hardware kind. Don't exclude the node then, so that it is tried again and its kind is
+        // recorded.
         let lacks_kind = self.version >= ClusterVersion::HARDWARE_MOVES
             && numerics.is_none()
             && is_legacy_kind_mismatch(&reason);
         if numerics.is_some() || lacks_kind {
             if eviction_outcome == Outcome::Unchanged {
-                // The worker may have exited with its agent, and the node may be another machine by
-                // now.
+                // The worker was already gone, so don't exclude its node. It may have exited with
+                // its agent, and the node may be another machine by now.
                 return Ok(eviction_outcome);
             }
             let job = self.job_mut(&worker.job)?;

@@ -1,4 +1,5 @@
-//! Assigns owner tokens, which mark the folders that belong to a job; see [`convoy_common::owner`].
+//! Assigns each job its owner (the submitting user) and an owner token, which marks the folders on
+//! nodes that belong to the job; see [`convoy_common::owner`].
 
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::InputKind;
@@ -11,8 +12,9 @@ use crate::records::Checkpoint;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// Sets the user and owner token of a newly submitted job. Client ids are normally random; the
-    /// timestamp keeps tokens distinct for clients with a fixed id.
+    /// Sets the user and owner token of a newly submitted job. The token is derived from the client
+    /// id, which is normally random, and from the timestamp, which keeps tokens distinct for
+    /// clients with a fixed id.
     pub(super) fn assign_owner(
         &mut self,
         result: &CommandResult,
@@ -24,8 +26,8 @@ impl Cluster {
             && let Some(job) = self.jobs.get_mut(id)
         {
             job.owner.clone_from(&origin.actor);
-            // A member may not supply the list of streamed data: it names objects that nodes read
-            // with their own credentials.
+            // A non-admin user may not supply the list of streamed data, because it names objects
+            // that nodes read with their own credentials.
             if job.is_confined() {
                 job.inputs.remove(&InputKind::Data);
             }

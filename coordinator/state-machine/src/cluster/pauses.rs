@@ -15,8 +15,8 @@ use crate::version::ClusterVersion;
 /// The eviction reason for the old workers of an ended job that is resumed.
 const REOPENED_REASON: &str = "its job had ended, and goes on with new processes";
 
-/// The release reason for a resumed job. It is queued again so that it can't bypass quotas and
-/// priorities.
+/// The reason given for releasing a resumed job's workers. That puts the job back into the queue,
+/// so that resuming can't bypass quotas and priorities.
 const RESUMED_REASON: &str = "it was resumed";
 
 impl Cluster {

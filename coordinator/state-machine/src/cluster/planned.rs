@@ -1,5 +1,6 @@
-//! Commands for planned generations, which are committed while the current generation still trains
-//! and start when a worker reports the switch.
+//! Commands for planned generations. A generation is a fixed set of workers that train together. A
+//! planned one is committed while the current one still trains, and starts when a worker reports
+//! the switch.
 
 use convoy_common::ids::StepIndex;
 

@@ -23,8 +23,9 @@ use crate::version::ClusterVersion;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct UserShare {
     quota: u32,
-    /// When one of the user's jobs last started for the first time, or ended while it had slots.
-    /// From [`ClusterVersion::USAGE_HISTORY`] on, a delay for their recent use is added.
+    /// The user's position in the turn-taking between users. It is the last time that one of the
+    /// user's jobs started for the first time, or ended while it had slots. From
+    /// [`ClusterVersion::USAGE_HISTORY`] on, a delay for the user's recent usage is added.
     served_unix_ms: u64,
 }
 
@@ -111,7 +112,8 @@ impl Cluster {
         }
     }
 
-    /// Releases these workers. A job that has not trained yet releases all and is queued again.
+    /// Releases these workers. A job that has not trained yet releases all of its workers and is
+    /// queued again.
     fn shrink_job(&mut self, id: &JobId, workers: &[WorkerId], reason: &str) -> CommandResult {
         let job = self.open_job(id)?;
         let is_current = |worker: &WorkerId| {
@@ -255,7 +257,8 @@ impl Cluster {
                     && size < min;
             }
         }
-        // Users take turns: starting a job, or giving up its slots, sends its owner to the back.
+        // Users take turns: when a job first starts or gives up its slots, its owner goes to the
+        // back of the line.
         let is_first_start = job.scheduling.turn_unix_ms.is_none() && size > Some(0);
         let is_served = is_first_start || (before > Some(0) && size.is_none());
         if let Some(user) = job.owner_name().filter(|_| is_served).cloned() {
@@ -324,7 +327,7 @@ fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection>
         })
 }
 
-/// A resize that is not valid was planned from an older state, so it is rejected as stale.
+/// Rejects an invalid resize as stale, since it must have been planned from an older state.
 fn ensure_resize_is_current(job: &Job, is_valid: bool) -> Result<(), Rejection> {
     match is_valid {
         true => Ok(()),

@@ -2,7 +2,8 @@
 //! jobs continue from their checkpoint files.
 //!
 //! The lost cluster may have run for any length of time after this state was saved. So every
-//! counter that names a file or fences a process skips past the values that it may have used.
+//! counter that names a file or identifies a process skips past the values that the lost cluster
+//! may have used.
 
 use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
@@ -24,8 +25,9 @@ use crate::shared_map::SharedMap;
 use crate::text::truncate_path;
 use crate::version::ClusterVersion;
 
-/// How many job and generation numbers to skip. Users read these numbers, so they are not derived
-/// from the clock. If the lost cluster used more, owner tokens and attempts still keep files apart.
+/// How many job and generation numbers to skip. Users read these numbers, so they are kept small
+/// instead of being derived from the clock. If the lost cluster used more, each job's owner token
+/// and attempt ids still keep their files apart.
 const SKIPPED_NUMBERS: u64 = 1_000;
 
 /// The newest recovery of a cluster.
@@ -55,9 +57,9 @@ impl Cluster {
     /// is not a replicated command: the caller stores the result as the first snapshot of a new
     /// log.
     ///
-    /// Epoch, term and incarnations are derived from `unix_ms`, the only thing that orders two
-    /// recoveries from one backup. This assumes fewer than one election per second and one worker
-    /// start per millisecond.
+    /// The new epoch, Raft term and worker incarnations are derived from `unix_ms`, because only
+    /// the time can order two recoveries from the same backup. This assumes fewer than one election
+    /// per second and one worker start per millisecond.
     pub fn recover(&mut self, unix_ms: u64) -> Recovery {
         let terms = self.jobs().map(|job| job.newest_attempt().term);
         let terms = terms.chain(self.recovery.map(|before| before.first_term));
@@ -199,13 +201,15 @@ impl Job {
         });
     }
 
-    /// Rules out checkpoints that the job abandoned but that are still on a disk.
+    /// Whether the job may continue from this checkpoint. Rules out those that the job abandoned
+    /// but that are still on a disk.
     fn may_descend_from(&self, generation: Generation, step: StepIndex) -> bool {
         let is_target = |existing: &Checkpoint| existing.id() == (generation, step);
         let started_later = self
             .generation(generation)
             .is_some_and(|existing| existing.start > step);
-        // The number comes from a file, so leave room for later generations.
+        // The number comes from a file and may be anything, so make sure that later generation
+        // numbers can't overflow.
         let is_valid_number = (1..u64::MAX / 2).contains(&generation.0);
         is_valid_number && !started_later && !self.released.iter().any(is_target)
     }

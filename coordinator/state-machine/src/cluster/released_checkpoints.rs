@@ -1,5 +1,5 @@
-//! Releases checkpoints that are no longer retained, and tracks them until their files are deleted
-//! on every node.
+//! Releases checkpoints that the job's retention rule no longer keeps, and tracks them until their
+//! files are deleted on every node.
 
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 

@@ -22,8 +22,8 @@ pub struct RemovalRecord {
     pub epochs: u32,
     /// [`Job::reached`] before the removal.
     pub reached: StepIndex,
-    /// The weight digests of all checkpoints. With `folders`, they identify the job's files in
-    /// folders without an owner mark.
+    /// The weight digests of all checkpoints. Together with `folders`, they identify the job's
+    /// files in folders that carry no mark of which job owns them.
     pub weights_sha256: Vec<Digest>,
     /// The folders that held the checkpoints. The node is `None` for a shared folder.
     pub folders: BTreeSet<(Option<NodeId>, String)>,
@@ -58,8 +58,8 @@ impl Job {
     }
 
     /// Returns the removal record and the steps of the checkpoints to retain: the final one, and
-    /// the best one if the spec keeps it. None is retained if `remove_models` is set now or was
-    /// earlier.
+    /// the best one if the spec keeps it. No checkpoint is retained if `remove_models` is set now,
+    /// or was set in an earlier removal.
     ///
     /// # Errors
     /// If the job has not ended.

@@ -1,4 +1,8 @@
 //! Commands that record a job's training results: progress, evaluations and checkpoints.
+//!
+//! Each report carries a *fence*, which names the worker and its generation (the set of workers
+//! that it trains with), so that stale reports can be rejected. An *elastic* cluster is one whose
+//! version lets jobs survive the loss of workers.
 
 use convoy_common::ids::{JobId, Rank, StepIndex, WorkerRef};
 use convoy_common::not_finite::NotFiniteStep;
@@ -97,7 +101,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Needs no fence: no decision depends on it, and it stays true if the step is rolled back.
+    /// Records a step with NaN or infinite values. This needs no fence: no decision depends on the
+    /// record, and it stays true if the step is rolled back.
     pub(super) fn record_not_finite(
         &mut self,
         worker: &WorkerRef,
@@ -116,10 +121,10 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Commits a checkpoint of which each member wrote one slice.
+    /// Commits a checkpoint of which each member wrote one slice (file).
     ///
     /// A checkpoint after k steps belongs to the generation that ran step k-1. That need not be the
-    /// current one, or slow checkpoints would never commit under churn.
+    /// current one, or slow checkpoints would never commit while workers come and go.
     pub(super) fn commit_checkpoint(
         &mut self,
         worker: WorkerRef,
@@ -161,7 +166,8 @@ impl Cluster {
         let newest = self.require_job(id)?.checkpoints.last();
         let releases_checkpoints = self.version >= ClusterVersion::CHECKPOINT_RETENTION;
         if releases_checkpoints && newest.map(|newest| newest.key.step) > Some(step) {
-            // A repeated report of a checkpoint that was since released, and may be deleted.
+            // This is a repeated report of a checkpoint that was since released, and whose files
+            // may already be deleted.
             return Ok(Outcome::Unchanged);
         }
         let keeps_best = self.version() >= ClusterVersion::BEST_RESULTS;
@@ -205,8 +211,8 @@ impl Cluster {
 }
 
 impl Job {
-    /// Beyond [`MAX_CHECKPOINTS`], drops the oldest record (with `keeps_best`, the oldest that is
-    /// not among the best). Its files stay on disk.
+    /// Adds a checkpoint. Beyond [`MAX_CHECKPOINTS`], drops the oldest record (with `keeps_best`,
+    /// the oldest that is not among the best), but leaves its files on disk.
     pub(crate) fn insert_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
         self.checkpoints.push(new);
         self.checkpoints.sort_by_key(|existing| existing.key.step);

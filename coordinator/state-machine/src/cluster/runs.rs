@@ -1,4 +1,5 @@
-//! Stops, restarts and ends the runs of jobs without steps.
+//! Stops, restarts and ends the runs of command jobs, which execute an arbitrary program instead of
+//! training steps. A *run* is one start of all of the job's workers.
 //!
 //! **Invariant:** a run begins only when every process of the previous one has ended.
 
@@ -49,6 +50,7 @@ impl Cluster {
         }
     }
 
+    /// Restarts the job in the same slots if possible, and otherwise leaves it in the queue.
     fn restart_command(&mut self, id: &JobId, reason: &str) -> CommandResult {
         let job = self.job_mut(id)?;
         job.runs.restarts += 1;
@@ -57,7 +59,8 @@ impl Cluster {
         let workers = job.workers.values();
         let slots = Vec::from_iter(workers.map(|worker| (worker.node.clone(), worker.slot)));
         self.jobs.set_phase(id, JobPhase::Waiting);
-        // A node that withholds slots may have lost the GPU that caused the failure.
+        // A node that reports unusable slots may have lost the GPU that caused the failure, so let
+        // the scheduler choose new slots.
         let mut nodes = slots.iter().filter_map(|(node, _)| self.nodes.get(node));
         if nodes.any(|node| node.offer.withheld.is_some()) {
             return Ok(Outcome::Done);
@@ -66,7 +69,8 @@ impl Cluster {
         self.place_workers(id, &slots).or(Ok(Outcome::Done))
     }
 
-    /// After a recovery from a backup. The command may have run since, and must not run twice.
+    /// Fails a command job after a recovery from a backup. The command may have run since the
+    /// backup was taken, and must not run twice unless a user asks for that.
     pub(super) fn fail_recovered_command(&mut self, id: &JobId) {
         let reason = format!(
             "the cluster was recovered from a backup, so the command's result is unknown; `convoy resume {id}` runs it again"

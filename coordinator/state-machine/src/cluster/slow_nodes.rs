@@ -1,4 +1,5 @@
-//! Records slow workers, and marks the nodes on which several jobs had one.
+//! Records slow workers, and marks a node as slow if several jobs had a slow worker on it. The
+//! scheduler uses slow nodes last.
 
 use convoy_common::ids::NodeId;
 
@@ -7,10 +8,12 @@ use crate::command::{CommandResult, Outcome, SlowWorker};
 use crate::job::Job;
 use crate::node::{Node, SlowJob};
 
-/// A node is marked once it was slow for this many jobs. With one, the job may be the cause.
+/// A node is marked once it was slow for this many jobs. If it was slow for only one, that job may
+/// be the cause.
 const SLOW_NODE_JOBS: usize = 2;
 
-/// Marks expire, since a node that is used last gets few chances to show that it has recovered.
+/// How long a report of slowness counts. Reports expire, since a node that is used last gets few
+/// chances to show that it has recovered.
 const SLOW_NODE_MS: u64 = 24 * 3_600_000;
 
 impl Cluster {
@@ -21,7 +24,8 @@ impl Cluster {
         recent.filter(|slow| !slow.waits_for_data).count() >= SLOW_NODE_JOBS
     }
 
-    /// Whether `job` uses the node last: it is marked, or was slow for this job.
+    /// Whether `job` should use the node only as a last resort: the node is marked as slow, or was
+    /// recently slow for this job.
     #[must_use]
     pub fn is_slow_for(&self, id: &NodeId, job: &Job) -> bool {
         self.node(id).is_some_and(|node| {
@@ -46,7 +50,8 @@ impl Cluster {
         if let Some(slowness) = slow.slowness
             && let Some(node) = self.nodes.get_mut(&node)
         {
-            // Each kind has its own limit, so that waits for data don't displace a mark.
+            // Slow computation and waiting for data are limited separately, so that reports of data
+            // waits don't push out the reports that mark the node as slow.
             let waits_for_data = slowness.waits_for_data;
             let is_alike = |earlier: &SlowJob| earlier.waits_for_data == waits_for_data;
             let jobs = &mut node.slow_jobs;

@@ -1,5 +1,5 @@
-//! Commands for rolling upgrades: they set the cluster version and register the coordinators that
-//! must support it.
+//! Commands for rolling upgrades. They set the cluster version (the feature level that all
+//! coordinators support), and register the coordinators that must support it.
 
 use convoy_common::ids::ReplicaId;
 

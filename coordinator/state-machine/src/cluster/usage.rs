@@ -1,4 +1,4 @@
-//! Charges jobs for the slots of their live workers. See [`crate::usage_history`].
+//! Accounts for the time that each job's live workers hold slots. See [`crate::usage_history`].
 
 use convoy_common::ids::{JobId, UserName};
 
@@ -19,7 +19,8 @@ impl Cluster {
         if let Command::SetClusterVersion { .. } = command {
             return self.started_jobs().map(|job| job.id.clone()).collect();
         }
-        // Counting the workers at each start would take quadratic time.
+        // A start doesn't change the number of live workers, and counting them at each start would
+        // take quadratic time.
         let is_start = matches!(command, Command::WorkerStarted { .. });
         if is_start || command.impact() == CommandImpact::Views {
             return Vec::new();
@@ -60,8 +61,8 @@ impl Cluster {
         Outcome::Done
     }
 
-    /// How long the whole cluster would need for what the user has used recently. The user's next
-    /// turn comes that much later.
+    /// How much later the user's next turn in the queue comes: the time that all slots of the
+    /// cluster would need to supply the user's recent usage.
     pub(super) fn turn_delay_ms(&self, user: &UserName, unix_ms: u64) -> u64 {
         let slots: u64 = self
             .nodes

@@ -1,5 +1,5 @@
-//! Stores the limits of users, and applies those on priorities and time. The scheduler applies
-//! those on slots.
+//! Stores per-user limits, and enforces those on job priority and running time. The limits on slots
+//! are enforced by the scheduler.
 
 use convoy_common::accounts::{AccountError, Actor, Role};
 use convoy_common::ids::UserName;
@@ -30,6 +30,8 @@ impl Cluster {
         self.limits.users.iter().map(|(user, _)| user)
     }
 
+    /// Updates the limits of `user`, or the defaults if that is `None`. A `change` of `None`
+    /// removes them; otherwise only the fields that it sets are replaced.
     pub(super) fn set_limits(
         &mut self,
         user: Option<UserName>,
@@ -53,7 +55,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Admins may use any priority.
+    /// Checks that the command's priority is within the user's limit. Admins may use any priority.
     pub(super) fn check_priority(
         &self,
         command: &Command,

@@ -1,5 +1,5 @@
 //! Commands that place, replace and evict workers, and record the starts and exits of their
-//! processes.
+//! processes. Each start of a worker is a new *incarnation*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -333,8 +333,8 @@ impl Cluster {
             workers: Vec::new(),
             shards: Vec::new(),
         });
-        // Many members can crash at once for a fault of their node, so only a repetition in
-        // another generation completes the count.
+        // Many members can crash at once because of a fault of their node. So crashes in the same
+        // generation can't reach the limit: the last one must come from another generation.
         let is_simultaneous = self.version >= ClusterVersion::SIMULTANEOUS_CRASHES
             && (job.member_losses.as_ref())
                 .is_some_and(|losses| losses.generation == newest.number);
@@ -366,7 +366,8 @@ impl Cluster {
         }
         self.count_member_loss(worker, ExitCause::Killed, &reason);
         let job = self.job_mut(&worker.job)?;
-        // Without this worker, the others may be able to connect.
+        // Without this worker the others may be able to connect, so forget the failed attempts to
+        // form a group.
         job.suspicion = None;
         job.evict(worker.worker, reason);
         self.mark_if_planned_exit(worker);

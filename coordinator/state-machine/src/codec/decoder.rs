@@ -1,8 +1,8 @@
 //! A serde deserializer for the MessagePack that `rmp_serde` writes with named fields.
 //!
-//! `rmp_serde`'s own deserializer instantiates code for every kind of value for each type. With
-//! hundreds of types, that was half of this crate's compiled size. Here the bytes are parsed in one
-//! function, and each type adds only what it needs.
+//! `rmp_serde`'s own deserializer generates code for every kind of MessagePack value for each Rust
+//! type. With hundreds of types, that would be half of this crate's compiled size. Here the bytes
+//! are parsed in one function, and each type adds only what it needs.
 //!
 //! **Invariant:** length prefixes are untrusted: buffers grow only as bytes arrive.
 
@@ -356,6 +356,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let marker = self.marker()?;
+        // A variant with content is a map with one entry; a unit variant is just its name.
         let has_content = marker == Marker::FixMap(1);
         if !has_content {
             self.peeked = Some(marker);
