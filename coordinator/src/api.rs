@@ -1,5 +1,6 @@
-//! The coordinator's server: the gRPC services and the status API ([`http`]). Each call becomes an
-//! event for the leader loop; nothing is decided here.
+//! The coordinator's server: the gRPC services and the status API ([`http`]). Handlers turn calls
+//! into events for the leader loop, the task that makes the cluster's decisions. Nothing is decided
+//! here.
 //!
 //! **Invariant:** the only module that knows protobuf types, all of them in [`convert`].
 
@@ -167,7 +168,7 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         })
         .await;
     if let Err(error) = result {
-        tracing::error!(%error, "the server ended");
+        tracing::error!(%error, "the coordinator's API server stopped with an error");
     }
 }
 
@@ -181,10 +182,12 @@ struct Api {
     cluster_name: Arc<str>,
     certificates: Arc<CertificateSettings>,
     confirmations: Confirmations,
-    /// The step of a rotation whose keys this process last stored. Locked while it stores them.
+    /// The step of a certificate authority rotation whose keys this process stored last. The lock
+    /// is held while the keys are being stored.
     installed_step: Arc<Mutex<Option<Rotation>>>,
     session_counter: Arc<AtomicU64>,
-    /// Set once submissions no longer wait for a new cluster's version.
+    /// Set once job submissions no longer need to wait for a new cluster to commit its first
+    /// version.
     has_version: Arc<OnceLock<()>>,
     directory: Directory,
     replica: ReplicaHandle,

@@ -30,7 +30,7 @@ const HEADER_BYTES: usize = 28;
 /// The bytes around the content: the header and the checksum.
 const FRAME_BYTES: u64 = (HEADER_BYTES + blake3::OUT_LEN) as u64;
 
-/// Follows from the size limit of the state.
+/// The maximum size of a backup file, which follows from the size limit of the state.
 pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + MAX_AUTHORITY_BYTES + FRAME_BYTES;
 
 /// Why a backup file can't be decoded.
@@ -74,7 +74,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// A state with only the job of `record`, for an archive.
+    /// Builds a backup whose state contains only the job of `record`, for the archive of ended
+    /// runs.
     ///
     /// # Errors
     /// If the spec can't be serialized.
@@ -183,7 +184,7 @@ fn parse_header(bytes: &[u8]) -> Option<(u32, u64, u64)> {
     ))
 }
 
-/// The state in a few words: "3 jobs (1 not over) and 2 nodes".
+/// Summarizes the state in a few words, such as "3 jobs (1 unfinished) and 2 nodes".
 #[must_use]
 pub fn summarize_state(cluster: &Cluster) -> String {
     let count = |count: usize, noun: &str| match count {

@@ -10,7 +10,8 @@ use convoy_common::config::CoordinatorConfig;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// Shorter than the shortest lifetime of a certificate.
+/// How often to check whether the certificate needs renewal. Must be shorter than the shortest
+/// allowed lifetime of a certificate.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 /// The site certificate is reloaded because tools such as certbot replace its files.
@@ -90,7 +91,9 @@ impl CertificateSettings {
             if let Some(authority) = identity.authority().filter(|_| identity.needs_renewal()) {
                 match Identity::coordinator(authority, &self.host, self.lifetime_s) {
                     Ok(renewed) => identity.renew(&renewed),
-                    Err(error) => tracing::error!(%error, "the certificate was not renewed"),
+                    Err(error) => {
+                        tracing::error!(%error, "could not renew the coordinator's TLS certificate; will retry")
+                    }
                 }
             }
             if let Some((chain, key)) = self.site.clone().filter(|_| Instant::now() >= next_reload)
@@ -99,7 +102,7 @@ impl CertificateSettings {
                 let identity = identity.clone();
                 spawn_blocking(move || {
                     if let Err(error) = identity.load_site_certificate(&chain, &key) {
-                        tracing::warn!(%error, "the site's certificate stays as it was");
+                        tracing::warn!(%error, "could not reload `site_certificate`; still using the previous one");
                     }
                 });
             }

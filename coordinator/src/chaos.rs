@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use crate::replication::ReplicaHandle;
 
-/// Lets the response go out before the process is killed or paused. That takes one turn of the
-/// scheduler.
+/// The delay before the process is killed or paused, so that the response can be sent first.
+/// Sending takes only one turn of the async scheduler.
 const FAULT_DELAY: Duration = Duration::from_millis(50);
 
 /// How often SIGCONT is repeated once a pause is over.
@@ -88,7 +88,7 @@ impl Chaos {
                 tokio::spawn(async move {
                     sleep(FAULT_DELAY).await;
                     if let Err(error) = suspend_process(duration) {
-                        tracing::error!(%error, "not paused");
+                        tracing::error!(%error, "chaos test: could not pause this coordinator");
                     }
                 });
                 format!("paused coordinator {own_id}, process {pid}, for {duration:?}")
@@ -102,7 +102,10 @@ impl Chaos {
                 format!("reconnected coordinator {own_id} to the others")
             }
         };
-        tracing::warn!(done = description, "a fault is caused on purpose");
+        tracing::warn!(
+            done = description,
+            "chaos test: injected a fault into this coordinator"
+        );
         Ok(description)
     }
 }

@@ -209,8 +209,8 @@ pub(crate) fn replica_limits() -> ReplicaLimits {
     }
 }
 
-/// One job's log is only a few hundred kilobytes, so less space is preallocated to speed up the
-/// start.
+/// Limits for a coordinator embedded in `convoy run`. One job's log is only a few hundred
+/// kilobytes, so less space is preallocated, which speeds up the start.
 fn embedded_limits() -> ReplicaLimits {
     ReplicaLimits {
         journal: JournalLimits {
@@ -237,20 +237,24 @@ pub struct Timings {
     pub settle_time: Duration,
     /// How long to wait, after a collective breaks, for a worker exit or failure that explains it.
     pub symptom_timeout: Duration,
-    /// From a worker's placement to its first session: it starts, loads libtorch and opens its
-    /// data.
+    /// The time allowed from a worker's placement to its first session. In this time the worker
+    /// starts, loads libtorch and opens its data.
     pub attach_timeout: Duration,
-    /// From `Stop` to the last `Ready`.
+    /// The time allowed for forming a group of workers, from the `Stop` directive to the last
+    /// `Ready` report.
     pub forming_timeout: Duration,
-    /// From `PrepareNext` to the last `NextReady`. Training continues meanwhile.
+    /// The time allowed for preparing the next group while training continues, from the
+    /// `PrepareNext` directive to the last `NextReady` report.
     pub switch_timeout: Duration,
     /// How long ready workers wait for others that are still loading the job.
     pub gather_timeout: Duration,
-    /// From the last worker's `Trained` to the final checkpoint's manifest.
+    /// The time allowed from the last worker's `Trained` report until the final checkpoint's
+    /// manifest is written.
     pub final_checkpoint_timeout: Duration,
     /// How long the workers of an ended job have to exit before their agent terminates them.
     pub finish_timeout: Duration,
-    /// How long a job waits for a node of its kind before it moves to other hardware automatically.
+    /// How long a job waits for a node that computes the same results as its previous ones before
+    /// it moves to other hardware automatically.
     pub hardware_wait: Duration,
     /// The minimum time between changes of a job's size.
     pub resize_cooldown: Duration,
@@ -286,7 +290,8 @@ impl Default for Timings {
 /// How much longer than [`STARTUP_TIMEOUT`] the leader waits by default.
 pub(crate) const STARTUP_MARGIN: Duration = Duration::from_secs(60);
 
-/// Longer than the agents' and workers' own startup timeout, whose errors are more informative.
+/// The leader's timeout for a worker's startup. It is longer than the agents' and workers' own
+/// startup timeout, so that their more informative errors are reported first.
 fn startup_timeout() -> Duration {
     STARTUP_TIMEOUT.get() + STARTUP_MARGIN
 }

@@ -1,4 +1,5 @@
-//! How the tasks that export events, as traces or to webhooks, reach the leader loop.
+//! The interface through which background tasks that export cluster events (as traces or to
+//! webhooks) read and change the state owned by the leader loop.
 
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,7 +30,8 @@ impl EventSource {
             .await
     }
 
-    /// Returns `None` unless the command is known to be applied.
+    /// Proposes `command` and waits for the result. Returns `None` unless it is known to be
+    /// applied.
     pub(crate) async fn commit(&self, command: Command) -> Option<()> {
         let request = |reply| WriteRequest::Change {
             change: command.into(),

@@ -3,7 +3,7 @@
 //!
 //! [`Leader::handle`] depends only on the event and the time, and never blocks; [`run`] does the
 //! waiting. It applies committed commands on every coordinator. On the Raft leader it also makes
-//! decisions, serves sessions and sends directives.
+//! decisions, serves the sessions of agents and workers, and sends them directives (instructions).
 //!
 //! Each component of [`Leader`] owns its data, has a module of the same name, and receives its
 //! other dependencies as arguments. Work that spans components is done here, in [`decide`], and in
@@ -140,7 +140,8 @@ pub(crate) struct Leader<L> {
     round: VecDeque<RoundTask>,
     /// No round starts before this time, except at a tick.
     next_round_at: MonotonicTime,
-    /// The number of tasks in all rounds so far. The simulation checks how it grows.
+    /// The number of tasks in all rounds so far. Simulation tests use it to measure the leader's
+    /// work.
     pub(crate) round_task_count: u64,
 }
 

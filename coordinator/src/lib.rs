@@ -1,4 +1,5 @@
-//! The coordinator: consensus, leader loop and API around the pure state machine.
+//! The coordinator, the server that decides which workers run which jobs. This crate adds Raft
+//! consensus, the leader loop and the API around the pure state machine.
 //!
 //! One task owns the state and is driven by a closed enum of events ([`leader`]); it never waits
 //! for network or disk. A second task owns this coordinator's replica of the log ([`replication`]).

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
     convoy_telemetry::init(&LogTarget::Stderr, convoy_coordinator::LOG_FILTER)?;
     convoy_process::check_timeouts()?;
-    // Every agent and worker of the cluster holds a connection.
+    // Every agent and worker holds a connection, so a large cluster needs many file descriptors.
     if let Err(error) = convoy_process::raise_open_files() {
         tracing::warn!(%error, "failed to raise the limit of open files");
     }
@@ -88,7 +88,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("cannot start the runtime")?;
+        .context("cannot start the coordinator's async runtime")?;
     runtime.block_on(async {
         let (signal_sender, mut signals) = mpsc::unbounded_channel();
         let on_signal = move |request| {

@@ -1,8 +1,9 @@
 //! Disaster recovery (`convoy-coordinator --recover-from`): creates a new single-coordinator
 //! cluster from a backup or from a surviving coordinator's data folder.
 //!
-//! The new cluster has a new name, which keeps old coordinators out of its Raft group, and a higher
-//! epoch, which keeps them away from its agents and workers.
+//! The new cluster has a new name, which keeps old coordinators out of its Raft group. It also has
+//! a higher epoch (a counter of recoveries), so agents and workers that have seen it no longer obey
+//! old coordinators.
 //!
 //! **Invariant:** the source stays usable, and no folder that holds a log is written to.
 
@@ -145,7 +146,8 @@ fn check_empty(target: &Path) -> anyhow::Result<()> {
 /// Cleans up after a failed recovery. The folder was empty before, so every file can go.
 fn remove_partial_files(target: &Path) {
     for file in data_files(target).unwrap_or_default() {
-        // A leftover file makes both the next start and the next recovery fail.
+        // Errors can be ignored: a leftover file makes both the next start and the next recovery
+        // fail, so it can't go unnoticed.
         let _ = fs::remove_file(file.path());
     }
 }

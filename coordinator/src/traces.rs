@@ -44,7 +44,7 @@ impl Traces {
                 task: tokio::spawn(exporter.run(stopped)),
             }),
             Err(error) => {
-                tracing::error!(why = %error, collector, "no spans are sent: this collector can't be reached like that");
+                tracing::error!(why = %error, collector, "no spans are sent: cannot set up the connection to the OpenTelemetry collector; check the OTEL_EXPORTER_OTLP_* variables");
                 None
             }
         }
@@ -54,7 +54,7 @@ impl Traces {
     pub(crate) fn start(collector: &str, _: u64, _: EventSource) -> Option<Self> {
         tracing::warn!(
             collector,
-            "no spans are sent: this build lacks the feature `otlp`"
+            "no spans are sent to the OpenTelemetry collector: this build lacks the feature `otlp`"
         );
         None
     }
@@ -64,7 +64,9 @@ impl Traces {
         // The task is already gone if it panicked.
         let _ = self.stop.send(());
         if timeout(FLUSH_TIMEOUT, &mut self.task).await.is_err() {
-            tracing::warn!("the collector did not reply in time; the last spans may be lost");
+            tracing::warn!(
+                "the OpenTelemetry collector did not reply in time; the last spans may be lost"
+            );
             self.task.abort();
             let _ = self.task.await;
         }

@@ -1,11 +1,12 @@
 //! Sends cluster events to the admin's webhooks, at least once and in order.
 //!
-//! Each webhook has a task on every coordinator, which works only on the leader. It sends the next
-//! event after the webhook's committed cursor, and then commits the new cursor, so any leader can
-//! continue.
+//! Each webhook has a task on every coordinator, but only the leader's task sends anything. It
+//! sends the next event after the webhook's cursor (the number of the last event handled), and then
+//! commits the new cursor to the replicated state, so that any leader can continue.
 //!
 //! **Invariant:** only a webhook's own task waits for its receiver.
-//! **Invariant:** addresses and secrets exist only in [`request`], and in no error.
+//! **Invariant:** webhook URLs and secrets are handled only in [`request`], and never appear in an
+//! error.
 
 mod delivery;
 mod long_waits;
@@ -41,7 +42,8 @@ impl Webhooks {
         }
     }
 
-    /// Starts the tasks that send events, and the one that reports waits longer than `long_wait`.
+    /// Starts the tasks that send events and, if a webhook wants it, the task that reports jobs
+    /// that have waited longer than `long_wait`.
     pub(crate) fn start(&self, long_wait: Duration, source: &EventSource) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         for config in self.configs.iter() {

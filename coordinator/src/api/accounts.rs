@@ -55,7 +55,8 @@ impl Accounts for Api {
     ) -> Result<Response<v1::AccountChanged>, Status> {
         let (caller, request) = self.split_request(request)?;
         let change = convert::account_change(request.change, unix_seconds())?;
-        // A run certifies its nodes anew at each launch, and could never admit a revoked one again.
+        // A multi-node `convoy run` (an allocation) issues new node certificates at each launch,
+        // and could never admit a revoked node again.
         if self.gate.access().is_allocation() && matches!(change, AccountChange::RevokeNode { .. })
         {
             return Err(Status::failed_precondition(
@@ -153,7 +154,8 @@ impl Accounts for Api {
         let from = super::peer_address(&request);
         let (caller, request) = self.split_request(request)?;
         let credentials = if caller == Principal::Joining(HostRole::Coordinator) {
-            // The rotation could miss this coordinator, which would then keep trusting the old key.
+            // An ongoing rotation of the certificate authority could miss this coordinator, which
+            // would then keep trusting the old key.
             if self.gate.accounts().borrow().rotation().is_some() {
                 return Err(Status::failed_precondition(
                     "the cluster's certificate authority is being rotated: finish the rotation with `convoy cluster rotate-authority`, then join with a new token",
@@ -229,6 +231,8 @@ impl Api {
         self.authority().ok_or_else(missing)
     }
 
+    /// Signs a certificate for `node`. `epoch` is the node's revocation count, so that a later
+    /// revocation invalidates the certificate.
     fn certify(
         &self,
         node: &NodeId,

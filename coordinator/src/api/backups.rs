@@ -12,7 +12,8 @@ use super::{Api, ResponseStream};
 use crate::backup::Backup;
 use crate::recovery::unix_ms;
 
-/// Small enough that sessions on the same thread never wait long for a part.
+/// The size of each streamed part. It is small so that sending a part never holds up the sessions
+/// on the same thread for long.
 const PART_BYTES: usize = 256 << 10;
 
 #[tonic::async_trait]
@@ -25,8 +26,9 @@ impl Backups for Api {
     ) -> Result<Response<Self::SaveStream>, Status> {
         let (caller, request) = self.split_request(request)?;
         // Omit the certificate authority for a caller that has only the cluster key. That key is
-        // used without TLS, so it must not give access to the authority's private key. The
-        // authority of an allocation ends with it, and stays out of the run's archive.
+        // used without TLS, so it must not give access to the authority's private key. Also omit it
+        // in a multi-node `convoy run` (an allocation): that authority is temporary, and must not
+        // end up in the run's archive.
         let authority = self
             .authority()
             .filter(|_| caller != Principal::Unrestricted && !self.gate.access().is_allocation());

@@ -91,7 +91,8 @@ pub(super) fn validate_spec(
         }
     }
     if let Some(name) = spec.environment_name() {
-        // A fork's request still has the label of its parent's environment.
+        // A job forked from another job's checkpoint inherits its parent's environment label, so
+        // replace that label.
         let labels = &mut request.required_labels;
         labels.retain(|label, _| !label.starts_with(ENVIRONMENT_LABEL_PREFIX));
         labels.extend([environment_label(name)]);
@@ -99,7 +100,7 @@ pub(super) fn validate_spec(
     StoredSpec::new(&spec).map_err(invalid)
 }
 
-/// The spec without its secrets, if it has any that the caller may not see.
+/// Returns the spec with its secrets masked, or `None` if the caller may see the spec as it is.
 pub(super) fn mask_secrets(
     caller: &Principal,
     owner: Option<&UserName>,

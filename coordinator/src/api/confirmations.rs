@@ -1,6 +1,9 @@
-//! Which step of a rotation each connected agent and worker has completed, as its heartbeats say.
+//! Tracks how far each connected agent and worker has followed a rotation (the replacement of the
+//! cluster's certificate authority, in several steps). Their heartbeats carry a trust stamp, which
+//! identifies the authority keys that they currently use.
 //!
-//! **Invariant:** an entry lasts as long as its session, so a new leader relies on no old report.
+//! **Invariant:** an entry lasts only as long as its session, so a new leader never relies on an
+//! old report.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::leader::SessionId;
 
-/// A build that follows rotations sends its stamp as soon as its session is open.
+/// A build that supports rotations sends its stamp as soon as its session is open. A peer that has
+/// sent none after this long must be an older build.
 const FIRST_STAMP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The other end of a session.
@@ -22,6 +26,7 @@ pub(super) enum SessionPeer {
     Worker(WorkerRef),
 }
 
+/// The latest trust stamp that a session reported, and when the session opened.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Confirmation {
     pub(super) trust_stamp: Option<u64>,
@@ -34,7 +39,7 @@ impl Confirmation {
     }
 }
 
-/// Clones share the entries.
+/// The confirmations of all open sessions. Clones share the entries.
 #[derive(Clone, Default)]
 pub(super) struct Confirmations {
     sessions: Arc<Mutex<BTreeMap<SessionId, (SessionPeer, Confirmation)>>>,
@@ -42,7 +47,7 @@ pub(super) struct Confirmations {
     awaited: Arc<Mutex<Option<(StepOfLeader, Incarnation)>>>,
 }
 
-/// A Raft term, and a step of a rotation.
+/// Identifies a rotation step under one leader: the leader's Raft term, and the step.
 type StepOfLeader = (u64, Rotation);
 
 /// Removes its session's entry when it is dropped.
@@ -58,15 +63,16 @@ impl Confirmations {
         ConfirmationHandle(self.clone(), session)
     }
 
-    /// The `newest` worker of the first call in this step. Waiting for later ones too would never
-    /// end in a busy cluster.
+    /// Returns the newest worker incarnation (process) that `step` must wait for: the value of
+    /// `newest` at the first call for this step. If workers started later counted too, the wait
+    /// would never end in a busy cluster.
     pub(super) fn newest_awaited(&self, step: StepOfLeader, newest: Incarnation) -> Incarnation {
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         awaited.take_if(|(earlier, _)| *earlier != step);
         awaited.get_or_insert((step, newest)).1
     }
 
-    /// Of several sessions of one peer, the newest counts.
+    /// Returns each peer's confirmation. If a peer has several sessions, the newest one is used.
     pub(super) fn by_peer(&self) -> BTreeMap<SessionPeer, Confirmation> {
         self.lock().values().cloned().collect()
     }
@@ -77,7 +83,8 @@ impl Confirmations {
 }
 
 impl ConfirmationHandle {
-    /// Not every heartbeat has a stamp.
+    /// Records the stamp of a heartbeat. A heartbeat without a stamp leaves the previous one in
+    /// place.
     pub(super) fn record(&self, trust_stamp: Option<u64>) {
         if trust_stamp.is_some()
             && let Some((_, confirmation)) = self.0.lock().get_mut(&self.1)

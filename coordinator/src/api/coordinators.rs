@@ -215,6 +215,7 @@ fn peer_progress(peer: &PeerStatus) -> v1::MemberProgress {
     }
 }
 
+/// Lists each Raft member once, by id, as a voter, a learner or a voter that is being removed.
 pub(super) fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStanding)> {
     let voters = members.voters.iter();
     let mut standings: Vec<_> = voters

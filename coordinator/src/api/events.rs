@@ -9,7 +9,8 @@ use tonic::Status;
 use super::{Api, convert};
 use crate::leader::{Event, StateRead};
 
-/// Shorter than the timeouts of proxies. A client that wants to wait longer polls again.
+/// The longest that one poll waits. It is shorter than typical proxy timeouts; a client that wants
+/// to wait longer polls again.
 pub(super) const MAX_POLL_WAIT: Duration = Duration::from_secs(20);
 
 /// Which coordinator's state a read is served from.

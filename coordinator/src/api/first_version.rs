@@ -1,7 +1,9 @@
-//! Holds back the first submissions to a new cluster until it has committed its cluster version.
+//! Holds back the first job submissions to a new cluster until it has committed its cluster
+//! version, the feature level that all of its coordinators support.
 //!
 //! A new cluster starts at version 1 and reaches the newest version a few ticks after its first
-//! election. A job submitted in between would get no owner token ([`convoy_common::owner`]).
+//! election. A job submitted in between would get no owner token ([`convoy_common::owner`]), which
+//! marks the folders that belong to the job.
 
 use std::time::Duration;
 
@@ -12,12 +14,12 @@ use super::Api;
 
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
-/// Keeps the total wait below a client's timeout for one coordinator. The version stays low for
-/// longer only if one of the initial coordinators has never started.
+/// Limits the total wait to less than a client's timeout for one coordinator. The version stays at
+/// 1 for longer than that only if one of the initial coordinators has never started.
 const MAX_POLLS: u32 = 60;
 
 impl Api {
-    /// Returns at once, except in a new cluster.
+    /// Waits briefly for a new cluster to raise its version. In any other cluster, returns at once.
     ///
     /// # Errors
     /// If the cluster is new and this coordinator does not lead it.

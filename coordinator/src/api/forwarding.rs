@@ -1,7 +1,7 @@
 //! Forwards requests to the leader, for clients that can reach only this coordinator.
 //!
-//! **Invariant:** a request keeps the credentials that it came with and gains none; the leader
-//! checks them.
+//! **Invariant:** a forwarded request carries only the credentials that it arrived with, never this
+//! coordinator's own. The leader checks them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,8 +97,9 @@ fn has_token(request: &Request) -> bool {
         .is_some_and(|token| token.parse::<Token>().is_ok())
 }
 
-/// Whether the call needs the leader and is safe to forward. One whose token arrived without TLS
-/// isn't: it must be rejected here, because the leader would see only the forwarded connection.
+/// Whether the call needs the leader and is safe to forward. A call whose token arrived without TLS
+/// is not safe: it must be rejected here, because the leader would see only the forwarded
+/// connection.
 fn may_forward(request: &Request) -> bool {
     let is_tls = request.extensions().get().is_some_and(Peer::is_tls);
     method_policy(request.uri().path()).is_some_and(|method| method.route == Route::Leader)

@@ -17,7 +17,8 @@ use crate::leader::{Event, LiveRequest, StateChange, StateRead, WriteRequest};
 
 /// How often the leader is asked whether all workers have reported their stacks.
 const STACKS_POLL_PERIOD: Duration = Duration::from_millis(100);
-/// So many groups of the largest size fit into a message.
+/// The limit on groups of stack traces in a reply. This many groups of the maximum size still fit
+/// into one message.
 const MAX_STACK_GROUPS: usize = 400;
 
 #[tonic::async_trait]
@@ -252,7 +253,8 @@ impl Jobs for Api {
             .call_leader(|reply| Event::client(LiveRequest::Watch { job, reply }))
             .await?;
         let responses = WatchStream::new(views).map(|view| Ok(convert::job_view(&view)));
-        // The views end when this coordinator loses leadership, so redirect the client then.
+        // The stream of views ends when this coordinator loses leadership, so follow it with a
+        // redirect to the new leader.
         let directory = self.directory.clone();
         let redirect = stream::once(async move {
             let leader = directory.remote_leader_address();

@@ -1,4 +1,5 @@
-//! Sends API calls to the leader loop and waits for its replies.
+//! Sends API calls to the leader loop, the task that owns the cluster state, and waits for its
+//! replies. The loop also runs on followers, where it serves stale reads and redirects the rest.
 
 use std::sync::atomic::Ordering;
 
@@ -38,7 +39,7 @@ impl Api {
             .await
     }
 
-    /// Served from the local state, on followers too.
+    /// Reads the cluster's summary from this coordinator's own state, so it works on followers too.
     pub(super) async fn cluster_info(&self) -> Result<ClusterInfo, Status> {
         self.call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
             .await

@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 const PART_BYTES: usize = 1 << 20;
 /// Parts buffered between the socket and the disk.
 const BUFFERED_PARTS: usize = 4;
-/// Further uploads and downloads wait.
+/// Uploads and downloads beyond this limit wait for their turn.
 const MAX_CONCURRENT_TRANSFERS: usize = 8;
 /// Applies to both receiving and sending a part.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -116,7 +116,8 @@ impl Networks for NetworkStore {
     }
 }
 
-/// Times out so that a stalled client doesn't hold its permit forever.
+/// Receives the next part of an upload. Times out so that a stalled client doesn't hold its permit
+/// forever.
 async fn next_part(
     parts: &mut Streaming<v1::NetworkPart>,
 ) -> Result<Option<v1::NetworkPart>, Status> {
@@ -137,11 +138,12 @@ fn write_file(
             "the model is too large: {expected_bytes} bytes (the limit is {MAX_MODEL_BYTES})"
         ));
     }
-    // The Raft log is on the same disk.
+    // The Raft log is on the same disk, so an upload must not fill it.
     let free = free_bytes(folder).unwrap_or(u64::MAX);
     if free < expected_bytes + RESERVED_BYTES && !path.exists() {
         return Err(format!(
-            "not enough disk space on the coordinator: {free} bytes are free, and {RESERVED_BYTES} are reserved for the journal"
+            "not enough disk space on the coordinator to store the model: {free} bytes are free, \
+             and {RESERVED_BYTES} must stay free for the cluster's state"
         ));
     }
     let create_outcome = create_with_sha256(path, sha256, |file| {

@@ -19,7 +19,7 @@ use super::events::ReadSource;
 use super::{Api, convert};
 use crate::leader::{Event, FolderPart, FolderQuery, LeaderError, LiveRequest, StateRead};
 
-/// Stands for all nodes of a job whose files come from [`LocalOutputs`].
+/// A placeholder node id that replaces all of a job's nodes when files come from [`LocalOutputs`].
 const LOCAL_NODE: &str = "local";
 
 /// Reads output files on this machine, for a coordinator that shows ended runs and has no agents.
@@ -117,6 +117,8 @@ impl Api {
     }
 }
 
+/// Lists the nodes that may have the job's output files: those that are alive, and separately those
+/// that are down and whose files have not been copied to another node.
 fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
     let past = job
         .generations
@@ -134,6 +136,8 @@ fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
         .command()
         .is_some_and(|policy| policy.names_shared_folder);
     let is_shared = names_shared_folder || job.has_shared_folder();
+    // Ask every live node if the job's record of its nodes is incomplete, or if its own nodes are
+    // all down but the files are in a shared folder that other nodes can read.
     if job.has_unrecorded_nodes() || (are_all_away && is_shared) {
         let alive = cluster.nodes().filter(|(_, node)| node.is_alive());
         nodes.extend(alive.map(|(id, _)| id));

@@ -33,7 +33,7 @@ impl Removals for Api {
         let (caller, request) = self.split_request(request)?;
         let options = request.options.unwrap_or_default();
         if !options.list_after.is_empty() {
-            // Only validated here; the agent gets the text.
+            // The job id is only validated here; it is passed to the agent as text.
             convert::job_id(&options.list_after)?;
         }
         let jobs = request.job_ids.iter().take(MAX_NAMED_JOBS);
@@ -51,7 +51,8 @@ impl Removals for Api {
                 output_files: options.output_files,
             },
         };
-        // These options delete files of no known job, so there is no owner to check.
+        // These options delete files that belong to no known job. There is no owner to check, so
+        // only admins may use them.
         if clean_request.options.forgotten_idle_s.is_some()
             || clean_request.options.uploads_idle_s.is_some()
         {
@@ -73,6 +74,7 @@ impl Removals for Api {
     }
 }
 
+/// Converts a cleanup order to the message that tells an agent which jobs' files to delete.
 pub(super) fn directive(
     CleanDirective {
         request,

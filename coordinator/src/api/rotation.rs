@@ -1,8 +1,10 @@
-//! Rotates the certificate authority. Each call of the admin's command sends the keys of the
-//! current step to the coordinators, and commits the next step once nobody is behind.
+//! Replaces the cluster's certificate authority, in several steps that all hosts must confirm. The
+//! admin's command calls the leader repeatedly. Each call sends the keys of the current step to the
+//! other coordinators, and commits the step once every coordinator, node and worker has confirmed
+//! it. Nodes and workers confirm with a trust stamp, which identifies the keys that they use.
 //!
-//! **Invariant:** keys travel only over TLS, from the leader to the addresses of current members.
-//! A coordinator stores only those that its own copy of the state names.
+//! **Invariant:** keys travel only over TLS, from the leader to the addresses of current
+//! coordinators. A coordinator stores only the keys that its own copy of the state refers to.
 
 use std::time::Duration;
 
@@ -26,13 +28,15 @@ use super::coordinators::member_standings;
 use super::events::ReadSource;
 use super::{Api, callers};
 
-/// Well below the time after which a client gives up on its first attempt.
+/// The timeout for sending keys to one coordinator. It is well below the time after which a client
+/// gives up on its first attempt.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Limit on each list in a reply.
 const MAX_LISTED: usize = 20;
 
 impl Api {
+    /// Begins or advances a rotation. The reply lists the hosts that the current step waits for.
     pub(super) async fn rotate(
         &self,
         caller: &Principal,
@@ -50,10 +54,12 @@ impl Api {
             None if !request.may_begin => return Ok(v1::RotateAuthorityReply::default()),
             Some((rotation, None)) if rotation.step != RotationStep::Trust => {
                 return Err(Status::failed_precondition(
-                    "the leader lacks the new key: run `convoy cluster transfer-leader` and try again",
+                    "the leader lacks the new key of the certificate authority: run `convoy \
+                     cluster transfer-leader` and try again",
                 ));
             }
-            // If only an earlier leader had the new key, generate another key.
+            // Either no rotation is under way, or it is in its first step and only an earlier
+            // leader had the new key. Both cases start over with a fresh key.
             None | Some((_, None)) => self.begin_rotation(&cluster).await?,
         };
         self.install(keys.clone()).await?;
@@ -62,7 +68,8 @@ impl Api {
             waits_for: self.push_to_followers(identity, &keys).await?,
             ..Default::default()
         };
-        // Read again, to include the workers that got a token before the keys were installed.
+        // Read the state again, to include the workers that got a token before the keys were
+        // installed.
         let cluster = self.state(ReadSource::Leader).await?;
         let (Role::Leader { term, .. } | Role::Follower { term, .. } | Role::Candidate { term }) =
             self.replica_status().await?.role;
@@ -94,7 +101,8 @@ impl Api {
         let installed = tokio::spawn(async move {
             let mut installed_step = api.installed_step.lock().await;
             let rotation = api.gate.accounts().borrow().rotation();
-            // A coordinator that lags finds the keys of its own step too, but with another signer.
+            // If this coordinator's state lags behind the leader's, `keys` also contains the keys
+            // for its older step, but a different key signs. The fingerprints then differ.
             let own_keys = rotation.and_then(|rotation| keys.for_step(rotation));
             let keys = own_keys.filter(|own| own.fingerprint() == keys.fingerprint());
             let keys = keys.ok_or_else(|| {
@@ -122,7 +130,8 @@ impl Api {
         match (access.identity(), access.key()) {
             (Some(identity), None) => Ok(identity),
             (Some(_), Some(_)) => Err(Status::failed_precondition(
-                "the cluster key is still in use: finish the move to certificates by removing `cluster_key` on all hosts",
+                "the cluster key is still in use: before rotating the certificate authority, \
+                 finish the move to certificates by removing `cluster_key` on all hosts",
             )),
             (None, _) => Err(Status::failed_precondition(
                 "the cluster has no certificate authority: create one with `convoy cluster init`",
@@ -154,7 +163,8 @@ impl Api {
         Ok((rotation, keys.expect("a successor has both keys")))
     }
 
-    /// Returns a sentence for each coordinator that has not stored the keys.
+    /// Sends the keys to the other coordinators. Returns a message for each one that did not store
+    /// them.
     async fn push_to_followers(
         &self,
         identity: &Identity,
@@ -226,7 +236,8 @@ impl Api {
                     continue;
                 }
                 (SessionPeer::Node(id), None) => format!(
-                    "node {id} is not connected: start it, or add --skip-absent-nodes and join it again later"
+                    "node {id} is not connected: start it, or add --skip-absent-nodes and rejoin \
+                     the node later with `convoy join`"
                 ),
                 (SessionPeer::Node(id), Some(_)) => {
                     format!("node {id} has not stored a new certificate: see its agent's log")
@@ -238,7 +249,8 @@ impl Api {
     }
 }
 
-/// A node without a session may merely be looking for a new leader.
+/// Whether the node has been declared lost. Having no session is not enough, because the node may
+/// merely be looking for a new leader.
 fn is_lost(cluster: &Cluster, id: &NodeId) -> bool {
     cluster.node(id).is_none_or(|node| !node.is_alive())
 }

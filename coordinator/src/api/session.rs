@@ -52,8 +52,9 @@ impl Workers for Api {
 }
 
 impl Api {
-    /// Adds the cluster epoch to the metadata. Errors carry it too, so that an agent or worker
-    /// doesn't exit on an error from a cluster that has been replaced.
+    /// Adds the cluster epoch, which increases when a cluster is recovered from a backup, to the
+    /// metadata. Errors carry it too, so that an agent or worker doesn't exit on an error from an
+    /// older cluster that has been replaced.
     fn with_epoch<T>(&self, result: Result<T, Status>) -> Result<Response<T>, Status> {
         let mut result = result.map(Response::new);
         let metadata = match &mut result {
@@ -214,6 +215,8 @@ async fn forward_reports<M>(
             }
         }
     };
+    // Connections are closed on purpose when a certificate authority is retired. If that happened
+    // during this session, report the rotation instead of a failure.
     let is_rotation = retirements.is_some_and(|signal| signal.has_changed().unwrap_or(false));
     let reason = if is_rotation {
         DetachReason::Rotation
@@ -224,6 +227,8 @@ async fn forward_reports<M>(
     let _ = events.send(detach_event(reason)).await;
 }
 
+/// Streams the leader loop's directives to the peer. If the loop closes the session with a reason,
+/// that reason is the stream's final error.
 fn directive_stream<D: Send + 'static, M: Send + 'static>(
     directive_receiver: DirectiveReceiver<D>,
     to_wire: impl Fn(D) -> M + Copy + Send + 'static,

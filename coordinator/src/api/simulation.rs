@@ -164,8 +164,9 @@ impl<D: Disk> Coordinator<D> {
         self.leader.handle(Event::Tick, now);
     }
 
-    /// Does what the leader loop does between events in a large cluster: background plans and long
-    /// rounds. Returns in how many milliseconds to call it again, if a round has to wait.
+    /// Does the work that the leader loop does between events in a large cluster: computing
+    /// scheduler plans in the background, and continuing long rounds of decisions. If a round has
+    /// to wait, returns the number of milliseconds after which to call this again.
     pub fn run_idle(&mut self, now: MonotonicTime) -> Option<u64> {
         loop {
             if let Some(task) = self.leader.take_plan_task() {

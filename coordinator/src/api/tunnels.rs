@@ -18,11 +18,12 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Api, ResponseStream, convert};
 use crate::leader::{Event, StateRead};
 
-/// One submission uses up to 16 tunnels at once.
+/// The limit on open tunnels per coordinator. One job submission uses up to 16 at once.
 const MAX_TUNNELS: usize = 256;
 /// Applies to the client's first message, and to connecting to the agent.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Small, so that Raft messages never wait long behind a part.
+/// The size of each relayed chunk. It is small so that Raft messages, which share this thread,
+/// never wait long behind one.
 const PART_BYTES: usize = 64 << 10;
 
 pub(super) struct TunnelService {
@@ -68,7 +69,7 @@ impl Tunnels for TunnelService {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| {
             Status::resource_exhausted(format!(
-                "too many open tunnels (the limit is {MAX_TUNNELS}); try again later"
+                "too many open tunnels (the limit is {MAX_TUNNELS}): the coordinator is busy relaying other file transfers to nodes; try again later"
             ))
         })?;
         let mut parts = request.into_inner();
@@ -93,7 +94,7 @@ async fn forward(mut parts: Streaming<v1::TunnelBytes>, mut to_agent: OwnedWrite
         if to_agent.write_all(&part.bytes).await.is_err() {
             return;
         }
-        // Raft runs on this thread too.
+        // Raft runs on this thread too, so give it a turn after each chunk.
         tokio::task::yield_now().await;
     }
 }

@@ -23,8 +23,8 @@ use crate::replication::{Directory, FatalErrorHandler, Replication, ReplicationP
 use crate::traces::Traces;
 use crate::webhooks::Webhooks;
 
-/// Peers wait when the leader loop's inbox is full. Enough for a burst of one report from each of
-/// many peers.
+/// The capacity of the leader loop's inbox. It is enough for a burst of one report from each of
+/// many agents and workers. Senders wait when it is full.
 const EVENT_QUEUE_CAPACITY: usize = 4_096;
 
 /// How long connections may take to end in a shutdown, before they are cut.
@@ -186,7 +186,7 @@ impl Components {
                 match timeout(TRANSFER_TIMEOUT, directory.wait_for_other_leader()).await {
                     Ok(leader) => tracing::info!(?leader, "another leads"),
                     Err(_) => {
-                        tracing::warn!(%to, limit = ?TRANSFER_TIMEOUT, "nobody took over in time")
+                        tracing::warn!(%to, limit = ?TRANSFER_TIMEOUT, "no other coordinator took over as leader in time; shutting down anyway")
                     }
                 }
             }

@@ -20,8 +20,8 @@ use super::sessions::{SessionId, Sessions};
 use super::{AgentDirective, Leader};
 use crate::command_log::Log;
 
-/// How long a job waits for the other nodes once the first has connected. Running agents retry
-/// every second.
+/// How long a job waits for the agents of all other nodes once the first agent has connected.
+/// Agents that are running try to connect every second.
 const ALL_NODES_TIMEOUT_MS: u64 = 5_000;
 
 /// How long a job waits for the nodes that its workers ran on, and for an agent's response. Gives

@@ -55,8 +55,8 @@ impl Clients {
         self.faults.0.begin_term(term);
     }
 
-    /// Fails all pending requests on loss of leadership. Agents may already have injected their
-    /// faults.
+    /// Fails all pending requests on loss of leadership. Fault requests get `outcome_unknown`,
+    /// because their agents may already have injected the faults.
     pub(super) fn end_term(&mut self, error: &LeaderError, outcome_unknown: &LeaderError) {
         self.reads.reject_all(error);
         self.files.0.reject_all(error);
@@ -120,9 +120,12 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    /// Converts a requested change to a command that the current cluster version understands.
     fn command_for(&mut self, change: StateChange) -> Result<Command, LeaderError> {
         Ok(match change {
             StateChange::Command(command) => {
+                // Undraining a node also asks its agent to clear the hardware faults that it has
+                // recorded.
                 if let Command::DrainNode { node, reason: None } = &*command {
                     self.clear_faults(node)?;
                 }
@@ -153,8 +156,8 @@ impl<L: Log> Leader<L> {
         })
     }
 
-    /// Serves a read from the local state, even on a follower, which lacks the leader's volatile
-    /// state.
+    /// Serves a read from this coordinator's own state. This works on a follower too, but then
+    /// without the information that only the leader keeps in memory.
     pub(super) fn serve_stale(&mut self, read: StateRead) {
         if self.leadership.is_leader() {
             return self.serve_state_read(read);

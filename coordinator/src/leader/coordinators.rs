@@ -1,5 +1,7 @@
 //! The leader's management of the coordinators: adds, promotes and removes Raft members, records
-//! their addresses and builds, and raises the cluster version once all of them support it.
+//! their addresses and builds, and raises the cluster version (the feature level in use) once all
+//! of them support a newer one. A coordinator joins as a non-voting learner, and is promoted to
+//! voter when it has caught up.
 
 mod requests;
 
@@ -15,7 +17,8 @@ use super::proposals::{Proposals, Waiter};
 use super::{LeaderError, Reply};
 use crate::replication::Directory;
 
-/// Ticks between attempts to promote a learner. Catching up can take a second or hours.
+/// Ticks between attempts to promote a learner. The attempts repeat because a learner may need
+/// anything from a second to hours to catch up.
 const PROMOTION_TICKS: u32 = 5;
 
 /// The placeholder build of a coordinator that was added but hasn't introduced itself yet.

@@ -1,6 +1,6 @@
 //! Keeps every checkpoint on two nodes. The leader orders agents to create and verify copies, and
 //! to delete the obsolete ones that no worker is left to delete. The bytes go from node to node,
-//! never through the coordinator.
+//! never through the coordinator. A node that has a copy is called a holder.
 
 mod ephemeral_nodes;
 mod garbage;
@@ -40,11 +40,12 @@ pub(crate) struct CheckpointRef {
     pub(crate) job: JobId,
     pub(crate) spec_json: Arc<str>,
     pub(crate) key: CheckpointKey,
-    /// The job's owner on the receiving node.
+    /// Identifies the job as the owner of its folders on the receiving node.
     pub(crate) owner: JobOwner,
 }
 
-/// Store a copy of a checkpoint, fetched from any of `sources` or else from the job's bucket.
+/// An order to store a copy of a checkpoint, fetched from any of `sources` or else from the job's
+/// bucket.
 #[derive(Clone, Debug)]
 pub(crate) struct KeepCopy {
     pub(crate) target: CheckpointRef,
@@ -141,7 +142,8 @@ impl Copies {
     pub(super) fn on_node_changed(&mut self, node: &NodeId, cluster: &Cluster) {
         self.planner.clear_failures();
         self.backlog.extend(self.inventory.jobs_on(node));
-        // This may be the first stable node that can copy their checkpoints.
+        // A stable (non-ephemeral) node may be the first that can take copies of the checkpoints on
+        // ephemeral nodes, so check those jobs again.
         if !cluster.is_ephemeral_node(node) {
             for (id, _) in cluster.nodes().filter(|(_, other)| other.is_ephemeral()) {
                 self.backlog.extend(self.inventory.jobs_on(id));
@@ -168,7 +170,8 @@ impl Copies {
         }
     }
 
-    /// Orders the most urgent copy that is possible, unless the job already has an order in flight.
+    /// Orders the most urgent of the `missing` copies that a node can make now, unless the job
+    /// already has an order in flight.
     fn repair(
         &mut self,
         job: &Job,
@@ -258,7 +261,7 @@ impl Copies {
             return;
         };
         tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "ordering a copy or its deletion");
-        // A slow or disconnected agent is detected by its session.
+        // A failed send needs no handling here: the session detects a slow or disconnected agent.
         if agent.outbound.send(directive).is_ok() {
             let subject = (target.job.clone(), target.key.step);
             let order = CopyOrder {
@@ -312,7 +315,7 @@ impl Copies {
                 step,
             }),
             CopyOutcome::Failed { reason } => {
-                tracing::warn!(%job, %step, node = %agent.node, why = reason, "no copy of a checkpoint was made");
+                tracing::warn!(%job, %step, node = %agent.node, why = reason, "a node could not make a copy of a checkpoint");
                 let source_may_be_corrupt = self.planner.fail(&agent.node, &reason, now);
                 if source_may_be_corrupt {
                     self.inventory.mark_suspect(&job, &sources);

@@ -13,11 +13,13 @@ use super::{AgentDirective, DesiredWorker, Leader};
 use crate::command_log::Log;
 use crate::config::ms;
 
-/// Tasks run between two events. Each takes about ten microseconds, on the thread shared with Raft.
+/// The number of tasks that run between two events. It is limited because each takes about ten
+/// microseconds on the thread shared with Raft.
 const MAX_TASKS_PER_BATCH: usize = 64;
 
-/// Rounds start a millisecond apart for each this many tasks. Otherwise N workers that report one
-/// after another would cause N rounds of N tasks. A small cluster never waits.
+/// Limits how often rounds start: the next round waits one millisecond per this many tasks in the
+/// current one. Otherwise N workers that report one after another would cause N rounds of N tasks.
+/// A small cluster never waits.
 const TASKS_PER_MS: usize = 64;
 
 /// One unit of work in a round.
@@ -57,7 +59,8 @@ impl<L: Log> Leader<L> {
         self.next_round_at = self.clock.now().plus_ms(interval_ms);
     }
 
-    /// How soon a round needs an [`super::Event::Idle`] to start or continue, if one does.
+    /// The milliseconds until an [`super::Event::Idle`] is needed to start or continue a round, or
+    /// `None` if no round is needed.
     pub(crate) fn idle_work_in_ms(&self) -> Option<u64> {
         if !self.round.is_empty() {
             return Some(0);

@@ -43,7 +43,7 @@ pub(crate) enum LeaderError {
     #[error("{peer} was evicted while reconnecting: {reason}")]
     Evicted { peer: String, reason: String },
     #[error(
-        "this client already used this sequence number for another command (outcome: {outcome:?}): use a higher number"
+        "this client already used the request's sequence number for a different command (outcome: {outcome:?}): send the request with a higher sequence number"
     )]
     SequenceReused { outcome: Outcome },
     #[error("{0}")]

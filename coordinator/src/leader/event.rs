@@ -1,5 +1,5 @@
-//! The events that the leader loop handles and the directives that it sends, as plain Rust types.
-//! The `api` module converts them from and to protobuf.
+//! The events that the leader loop handles, and the directives (instructions) that it sends to
+//! agents and workers. The `api` module converts these plain Rust types from and to protobuf.
 
 mod clients;
 mod coordinators;
@@ -123,7 +123,8 @@ pub(crate) enum DetachReason {
     Closed(String),
     /// The peer sent a malformed message.
     Invalid(String),
-    /// This coordinator closed the connection when it retired an authority. The peer will be back.
+    /// This coordinator closed the connection to retire a certificate authority. The peer will
+    /// reconnect.
     Rotation,
 }
 
@@ -366,7 +367,7 @@ pub(crate) enum WorkerDirective {
         attempt: Attempt,
         plan: Arc<FormationPlan>,
         security: RingSecurity,
-        /// The recipient, if the group has shortcuts. It is then sent only its own peers.
+        /// If set, the message lists only this worker's neighbours instead of all members.
         peers_of: Option<WorkerId>,
     },
     PrepareNext {

@@ -1,8 +1,9 @@
 //! Tracks which nodes hold, pin and fetch each input (a job's network, starting weights or data).
-//! One node per job, the *pinner*, lists and hashes the inputs that aren't pinned yet; nodes then
-//! *stage* them, that is, fetch a local copy. The bytes never pass through the coordinator.
+//! One node per job, the *pinner*, *pins* the job's inputs: it lists and hashes their files, which
+//! fixes their content. Nodes then *stage* them, that is, fetch a copy into their local input
+//! store. The bytes never pass through the coordinator.
 //!
-//! Only the pins are replicated. Agents report what they hold again in every session.
+//! Only the pins are in the replicated state. Agents report what they hold again in every session.
 
 mod evacuation;
 mod job_files;
@@ -44,11 +45,11 @@ pub(super) struct Inputs {
     departures: BTreeMap<NodeId, Departure>,
     /// The drained nodes that have no workers left.
     evacuations: BTreeMap<NodeId, Evacuation>,
-    /// What the nodes without a session held when their last one ended.
+    /// For each disconnected node, the inputs that it held when its last session ended.
     last_held: BTreeMap<NodeId, BTreeSet<Digest>>,
 }
 
-/// The leader's state, apart from that of inputs.
+/// Read-only access to the rest of the leader's state, for one round of planning.
 #[derive(Clone, Copy)]
 struct Round<'a> {
     cluster: &'a Cluster,
@@ -56,6 +57,7 @@ struct Round<'a> {
     now: MonotonicTime,
 }
 
+/// An agent's latest report about its input store, and the session in which it arrived.
 #[derive(Debug)]
 struct Store {
     session: SessionId,
@@ -72,8 +74,9 @@ impl Inputs {
         &self.holders
     }
 
-    /// Whether a leaving node must wait: another node is about to fetch an input of which it has
-    /// the last copy, or it may have such a copy and some nodes have yet to report.
+    /// Whether a leaving node must wait before it goes. It must if another node is about to fetch
+    /// an input of which it has the last copy, or if it may have such a copy and some nodes have
+    /// yet to report what they hold.
     pub(super) fn must_stay(&self, node: &NodeId) -> bool {
         let Some(store) = self.stores.get(node) else {
             return self.unreported.is_awaited;
@@ -84,7 +87,8 @@ impl Inputs {
         self.repairs.needs(node) || (awaits_reports && !store.report.held.is_empty())
     }
 
-    /// Call after a command about a node. `has_changed` is false if it only repeated another.
+    /// Call after applying a command about `node`. `has_changed` is false if the command was a
+    /// repeat that changed nothing.
     pub(super) fn on_node_command(&mut self, node: &NodeId, has_changed: bool) {
         self.repairs.planner.clear_failures();
         self.retry_evacuations();

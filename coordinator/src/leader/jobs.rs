@@ -4,6 +4,9 @@
 //! from resent worker reports. Each field of [`LiveJob`] has a submodule with the code that updates
 //! it. Decisions become commands, which `apply` validates again. A job has one decision in flight
 //! at a time.
+//!
+//! A *generation* is a fixed set of workers, its *members*, that train together. Every loss, join
+//! or departure of a worker begins a new one. An *attempt* is one try to form a generation.
 
 mod activity;
 mod attempts;
@@ -110,7 +113,7 @@ pub(super) struct LiveJob {
     /// Evaluations and checkpoints that are not in the state yet.
     results: PendingResults,
     ending: Ending,
-    /// `None` unless the job is a command.
+    /// `None` unless the job runs an arbitrary command instead of training steps.
     run_stage: Option<runs::RunStage>,
     /// The faults that may fail the job.
     evidence: Evidence,
@@ -195,7 +198,7 @@ impl LiveJob {
         if cx.job.phase.is_over() {
             return;
         }
-        tracing::warn!(job = %cx.job.id, ?cause, "trouble");
+        tracing::warn!(job = %cx.job.id, ?cause, "a job ran into a problem that may cause it to fail");
         self.evidence.record(cause, cx.now);
         cx.request_round();
     }
@@ -219,7 +222,7 @@ impl LiveJob {
     pub(super) fn on_decision_applied(&mut self, cx: &JobContext<'_>, outcome: &Outcome) {
         let (job, id) = (cx.job, &cx.job.id);
         self.last_rejection = None;
-        // Once is enough for a decision that evicts many workers.
+        // One decision may evict many workers. Update only after its last command is applied.
         if !cx.proposals.is_deciding(id) {
             self.recovery.update_tried_nodes(job);
         }
@@ -261,7 +264,7 @@ impl LiveJob {
     /// decision and commit, and the leader decides again. The same rejection twice is a bug, and is
     /// recorded as a fault to avoid an endless loop.
     pub(super) fn on_decision_rejected(&mut self, cx: &mut JobContext<'_>, rejection: &Rejection) {
-        tracing::warn!(job = %cx.job.id, refusal = %rejection, "decision refused");
+        tracing::warn!(job = %cx.job.id, refusal = %rejection, "the cluster state rejected an update to a job");
         self.restart_forming();
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
@@ -342,7 +345,8 @@ impl LiveJob {
     }
 }
 
-/// Releases a checkpoint that is neither in use nor covered by the spec's retention rule.
+/// Returns the command that releases a checkpoint for deletion, if there is one that is neither in
+/// use nor kept by the spec's retention rule.
 fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     if !cx.survives_worker_loss() {
         return None;
@@ -354,7 +358,8 @@ fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     let is_starting = newest.restored.is_some() || !newest.started;
     let restored = restored.filter(|_| is_starting);
     let retention = job.spec.retention()?;
-    // Keep the newest verified checkpoint while the job may have to roll back to it.
+    // Keep the newest checkpoint that passed the checks for silent corruption, while the job may
+    // have to roll back to it.
     let verified = job.restorable_checkpoint(job.verified);
     let verified = verified.filter(|_| job.final_checkpoint().is_none());
     let in_use = restored

@@ -18,7 +18,8 @@ use crate::command_log::Log;
 use crate::config::ms;
 use crate::replication::Directory;
 
-/// Enough for one event from each of many peers. Further events are rejected.
+/// The limit on events held back while a new leader catches up with the log. It is enough for one
+/// from each of many agents and workers. Further events are rejected.
 const MAX_DEFERRED_EVENTS: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -150,6 +151,7 @@ impl<L: Log> Leader<L> {
         self.cluster
             .jobs_from(0)
             .for_each(|job| self.copies.on_job_changed(job));
+        // Restart the time that the remaining workers of ended jobs have to exit.
         for (_, _, worker) in self.cluster.slot_holders() {
             let job = self.cluster.job(&worker.job);
             if job.is_some_and(|job| job.phase.is_over()) {

@@ -1,6 +1,8 @@
-//! Handles the load that agents report: faults, requests to restart workers, and the use of GPUs.
+//! Handles the load reports in agents' heartbeats, which carry node faults, requests to restart
+//! workers, and GPU usage.
 //!
-//! Every report repeats the agent's faults and requests, so none is lost with a leader.
+//! Every report repeats the agent's current faults and requests, so none is lost when the leader
+//! changes.
 
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_state_machine::Command;
@@ -17,7 +19,7 @@ pub(crate) struct WireLoad(pub(crate) Vec<u8>);
 #[derive(Clone, Debug)]
 pub(crate) struct LoadReport {
     pub(crate) encoded: WireLoad,
-    /// Truncated as the state stores it.
+    /// The node's fault, truncated to the length that the state stores, so the two can be compared.
     pub(crate) fault: Option<String>,
     pub(crate) workers: Vec<WorkerLoad>,
 }
@@ -34,7 +36,7 @@ pub(crate) struct WorkerGpus {
     /// From 0 to 1.
     pub(crate) utilization: f64,
     pub(crate) memory_used_bytes: u64,
-    /// Its sandbox hides the other GPUs of the node.
+    /// Whether the worker's sandbox hides the node's other GPUs from it.
     pub(crate) lacks_peer_access: bool,
 }
 
@@ -57,8 +59,9 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// Call when an admin ends a drain, whether or not there is one. Only an agent that has
-    /// reported a fault is known to support the directive.
+    /// Tells the node's agent to clear its faults. Call when an admin undrains a node, even one
+    /// that isn't drained. The directive is sent only if the agent has reported a fault, because
+    /// only then is it known to support the directive.
     pub(super) fn clear_faults(&mut self, node: &NodeId) -> Result<(), LeaderError> {
         let stored = self.cluster.node(node).filter(|stored| stored.is_alive());
         if stored.is_none_or(|stored| stored.fault.is_none()) {
@@ -66,10 +69,13 @@ impl<L: Log> Leader<L> {
         }
         let agent = self.sessions.agent(node);
         let sent = agent.and_then(|agent| agent.outbound.send(AgentDirective::ClearFaults).ok());
-        sent.ok_or_else(|| LeaderError::RetryLater(format!("the agent of {node} is reconnecting")))
+        sent.ok_or_else(|| {
+            LeaderError::RetryLater(format!("the agent of node {node} is reconnecting"))
+        })
     }
 
-    /// Tells an agent that attached before an upgrade that it may ask for restarts now.
+    /// Tells an agent that connected before a cluster upgrade that it may now request worker
+    /// restarts.
     fn announce_restarts(&mut self, node: &NodeId) {
         let is_supported = self.cluster.version() >= ClusterVersion::WORKER_RESTARTS;
         let agent = self.sessions.agent(node);

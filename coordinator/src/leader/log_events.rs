@@ -270,7 +270,7 @@ impl<L: Log> Leader<L> {
                 tracing::info!(refusal = %rejection, "stale command refused");
             }
             (Waiter::Nobody, Err(rejection)) => {
-                tracing::warn!(refusal = %rejection, "command refused")
+                tracing::warn!(refusal = %rejection, "the cluster state rejected an internal update")
             }
             (Waiter::Nobody, Ok(_)) => {}
         }
@@ -310,7 +310,7 @@ impl<L: Log> Leader<L> {
                 if self.leadership.is_leader()
                     && let Some(command) = command
                 {
-                    tracing::warn!(why = %log_error, command = ?command.command, "proposed again later");
+                    tracing::warn!(why = %log_error, command = ?command.command, "could not commit an update to the cluster state; will retry");
                     self.proposals.defer(command, waiter);
                 }
             }

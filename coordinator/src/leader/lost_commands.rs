@@ -1,5 +1,7 @@
-//! Ends the workers of commands on nodes that have been lost for [`LOST_NODE_TIMEOUT`]. No agent
-//! will report their exit, and the next run must wait for it.
+//! Handles command jobs (which run an arbitrary program instead of training steps) on lost nodes.
+//! Once a node has been lost for [`LOST_NODE_TIMEOUT`], the leader records their workers there as
+//! ended. No agent will report those exits, and a job can't restart until all its workers have
+//! ended.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +47,7 @@ impl LostCommands {
     }
 }
 
+/// A `WorkerEnded` command for each worker of a command job on the lost node.
 fn exits(cluster: &Cluster, id: &NodeId, node: &Node, reason: &str) -> Vec<Command> {
     let exit = |worker: &WorkerRef| {
         let (job, assigned) = cluster.current_worker(worker).ok()?;

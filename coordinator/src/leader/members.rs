@@ -20,8 +20,9 @@ impl<L: Log> Leader<L> {
             .collect()
     }
 
-    /// Sends a changed slowdown to an agent that has just sent a heartbeat. Sending it to thousands
-    /// at once would block Raft for longer than an election timeout.
+    /// Sends the current slowdown to an agent that has just sent a heartbeat, if it has changed.
+    /// Agents are updated one at a time, because sending to thousands at once would block Raft for
+    /// longer than an election timeout.
     pub(super) fn update_slowdown(&mut self, node: &NodeId) {
         let slowdown = self.sessions.slowdown();
         if self

@@ -21,14 +21,15 @@ use super::{
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
-    /// Registers an agent, unless its protocol version differs, it has seen a newer cluster epoch,
-    /// or another agent may own its node id.
+    /// Registers an agent, unless its protocol version differs, it has already joined a cluster
+    /// that was recovered to replace this one (a newer cluster epoch), or another agent may own its
+    /// node id.
     pub(super) fn on_agent_attach(&mut self, attach: AgentAttach) {
         let AgentHello { agent, offer, .. } = &attach.hello;
         if offer.protocol_version != PROTOCOL_VERSION {
             let (peer_version, own_version) = (offer.protocol_version, PROTOCOL_VERSION);
             let (peer, build) = (agent_name(&agent.node), offer.build.clone());
-            tracing::warn!(%peer, theirs = peer_version, ours = own_version, "protocol versions differ");
+            tracing::warn!(%peer, theirs = peer_version, ours = own_version, "rejected an agent with a different protocol version: use the same version of Convoy on both ends");
             return attach.reply.send(Err(LeaderError::Protocol {
                 peer,
                 build,
@@ -73,15 +74,16 @@ impl<L: Log> Leader<L> {
         if let Err(rejection @ Rejection::ClusterVersionNeeded { .. }) = &result
             && self.cluster.version() == ClusterVersion::FIRST
         {
-            // A new cluster raises its version soon after its first election.
+            // A new cluster raises its version soon after its first election, so the agent should
+            // retry.
             return reply.send(Err(LeaderError::RetryLater(rejection.to_string())));
         }
         if let Err(rejection) = result {
-            tracing::warn!(%node, refusal = %rejection, "agent refused");
+            tracing::warn!(%node, refusal = %rejection, "rejected an agent's registration");
             return reply.send(Err(LeaderError::State(rejection)));
         }
-        // The queue is empty, so sending fails only if the agent has disconnected, which its
-        // session reports.
+        // The send error below can be ignored. The queue is empty, so sending fails only if the
+        // agent has disconnected, which its session reports.
         let (term, members) = (self.leadership.term(), self.member_addresses());
         let slowdown = self.sessions.slowdown();
         let restarts_workers = self.cluster.version() >= ClusterVersion::WORKER_RESTARTS;
@@ -253,7 +255,7 @@ impl<L: Log> Leader<L> {
             reply,
         } = attach;
         if let Err(error) = self.admit_worker(&hello) {
-            tracing::warn!(worker = %hello.worker, refused = %error, "worker refused");
+            tracing::warn!(worker = %hello.worker, refused = %error, "rejected a worker's connection");
             return reply.send(Err(error));
         }
         let WorkerHello {

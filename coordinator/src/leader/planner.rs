@@ -15,8 +15,8 @@ use convoy_state_machine::time::MonotonicTime;
 const RETRY_MS: u64 = 10_000;
 const MAX_RETRY_MS: u64 = 60_000;
 
-/// A node that fails this often in a row is expected to fail for other subjects too, as with a full
-/// disk. It still gets orders, but nothing waits for it.
+/// A node that fails this often in a row is expected to fail for other subjects too, for example
+/// because its disk is full. It still gets orders, but nothing waits for it to succeed.
 const FAILING_STREAK: u32 = 16;
 
 /// Tracks the running and failed copies of subjects `S`. `O` is the caller's data about an order.
@@ -47,8 +47,9 @@ impl<S, O> Default for Planner<S, O> {
 }
 
 impl<S: Clone + Ord, O> Planner<S, O> {
-    /// The idle candidate with the fewest failures, and of those the one with the highest rank.
-    /// Skips nodes that are backing off. `None` if the subject is already being copied.
+    /// Chooses the idle candidate with the fewest failures and, among those, the highest rank (a
+    /// preference supplied by the caller). Skips nodes that are backing off. Returns `None` if the
+    /// subject is already being copied.
     pub(super) fn choose<'a>(
         &self,
         subject: &S,
@@ -67,7 +68,8 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         ready.min().map(|(.., node)| node)
     }
 
-    /// Why no copy can be made: there is no candidate, or each has failed.
+    /// Why no copy can be made: there is no candidate, or each has failed. Returns `None` if some
+    /// candidate may still succeed.
     pub(super) fn obstacle<'a>(
         &self,
         subject: &S,
@@ -112,8 +114,9 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         self.running.retain(|node, (_, order)| keep(node, order));
     }
 
-    /// Records that the node's order failed. Returns whether the source should be suspected: it is
-    /// the node's first failure for this subject, and the node isn't failing in general.
+    /// Records that the node's order failed. Returns whether the copy's source may be corrupt,
+    /// which is plausible if this is the node's first failure for this subject and the node isn't
+    /// failing in general.
     pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: MonotonicTime) -> bool {
         let Some((subject, _)) = self.running.remove(node) else {
             return false;

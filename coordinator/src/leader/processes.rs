@@ -1,4 +1,5 @@
-//! Handles the reports of agents that a worker's process has started or ended.
+//! Handles agents' reports that a worker's process has started or ended, by proposing the commands
+//! that record this in the replicated state.
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
@@ -22,6 +23,7 @@ impl<L: Log> Leader<L> {
         master_port: Option<u16>,
     ) {
         tracing::info!(%worker, pid, %log_path, "worker started");
+        // Worker 0 of a job that runs a command reports the port that the other workers connect to.
         if let Some(port) = master_port
             && let Some(command) = record_master_port(&self.cluster, &worker, port)
         {
@@ -43,6 +45,7 @@ impl<L: Log> Leader<L> {
         mut exit_report: ExitReport,
     ) {
         tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
+        // Drop the exit's cause if the cluster version is too old to record it.
         let first_version = match exit_report.cause {
             Some(ExitCause::OverLimit) => ClusterVersion::WORKER_LIMITS,
             Some(_) | None => ClusterVersion::EXIT_CAUSES,

@@ -1,5 +1,5 @@
-//! Tracks the commands proposed to the log and who is waiting for each result. Commands that no
-//! peer would resend are proposed again if the log rejects them.
+//! Tracks the commands proposed to the replicated log, and who is waiting for each result. If the
+//! log rejects a command that no client, agent or worker would resend, it is proposed again.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ pub(super) enum Waiter {
     Register(Box<AgentAttach>),
     /// The leader's own decision about a job. It blocks further decisions about that job.
     Decision(JobId),
-    /// Like `Decision`, for a group that is formed once the previous generation's start is
-    /// recorded.
+    /// Like `Decision`. The command records the previous generation's start; once that is applied,
+    /// this new group of workers is committed.
     Formation(Box<Formation>),
     /// A worker's report that the job needs in order to continue.
     Report(WorkerRef),
     /// A step of a coordinator membership change.
     Coordinator(CoordinatorStep),
-    /// A rejection is only logged.
+    /// Nobody waits for the result. A rejection is only logged.
     Nobody,
 }
 
@@ -49,21 +49,22 @@ impl Waiter {
 
 pub(super) struct PendingProposal {
     pub(super) waiter: Waiter,
-    /// Stored for a retry, if no peer would resend it.
+    /// The command, stored for a retry if nobody would resend it.
     pub(super) command: Option<Envelope>,
-    /// Whether the command certainly evicts no worker and changes no generation.
+    /// Whether the command is known not to evict a worker or change a generation.
     is_routine: bool,
 }
 
-/// The log and the proposals in flight. Through `dyn Log`, the leader's components propose without
-/// being generic over the log.
+/// The log and the proposals in flight. `L` defaults to `dyn Log`, so that the leader's components
+/// can propose without being generic over the log.
 pub(super) struct Proposals<L: ?Sized = dyn Log> {
     pending: BTreeMap<ProposalId, PendingProposal>,
     /// Commands that were not accepted and must not be lost; proposed again at the next tick.
     deferred: Vec<(Envelope, Waiter)>,
     /// The number of this leader's decisions in flight for each job.
     deciding: BTreeMap<JobId, u32>,
-    /// How many of [`Self::in_flight`] record each evaluation. No count is 0.
+    /// For each job and step, the number of commands in [`Self::in_flight`] that record that
+    /// evaluation. Entries are removed when they reach 0.
     evaluations: BTreeMap<(JobId, StepIndex), i32>,
     unix_ms: u64,
     pub(super) log: L,
@@ -98,7 +99,8 @@ impl<L: Log + ?Sized> Proposals<L> {
         let mut envelope = envelope.into();
         // A retried command keeps its original time.
         envelope.unix_ms.get_or_insert(self.unix_ms);
-        // A lost command of any other waiter is resent by its peer, or decided again by the leader.
+        // Only these commands need a retry here. Any other is resent by its sender, or decided
+        // again by the leader.
         let must_retry = matches!(waiter, Waiter::Report(_) | Waiter::Nobody);
         if must_retry && !self.deferred.is_empty() {
             return self.defer(envelope, waiter);
@@ -190,8 +192,8 @@ impl<L: Log + ?Sized> Proposals<L> {
         }
     }
 
-    /// The first of [`Self::in_flight`], if it will meet the workers and generations as they are
-    /// now. Routine commands are skipped.
+    /// The next command to be applied, ignoring routine ones, if it is one of [`Self::in_flight`].
+    /// It will be applied to the workers and generations as they are now.
     pub(super) fn next_to_apply(&self) -> Option<&Command> {
         let next = self.pending.values().find(|pending| !pending.is_routine)?;
         Some(&next.command.as_ref()?.command)

@@ -1,4 +1,5 @@
-//! Runs the scheduler, and proposes the commands of its plan.
+//! Runs the scheduler, which decides which jobs get which slots, and proposes the commands of its
+//! plan.
 //!
 //! In a large cluster the plan is computed on another thread, from a snapshot of the state, so as
 //! not to block Raft. It may be stale when it arrives: its commands for jobs that have changed are
@@ -23,7 +24,8 @@ use crate::config::ms;
 /// or two microseconds for each.
 const ITEMS_PER_MS: usize = 50;
 
-/// With this many open jobs and nodes, planning takes about as long as a commit.
+/// From this many open jobs and nodes on, plans are computed in the background, because planning
+/// then takes about as long as a commit.
 const MIN_BACKGROUND_ITEMS: usize = 256;
 
 /// The scheduler's latest plan, and the progress of the next one.
@@ -126,7 +128,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// The plan to compute in the background, whose result is due as [`super::Event::Planned`].
+    /// Takes the task to run in the background. Its result must be delivered as
+    /// [`super::Event::Planned`].
     pub(crate) fn take_plan_task(&mut self) -> Option<PlanTask> {
         self.scheduler.pending_task.take()
     }

@@ -27,7 +27,7 @@ pub(crate) use channel::{DirectiveReceiver, DirectiveSender, SessionId, SessionI
 pub(super) use channel::{DirectiveSendError, MAX_QUEUED_DIRECTIVES};
 pub(super) use failure_detector::Peer;
 
-/// Extra grace period after an election: several times what 1,000 handshakes take.
+/// Extra time to reconnect after an election: several times what 1,000 TLS handshakes take.
 const GRACE_PER_THOUSAND_PEERS_MS: u64 = 2_000;
 
 /// Heartbeats and handshakes of this many nodes take 5% of the Raft thread. Larger clusters send
@@ -200,7 +200,7 @@ impl Sessions {
         }
     }
 
-    /// Queued directives still reach their peers, then the streams end.
+    /// Ends all sessions. Directives that are already queued still reach their peers.
     pub(super) fn shutdown(self) {
         if self.stops_agents {
             for agent in self.agents.values() {
@@ -348,7 +348,7 @@ impl Sessions {
             peer: worker.to_string(),
             queued: MAX_QUEUED_DIRECTIVES,
         };
-        tracing::warn!(%worker, refused = %error, "dropped");
+        tracing::warn!(%worker, refused = %error, "disconnected a worker that is too slow");
         self.close_worker(worker, error.clone());
         Err(error)
     }

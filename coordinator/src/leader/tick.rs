@@ -1,4 +1,5 @@
-//! The periodic work of the leader loop: timeouts, sweeps and batches.
+//! The periodic work of the leader loop: checks timeouts, retries deferred commands, and advances
+//! background work such as copying and uploading checkpoints.
 
 use super::{Leader, LeaderError};
 use crate::command_log::Log;
@@ -43,6 +44,8 @@ impl<L: Log> Leader<L> {
                 .poll(&self.cluster, &self.sessions, now);
         }
         self.views.on_tick();
+        // Every tick starts a round of decisions, so that time-based ones are made without an
+        // event.
         (self.needs_round, self.next_round_at) = (true, now);
     }
 }

@@ -1,4 +1,5 @@
-//! Collects the utilization of each job's GPUs, and adds it to the history of usage in batches.
+//! Collects samples of each job's GPU utilization, and periodically commits them to the cluster's
+//! usage history.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +13,11 @@ use convoy_state_machine::version::ClusterVersion;
 
 use super::proposals::{Proposals, Waiter};
 
-/// A change of leader loses the GPU samples of at most this period. It loses no slot time.
+/// How often GPU samples are committed. A change of leader loses at most this period's samples. The
+/// time for which jobs held slots is recorded separately, and is never lost.
 const GPU_PERIOD_MS: u64 = 60_000;
-/// Without GPUs, a batch only brings the recent use of running jobs up to date.
+/// The period when there are no GPU samples. A commit then only updates the recorded usage of jobs
+/// that are still running, so it can be rare.
 const IDLE_PERIOD_MS: u64 = 3_600_000;
 /// Keeps one command well below the size of a log entry.
 const MAX_JOBS_PER_BATCH: usize = 2_000;

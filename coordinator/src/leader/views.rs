@@ -15,7 +15,8 @@ use super::jobs::LiveJob;
 use super::{Leader, LeaderError};
 use crate::command_log::Log;
 
-/// The view of a larger job is published once per tick, because each worker's report changes it.
+/// Up to this many workers, a job's view is published after every change. A larger job's view is
+/// published only once per tick, because each worker's report changes it.
 const MAX_WORKERS_FOR_INSTANT_VIEWS: usize = 64;
 
 /// A job view with its revision number.

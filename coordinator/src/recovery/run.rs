@@ -93,8 +93,8 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
             Err(error) => last_error = Some((anyhow::Error::from(error), folder)),
         }
     }
-    // A file server keeps a dead host's lock for a while. Tolerate a locked minority, which cannot
-    // be a working cluster.
+    // A file server keeps a dead host's lock for a while. So tolerate locked folders if they are a
+    // minority, because a minority of coordinators cannot be running a cluster.
     let is_locked_minority = locked.len() < logs.len();
     if !is_locked_minority && let Some(folder) = locked.first() {
         bail!(

@@ -144,7 +144,8 @@ impl Driver {
             if elapsed >= SLOW_DISK_THRESHOLD {
                 tracing::warn!(
                     took = ?elapsed,
-                    "the disk of `data_dir` is busy with other data: decisions waited for it"
+                    "a write to `data_dir` was slow and delayed the cluster's decisions: the \
+                     disk is probably busy with other data"
                 );
             }
         }

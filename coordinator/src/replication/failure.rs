@@ -34,7 +34,7 @@ impl FatalErrorHandler {
         tokio::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 fatal_error_handler.fail(&format!(
-                    "its {task_name} panicked, which is a bug in Convoy"
+                    "the coordinator's {task_name} panicked, which is a bug in Convoy"
                 ));
             }
         })
@@ -42,7 +42,7 @@ impl FatalErrorHandler {
 
     /// Logs `reason`, then aborts or notifies the listener.
     pub(crate) fn fail(&self, reason: &str) {
-        tracing::error!(reason, "this coordinator can't go on");
+        tracing::error!(reason, "this coordinator is stopping after a fatal error");
         match self {
             Self::Abort => {
                 convoy_output::eprint_line(format_args!("error: {reason}"));
@@ -67,6 +67,9 @@ mod tests {
         let task = fatal_error_handler.supervise("leader loop", async { panic!("on purpose") });
         task.await.unwrap();
         let reason = receiver.recv().await.unwrap();
-        assert!(reason.contains("its leader loop panicked"), "{reason}");
+        assert!(
+            reason.contains("coordinator's leader loop panicked"),
+            "{reason}"
+        );
     }
 }

@@ -78,9 +78,9 @@ impl ReplicatedLog {
     }
 }
 
-/// Encoding a command fails only if it is too large.
+/// Logs and converts an encoding error. Encoding a command fails only if it is too large.
 fn too_large(error: &CodecError) -> ProposalError {
-    tracing::warn!(%error, "command refused");
+    tracing::warn!(%error, "rejected a change to the cluster state because it is too large");
     let limit_bytes = MAX_COMMAND_BYTES as u64;
     ProposalError::TooLarge {
         // The actual size is unknown.
@@ -118,7 +118,7 @@ impl Log for ReplicatedLog {
     fn transfer_leadership(&mut self) {
         let (reply, _response) = oneshot::channel();
         if let Err(error) = self.enqueue(DriverRequest::Transfer { to: None, reply }) {
-            tracing::warn!(why = %error, "leadership can't be handed over");
+            tracing::warn!(why = %error, "could not start transferring leadership to another coordinator");
         }
     }
 

@@ -9,8 +9,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// True only if the host refuses or resets the connection. A timeout or any other error is
-/// inconclusive and returns false.
+/// Whether the coordinator at `address` has exited. Returns true only if the host refuses or resets
+/// the connection. A timeout or any other error is inconclusive and returns false.
 pub(super) async fn has_exited(address: &CoordinatorAddress, max_wait: Duration) -> bool {
     let probe = timeout(max_wait, async {
         let host = address.host().trim_matches(['[', ']']);
@@ -23,8 +23,8 @@ pub(super) async fn has_exited(address: &CoordinatorAddress, max_wait: Duration)
     }
 }
 
-/// Connecting is not enough: an exiting process still queues connections until its listener is
-/// closed, and then resets them.
+/// Waits to see whether the connection is reset. A successful connect proves nothing: an exiting
+/// process still queues connections until its listener is closed, and then resets them.
 async fn read_first_byte(mut stream: TcpStream) -> io::Result<()> {
     // The data is irrelevant. EOF is inconclusive, since a proxy may have closed the connection.
     stream.read(&mut [0]).await.map(drop)

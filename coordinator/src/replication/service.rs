@@ -28,8 +28,8 @@ use crate::leader::{Event, Reply};
 /// Limit on snapshot pieces waiting to be written.
 const MAX_BUFFERED_PIECES: usize = 2;
 
-/// A coordinator sends its introduction along with the call, so only other senders hit this
-/// timeout.
+/// How long to wait for a stream's first message, the introduction. A real coordinator sends it
+/// along with the call, so only other senders hit this timeout.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest delivery: a full batch plus the message that exceeded the batch limit.
@@ -283,7 +283,9 @@ impl RaftService {
                     )));
                 }
                 Ok(Some(Piece::Message(_))) => {
-                    break Err(malformed("extra Raft message"));
+                    break Err(malformed(
+                        "protocol error: extra Raft message in a snapshot transfer",
+                    ));
                 }
                 Ok(None) => break Err(malformed("incomplete snapshot")),
                 Err(status) => break Err(status),

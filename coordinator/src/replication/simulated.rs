@@ -160,7 +160,7 @@ fn read_snapshot<D: Disk>(
 impl From<StopReason> for CoordinatorFailure {
     fn from(stop: StopReason) -> Self {
         match stop {
-            StopReason::Requested => Self::Log("it was told to end".to_owned()),
+            StopReason::Requested => Self::Log("the replica was asked to stop".to_owned()),
             StopReason::Failed(reason) => Self::Log(reason),
         }
     }

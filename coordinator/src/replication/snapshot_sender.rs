@@ -33,7 +33,9 @@ pub(super) async fn send_snapshot(
     let result = stream_snapshot(&transport, snapshots, snapshot).await;
     match &result {
         Ok(()) => tracing::info!(%to, index, "snapshot is in place"),
-        Err(reason) => tracing::warn!(%to, index, reason, "snapshot could not be sent"),
+        Err(reason) => {
+            tracing::warn!(%to, index, reason, "could not send a snapshot of the cluster state to another coordinator")
+        }
     }
     let is_installed = result.is_ok();
     // The driver may have stopped.

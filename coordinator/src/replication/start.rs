@@ -271,13 +271,15 @@ fn load_state(
         let bytes = start.torn_bytes;
         tracing::warn!(
             bytes,
-            "the log's torn end was cut; it was never acknowledged"
+            "discarded an incomplete write at the end of the Raft log; no acknowledged data was \
+             lost"
         );
     }
     for file in &start.quarantined {
         tracing::warn!(
             file,
-            "a damaged snapshot was set aside; an older one replaces it"
+            "a damaged snapshot was set aside; the state is restored from an older snapshot and \
+             the log"
         );
     }
     let Some(meta) = &start.restore else {

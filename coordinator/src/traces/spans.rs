@@ -1,5 +1,6 @@
 //! Converts cluster events to spans, without I/O. Each job is one trace: a root span `job` with a
-//! child span for each phase.
+//! child span for each phase. A generation is a fixed set of workers, its members, that train
+//! together.
 //!
 //! | span | from | to |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! The task of one webhook: picks its next event, retries, and commits its cursor.
+//! The task that delivers cluster events to one webhook. It picks the next event, sends it with
+//! retries, and commits the webhook's cursor: the number of the last event that it has handled.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,28 +16,32 @@ use super::request;
 use crate::api::status_event;
 use crate::event_source::EventSource;
 
-/// Without new events, leadership is checked this often.
+/// How often the task checks whether this coordinator has become the leader, while no events
+/// arrive.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// The delay between attempts doubles from a second up to this.
 const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 
-/// Unless its receiver is [`GONE`], a message gets this many attempts, which take four minutes.
+/// Unless the receiver responds with [`GONE`], a message gets at least this many attempts, which
+/// take about four minutes.
 const MIN_ATTEMPTS: u32 = 10;
 
-/// How long after its event a message is retried if the fault may lie with the receiver.
+/// If the fault may lie with the receiver, a message is retried until its event is this old.
 const RETRY_WINDOW: Duration = Duration::from_hours(24);
 
-/// The statuses that blame the message itself: malformed, too large or unprocessable.
+/// The HTTP statuses that blame the message itself: malformed, too large or unprocessable.
 const REJECTIONS: [u16; 3] = [400, 413, 422];
 
 /// The status by which a receiver says that it no longer exists.
 const GONE: u16 = 410;
 
-/// The cursor passes unwanted events in strides of this many, far fewer than the log keeps.
+/// While there are only unwanted events, the cursor is advanced after every this many. That is far
+/// fewer than the event log keeps, so the cursor never falls behind the log's start.
 const MAX_CURSOR_LAG: u64 = 500;
 
-/// A step that is not finite is sent only if its job had none for this long.
+/// An event about a step with NaN or infinite values is sent only if its job had no other such step
+/// for this long.
 const NOT_FINITE_QUIET_MS: u64 = 3_600_000;
 
 pub(super) struct Delivery {
@@ -79,7 +84,7 @@ impl Delivery {
         let (log, webhook) = (cluster.events(), &self.config.name);
         let expired = log.oldest().saturating_sub(cursor + 1);
         if expired > 0 {
-            tracing::error!(%webhook, expired, "events left the log before a webhook got them");
+            tracing::error!(%webhook, expired, "some events expired from the event log before they could be sent to a webhook");
             self.commit_cursor(cursor + expired).await?;
         }
         match next_event(log, cursor, &self.config.events) {
@@ -111,9 +116,10 @@ impl Delivery {
                 sleep(delay).await;
                 return Some(());
             }
-            tracing::error!(%webhook, %id, attempts, %error, "dropped a webhook's message");
+            tracing::error!(%webhook, %id, attempts, %error, "gave up delivering an event to a webhook");
         }
-        // Retry only the commit, so that a log which accepts nothing causes no repeated messages.
+        // Retry only the commit, not the request, so that the receiver gets no duplicates while the
+        // replicated log is rejecting writes.
         while self.commit_cursor(number).await.is_none() {
             self.source.directory.is_leader().then_some(())?;
             sleep(POLL_PERIOD).await;
@@ -128,7 +134,8 @@ impl Delivery {
     }
 }
 
-/// The delay before the next attempt, or `None` to drop the message. `age` is that of its event.
+/// The delay before the next attempt, or `None` to drop the message. `age` is the age of the
+/// message's event.
 pub(super) fn retry_delay(error: &PostError, attempts: u32, age: Duration) -> Option<Duration> {
     let (is_rejected, retry_after) = match error {
         PostError::NoResponse(_) => (false, None),
@@ -159,7 +166,8 @@ fn next_event<'a>(
     })
 }
 
-/// Whether `event` continues a series of steps that are not finite. `earlier` is newest first.
+/// Whether `event` reports a step with NaN or infinite values soon after another such step of the
+/// same job. `earlier` must be ordered newest first.
 pub(super) fn is_repeat<'a>(
     event: &Event,
     earlier: impl Iterator<Item = (u64, &'a Event)>,

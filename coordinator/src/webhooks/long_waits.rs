@@ -1,7 +1,8 @@
-//! Commits the event `job-waits-long`, once for each wait.
+//! Commits a `job-waits-long` event for webhooks when a job has been unable to train for too long,
+//! once per wait.
 //!
 //! Followers time the waits too, so a change of leader delays no event. A coordinator that restarts
-//! begins to count again.
+//! times them from zero again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 pub(super) async fn report(threshold: Duration, source: EventSource) {
     let mut waiting_since = BTreeMap::new();
     loop {
-        // What fails is still due at the next poll.
+        // Failures can be ignored: whatever wasn't committed is still due at the next poll.
         poll(threshold, &source, &mut waiting_since).await;
         sleep(POLL_PERIOD).await;
     }
@@ -38,7 +39,8 @@ async fn poll(
     if !source.directory.is_leader() || cluster.version() < ClusterVersion::LONG_WAITS {
         return None;
     }
-    // A leader that has just started may still be applying its log.
+    // Read the state again as the leader: just after an election, the local copy may lag behind the
+    // log.
     let cluster = source.leader_state().await?;
     let waiting: BTreeSet<&JobId> = cluster.waiting_jobs().map(|job| &job.id).collect();
     let reported: BTreeSet<&JobId> = cluster.long_waits().collect();

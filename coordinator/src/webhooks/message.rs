@@ -1,5 +1,5 @@
-//! The body of a webhook's request in each format. In those of chat services, text from users is
-//! never markup, a link or a mention.
+//! Builds the body of a webhook request in each supported format. For chat services, text from
+//! users is escaped so that it can never become markup, a link or a mention.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,15 +9,17 @@ use serde_json::{Value, json};
 
 use crate::random::random_u64;
 
-/// Discord's limit in characters. Slack takes 3,000 in a block, and Teams 28 kB in all.
+/// The lowest limit among the chat services: Discord allows 2,000 characters, Slack 3,000 per
+/// block, and Teams 28 kB in all.
 const MAX_TEXT_BYTES: usize = 2_000;
 
-/// Discord's flag against previews of links.
+/// Discord's message flag that turns off link previews.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 #[derive(Debug)]
 pub(super) struct Message {
-    /// The same in every attempt, whichever coordinator makes it.
+    /// Identifies the message to the receiver. It is the same in every attempt, whichever
+    /// coordinator makes it.
     pub(super) id: String,
     pub(super) time: SystemTime,
     cluster_name: String,
@@ -29,12 +31,14 @@ pub(super) struct Message {
 impl Message {
     pub(super) fn new(cluster_name: &str, event: &Event) -> Self {
         let text = match (&event.job, &event.not_finite) {
-            // Only this kind of event does not name its job.
+            // The text of an event about a non-finite step is the only one that doesn't name its
+            // job.
             (Some(job), Some(_)) => format!("job {job}: {}", event.text),
             _ => event.text.clone(),
         };
         Self {
-            // Numbers alone repeat in other clusters, and after a recovery from a backup.
+            // The id includes the time, because event numbers repeat in other clusters and after a
+            // recovery from a backup.
             id: format!("event_{}_{}", event.number, event.unix_ms),
             time: UNIX_EPOCH + Duration::from_millis(event.unix_ms),
             cluster_name: cluster_name.to_owned(),

@@ -18,19 +18,19 @@ use tokio::sync::oneshot;
 
 use super::message::Message;
 
-/// For a whole request.
+/// The timeout for a whole request.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The addresses of Teams, which are the longest, have some hundred bytes.
+/// The size limit for a URL or secret file. Teams has the longest URLs, at a few hundred bytes.
 const MAX_FILE_BYTES: u64 = 4_096;
 
-/// The specification's minimum.
+/// The minimum key length in the Standard Webhooks specification.
 const MIN_KEY_BYTES: usize = 24;
 
-/// Checks that each webhook's files have an address and a secret.
+/// Checks that each webhook's files contain a valid URL and, if configured, a valid secret.
 ///
 /// # Errors
-/// For the first that does not.
+/// Returns the error for the first webhook that fails the check.
 pub fn check_webhook_files(configs: &[WebhookConfig]) -> anyhow::Result<()> {
     for config in configs {
         read_files(config).with_context(|| format!("webhook {}", config.name))?;
@@ -41,7 +41,7 @@ pub fn check_webhook_files(configs: &[WebhookConfig]) -> anyhow::Result<()> {
 pub(super) async fn send(config: &WebhookConfig, message: &Message) -> Result<(), PostError> {
     let (id, body) = (message.id.clone(), message.body(config.format).to_string());
     let (config, (sender, result)) = (config.clone(), oneshot::channel());
-    // Not the runtime's blocking pool, for which a shutdown would wait.
+    // Use a thread of its own, because a shutdown would wait for the runtime's blocking pool.
     let thread = thread::Builder::new().spawn(move || drop(sender.send(post(&config, id, &body))));
     thread.map_err(|error| PostError::NoResponse(format!("cannot start a thread: {error}")))?;
     let panicked = |_| {
@@ -63,7 +63,7 @@ fn post(config: &WebhookConfig, id: String, body: &str) -> Result<(), PostError>
     ];
     headers.extend(signature);
     match post_json(&url, &headers, body, TIMEOUT) {
-        // The HTTP client says only "timeout: global".
+        // Replace the HTTP client's message, which says only "timeout: global".
         Err(PostError::NoResponse(reason)) if reason.starts_with("timeout") => {
             let reason = format!("no answer within {} s", TIMEOUT.as_secs());
             Err(PostError::NoResponse(reason))
@@ -77,7 +77,8 @@ pub(super) fn sign(key: &hmac::Key, id: &str, timestamp: u64, body: &str) -> Str
     format!("v1,{}", BASE64.encode(tag))
 }
 
-/// Errors name the key and not its path, which may be an address by mistake.
+/// Reads the webhook's URL and signing key. Errors name the configuration key instead of the file's
+/// path, because an admin may have put the secret URL itself there by mistake.
 pub(super) fn read_files(config: &WebhookConfig) -> anyhow::Result<(String, Option<hmac::Key>)> {
     let url = read_line(&config.url_file).context("cannot read its url_file")?;
     ensure!(

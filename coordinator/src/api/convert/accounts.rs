@@ -57,6 +57,8 @@ pub(in crate::api) fn users(accounts: &Accounts) -> v1::ListUsersReply {
     }
 }
 
+/// Builds the directive that tells an agent how often each user and node has been revoked.
+/// `trust_stamp` identifies the coordinator's current certificate authority keys.
 pub(in crate::api) fn revocations(revoked: &Revocations, trust_stamp: u64) -> v1::AgentDirective {
     let revocations = v1::Revocations {
         trust_stamp: Some(trust_stamp),

@@ -11,7 +11,7 @@ use super::incoming::malformed;
 use crate::chaos::Fault;
 use crate::leader::WireFault;
 
-/// Keeps the fault encoded: the agent validates it.
+/// Wraps a node fault in its encoded form. It is not parsed here, because the agent validates it.
 pub(in crate::api) fn node_fault(fault: Option<v1::NodeFault>) -> Result<WireFault, Status> {
     match fault {
         Some(fault) if fault.fault.is_some() => Ok(WireFault(fault.encode_to_vec())),

@@ -88,7 +88,8 @@ pub(super) fn parse_copied(copied: v1::Copied) -> Result<CopyReport, Status> {
     })
 }
 
-/// Fields that the message lacks get defaults; they aren't needed to delete the copy.
+/// Parses the checkpoint that a copy report is about. Fields that the message lacks get defaults,
+/// because they aren't needed to delete the copy.
 fn parse_checkpoint_ref(checkpoint: v1::KeptCheckpoint) -> Result<CheckpointRef, Status> {
     let job = job_id(&checkpoint.job_id)?;
     Ok(CheckpointRef {
@@ -134,6 +135,7 @@ pub(super) fn manifest(job: &JobId, checkpoint: &Checkpoint) -> v1::Manifest {
     }
 }
 
+/// A checkpoint's manifest without the list of slices (the files that the workers wrote).
 pub(super) fn manifest_without_slices(job: &JobId, checkpoint: &Checkpoint) -> v1::Manifest {
     let key = &checkpoint.key;
     v1::Manifest {

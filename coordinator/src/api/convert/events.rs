@@ -13,6 +13,7 @@ const DEFAULT_EVENT_LIMIT: u32 = 100;
 pub(in crate::api) fn event_query(request: &v1::EventsRequest) -> Result<EventQuery, Status> {
     let mut kinds = request.kinds.iter();
     if let Some(unknown) = kinds.find(|kind| !EventKind::NAMES.contains(&kind.as_str())) {
+        // Echo at most 64 characters of the caller's input.
         let (unknown, known) = (format!("{unknown:.64}"), EventKind::NAMES.join(", "));
         let reason = format!("kinds: unknown kind {unknown:?}, expected one of {known}");
         return Err(Status::invalid_argument(reason));

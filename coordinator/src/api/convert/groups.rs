@@ -1,7 +1,12 @@
-//! Describes a new group to one of its workers, in `Prepare` or `PrepareNext`.
+//! Builds the `Prepare` and `PrepareNext` messages, which tell a worker about the group of workers
+//! that it will train with next.
+//!
+//! Workers are connected in a ring. Larger groups also have shortcuts, extra connections that let
+//! an all-reduce take a logarithmic number of hops. With `peers_of: Some(worker)`, a message lists
+//! only that worker's neighbourhood; with `None`, it lists all members.
 //!
 //! **Invariant:** in a group with shortcuts, a message takes logarithmic space and time in the size
-//! of the group. The exception is the one to the worker that reads a checkpoint.
+//! of the group. The exception is the message to the worker that reads a checkpoint.
 
 use convoy_common::ids::{Attempt, JobId, Rank, WorkerId};
 use convoy_common::topology::neighbourhood;
@@ -27,6 +32,7 @@ pub(super) fn prepare(
         phase,
         source,
     } = &plan.start;
+    // Only the source, the worker that reads the checkpoint, needs the list of its files.
     let restore = source.as_ref().and_then(|source| {
         let checkpoint = source.restore.as_ref()?;
         let is_source = |worker| rank_of(worker, &plan.members) == Some(source.rank);
@@ -80,7 +86,7 @@ fn encryption(security: &RingSecurity) -> Option<v1::RingEncryption> {
     }
 }
 
-/// The fields that both messages have about members.
+/// The description of the members that `Prepare` and `PrepareNext` have in common.
 struct Listing {
     members: Vec<v1::Member>,
     receiver_ranks: Vec<u32>,
@@ -88,13 +94,14 @@ struct Listing {
 }
 
 impl Listing {
-    /// `members` and `receivers` are in rank order.
+    /// `members` and `receivers` (the workers that are sent the training state) must be in rank
+    /// order.
     fn new(members: &[Member], receivers: &[Rank], peers_of: Option<WorkerId>) -> Self {
         let world_size = u32::try_from(members.len()).unwrap_or(u32::MAX);
         let ranks = match peers_of.map(|worker| rank_of(worker, members)) {
             None => Vec::from_iter((0..world_size).map(Rank)),
             Some(Some(rank)) => Vec::from_iter(neighbourhood(rank, world_size)),
-            // The worker leaves.
+            // The worker is not a member of the new group, because it is leaving.
             Some(None) => Vec::new(),
         };
         let is_receiver = |rank: &&Rank| receivers.binary_search(rank).is_ok();

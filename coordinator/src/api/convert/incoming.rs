@@ -25,9 +25,9 @@ use crate::leader::{
     Activity, AgentHello, AgentReport, SliceWritten, Submission, WorkerHello, WorkerReport,
 };
 
-/// Bytes of a SHA-256 or BLAKE3.
+/// The length of a SHA-256 or BLAKE3 digest.
 const DIGEST_BYTES: usize = 32;
-/// Bytes of an xxh3-128.
+/// The length of an xxh3-128 digest.
 const STATE_DIGEST_BYTES: usize = 16;
 
 pub(super) fn malformed(error: impl std::error::Error) -> Status {
@@ -162,7 +162,8 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
     })
 }
 
-/// Heartbeats also carry the reports that older coordinators would reject as unknown.
+/// Parses a heartbeat. Newer kinds of report are sent as optional fields of a heartbeat, because
+/// older coordinators would reject them as separate messages.
 fn worker_heartbeat(heartbeat: v1::Heartbeat) -> WorkerReport {
     if let Some(step) = heartbeat.not_finite {
         let step = common_wire::not_finite::parse_not_finite_step(*step);
@@ -236,6 +237,8 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
     })
 }
 
+/// Parses a report about a written checkpoint file. With `copy_ranks`, it is about copies that
+/// those ranks hold; otherwise it is about the worker's own slice (its part of the checkpoint).
 fn slice_or_copy(mut written: v1::SliceWritten) -> Result<WorkerReport, Status> {
     let holders = std::mem::take(&mut written.copy_ranks);
     let written = slice_written(written)?;

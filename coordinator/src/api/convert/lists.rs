@@ -1,4 +1,6 @@
-//! Protobuf conversions for job and node lists, submitted specs and ledgers.
+//! Protobuf conversions for job and node lists, submitted specs and ledgers. A ledger is the record
+//! of what each generation (set of workers) and epoch contributed to a job, which `convoy audit`
+//! checks.
 
 use convoy_access::gate::Principal;
 use convoy_common::metrics::ACCURACY;

@@ -7,11 +7,11 @@ use prost::Message as _;
 
 use crate::leader::{LoadReport, WireLoad, WorkerGpus, WorkerLoad};
 
-/// The limit on a node's load report. Allows a few dozen devices and workers, and a page of nodes
-/// still fits into one message.
+/// The size limit for a node's load report. It is large enough for a few dozen devices and workers,
+/// and small enough that a page of nodes still fits into one message.
 const MAX_LOAD_BYTES: usize = 4 << 10;
 
-/// Leaves out the workers that are malformed.
+/// Parses a node's load report, skipping malformed worker entries.
 pub(super) fn parse(load: v1::NodeLoad) -> LoadReport {
     LoadReport {
         fault: load.fault.clone().map(truncate_reason),
@@ -43,7 +43,9 @@ pub(super) fn job_gpus(gpus: &GpuView) -> v1::JobGpus {
     }
 }
 
-/// Drops details if the report is too large. [`parse`] has read all that decisions depend on.
+/// Encodes the report for later display. If it is too large, the worker and then the device details
+/// are dropped. That is safe, because [`parse`] has already extracted everything that decisions
+/// depend on.
 fn encode(mut load: v1::NodeLoad) -> WireLoad {
     if load.encoded_len() > MAX_LOAD_BYTES {
         load.workers.clear();

@@ -1,5 +1,6 @@
-//! Protobuf conversions for numerics checks: the digests that workers report of their state and
-//! results, and the nodes excluded from a job as a result.
+//! Protobuf conversions for numerics checks, which verify that the workers of a job compute
+//! identical results. Covers the digests that workers report of their state and results, and the
+//! nodes that are excluded from a job after a mismatch.
 
 use convoy_common::ids::{Generation, JobId, ShardIndex, StepIndex};
 use convoy_common::not_finite::NotFiniteStep;

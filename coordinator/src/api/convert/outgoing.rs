@@ -22,6 +22,7 @@ use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::api::removals;
 use crate::leader::{AgentDirective, DesiredWorker, LeaderError, NumberedView, WorkerDirective};
 
+/// Maps an error of the leader loop to a gRPC status, whose code tells clients whether to retry.
 pub(in crate::api) fn status(error: &LeaderError) -> Status {
     let text = error.to_string();
     match error {
@@ -80,7 +81,8 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             slowdown,
             coordinators: members.to_vec(),
             term,
-            // Unlike older leaders, this one sends `may_go` and input orders.
+            // These flags tell the agent that this leader, unlike older releases, sends `may_go`
+            // and orders for staging inputs.
             lets_go: true,
             orders_inputs: true,
             restarts_workers,
@@ -210,7 +212,8 @@ fn file_holder((node, output_folder): (&NodeId, &Option<String>)) -> v1::FileHol
 
 pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     let view = &numbered.view;
-    // A script without a validation set evaluates no samples.
+    // A script without a validation set evaluates no samples, so none of its checkpoints can be
+    // marked as the best.
     let is_ranked = view.evaluations.iter().any(|entry| entry.samples > 0);
     let best = best_checkpoint(&view.checkpoints, &view.evaluations).filter(|_| is_ranked);
     v1::JobView {

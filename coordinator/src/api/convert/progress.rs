@@ -53,7 +53,8 @@ pub(super) fn progress(progress: &Progress) -> v1::Progress {
         skipped_steps: progress.skipped_steps.iter().map(|step| step.0).collect(),
         skipped: progress.skipped,
         coordinator_waits: progress.coordinator_waits,
-        // The job view reports the time account as goodput instead.
+        // The breakdown of the job's time is omitted here, because the job view reports it as
+        // goodput.
         time: None,
         values: logged_values(&progress.values),
     }

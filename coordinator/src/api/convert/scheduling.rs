@@ -35,7 +35,7 @@ pub(in crate::api) fn job_change(
 ) -> Result<Command, Status> {
     if min.is_some() && max.is_none() {
         return Err(Status::invalid_argument(
-            "`min_workers` needs `workers`, the maximum number of workers",
+            "`min_workers` can only be set together with `workers` (the maximum number of workers)",
         ));
     }
     let priority = priority.map(str::parse).transpose();

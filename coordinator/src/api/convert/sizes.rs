@@ -1,18 +1,19 @@
-//! Limits the reports of workers whose text the leader keeps, commits or passes on unchanged. A
-//! worker may run a member's code.
+//! Size limits for the worker reports whose text the leader stores, commits or forwards unchanged.
+//! A worker may run a non-admin user's code, so its reports can't be trusted to be small.
 
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 use prost::Message as _;
 use tonic::Status;
 
-/// An address and some names.
+/// Enough for an address and a few names.
 const MAX_HELLO_BYTES: usize = 2 << 10;
-/// The longest path, a file name and hashes.
+/// Enough for the longest path, a file name and the hashes of a checkpoint file.
 const MAX_SLICE_BYTES: usize = 6 << 10;
-/// Some errors with paths.
+/// Enough for a few error messages with paths.
 const MAX_HEARTBEAT_BYTES: usize = 64 << 10;
 
+/// Returns the report in `message`, or an error if it exceeds the limit for its kind.
 pub(super) fn checked(message: v1::WorkerReport) -> Result<Option<Report>, Status> {
     let limit = match &message.report {
         Some(Report::Hello(_)) => MAX_HELLO_BYTES,

@@ -21,6 +21,7 @@ pub(in crate::api) fn parse_query(request: v1::ReadSliceRequest) -> Result<Slice
     })
 }
 
+/// Asks an agent for part of a checkpoint file. All file reads reuse the `ReadLog` directive.
 pub(super) fn read_slice(request: u64, file: SliceFile) -> v1::ReadLog {
     let slice = v1::SliceWanted {
         job_id: file.job.to_string(),
@@ -55,6 +56,7 @@ pub(in crate::api) fn parse_losses_query(
     })
 }
 
+/// Asks an agent for part of a job's loss files (its recorded per-sample losses) or output files.
 pub(super) fn read_folder(read: FolderRead) -> v1::ReadLog {
     let job_id = read.query.job.to_string();
     let spec_json = read.spec_json.to_string();

@@ -1,4 +1,5 @@
-//! Parses the reports that workers send while switching from one generation to the next.
+//! Parses the reports that workers send during a planned switch from one generation (a fixed set of
+//! workers that train together) to the next.
 
 use convoy_common::ids::{Generation, StepIndex};
 use convoy_proto::v1;

@@ -44,8 +44,8 @@ pub(super) struct NewJob {
     /// Labels that each of the job's nodes must have.
     #[serde(default)]
     required_labels: BTreeMap<String, String>,
-    /// How long the job may hold slots. Then a training job is saved and paused, and a command
-    /// fails.
+    /// How long the job may hold slots. When the limit is reached, a training job is checkpointed
+    /// and paused, and a job that runs a command fails.
     #[schema(value_type = Option<u64>, minimum = 1)]
     time_limit_seconds: Option<NonZeroU64>,
 }
@@ -98,7 +98,7 @@ pub(super) async fn submit(
     let (spec, workers, mut request) = match (body.media_type.as_str(), params.workers) {
         ("application/toml", Some(workers)) => (from_toml(&body)?, workers, query_request),
         ("application/toml", None) => {
-            let detail = "a spec in TOML needs the number of workers: POST /v1/jobs?workers=2";
+            let detail = "a spec in TOML needs the number of workers in the URL, for example POST /v1/jobs?workers=2";
             return Err(ApiError::invalid(detail));
         }
         (_, Some(_)) => {
@@ -144,6 +144,7 @@ pub(super) async fn submit(
     Ok((StatusCode::CREATED, Json(NewId { job })))
 }
 
+/// The outer error means that the body is not text; the inner one that the spec is invalid.
 fn from_toml(body: &RawBody) -> Result<Result<JobSpec, convoy_common::spec::SpecErrors>, ApiError> {
     let text = std::str::from_utf8(&body.bytes);
     let text = text.map_err(|_| ApiError::invalid("the spec is not valid UTF-8"))?;

@@ -107,7 +107,8 @@ fn index(uri: &Uri, headers: &HeaderMap) -> Response {
     })
 }
 
-/// The `ETag` is that of the embedded file, so `render` may depend on nothing but the URL.
+/// Serves an embedded file after passing it through `render`. The `ETag` is the hash of the
+/// embedded file, so the output of `render` must depend only on that file and the URL.
 fn file(name: &str, headers: &HeaderMap, render: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Response {
     let Some(EmbeddedFile { data, metadata }) = Files::get(name) else {
         return ApiError::not_found(format!("the dashboard has no file {name}")).into_response();

@@ -37,7 +37,7 @@ where
 
 /// An unparsed request body.
 pub(super) struct RawBody {
-    /// In lower case and without parameters. Empty if there is no `Content-Type`.
+    /// The `Content-Type` in lower case and without parameters, or empty if there is none.
     pub(super) media_type: String,
     pub(super) bytes: Bytes,
 }

@@ -4,8 +4,8 @@
 //! header; browsers send a cookie set by the `convoy dashboard` link.
 //!
 //! A cluster without credentials accepts only local connections, but any web page can make a local
-//! browser send requests. So `Host` must then name this machine. Cross-origin changes are always
-//! rejected.
+//! browser send requests. So in such a cluster, the `Host` header must name this machine. In every
+//! cluster, cross-origin requests that change state are rejected.
 
 use std::net::IpAddr;
 
@@ -114,8 +114,8 @@ impl AccessGuard {
         self.caller(Some(&format!("Bearer {token}")), request)
             .await?;
         let name = cookie_name(&request.headers);
-        // Without `Path`, the cookie applies to the link's directory, which is the proxy's prefix,
-        // if any.
+        // Without `Path`, the cookie applies to the link's directory. For a top-level page that is
+        // the proxy's prefix, if any, as intended. For a nested page it would be too narrow.
         let path = if request.uri.path().matches('/').count() > 1 {
             "; Path=/"
         } else {
@@ -213,8 +213,8 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Includes the port: browsers share cookies among the ports of a host, which may run several
-/// clusters.
+/// The name of the sign-in cookie. It includes the port, because browsers share cookies among all
+/// ports of a host, and one host may run several clusters.
 fn cookie_name(headers: &HeaderMap) -> String {
     let port = host(headers).and_then(|host| host.rsplit_once(':'));
     let port = port

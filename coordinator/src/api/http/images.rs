@@ -1,6 +1,7 @@
-//! HTTP handlers for the images that a job's script has reported. They lie on the job's nodes.
+//! HTTP handlers for the images that a job's training script has reported. The image files are
+//! stored on the job's nodes, and are read through those nodes' agents.
 //!
-//! **Invariant:** a file is served only as `image/png`, and only if it begins like one.
+//! **Invariant:** a file is served only as `image/png`, and only if it begins like a PNG file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -27,17 +28,18 @@ use super::super::{Api, convert};
 use super::extract::Checked;
 use super::problem::{ApiError, ErrorResponses};
 
-/// Requests that are served at once; others wait. This bounds the memory for images, and leaves an
-/// agent capacity to read logs.
+/// The number of image requests that are served at once; others wait. This bounds the memory used
+/// for images, and leaves agents with capacity to serve log reads.
 pub(in crate::api) const MAX_IMAGE_REQUESTS: usize = 3;
-/// Hides the round trips to the nodes of a large job.
+/// How many nodes are asked for their images concurrently, so that a large job is listed quickly.
 const MAX_NODES_AT_ONCE: usize = 8;
-/// Per node and request: 16 images at each of 6,250 evaluations.
+/// The limit per node and request. It allows 16 images at each of 6,250 evaluations.
 const MAX_LISTED_IMAGES: usize = 100_000;
-/// A browser does not request an image again, so a busy agent gets a second to become free.
+/// Reads from a busy agent are retried for about a second, because browsers don't retry an image.
 const MAX_ATTEMPTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Long enough to move a slider back and forth. A repeated step may replace an image.
+/// Browsers cache an image long enough for the user to move the dashboard's step slider back and
+/// forth, but no longer, because a step that is repeated may replace the image.
 const CACHING: &str = "private, max-age=60";
 
 /// Which images to list.
@@ -70,7 +72,7 @@ struct Png(Vec<u8>);
 /// The images that the nodes of a job have.
 #[derive(Default)]
 struct Listing {
-    /// If a step was repeated on another node, the newer file.
+    /// The file of each image. If a step was repeated on another node, the newer file is listed.
     files: BTreeMap<ImageId, NodeFile>,
     warnings: Vec<String>,
 }
@@ -92,7 +94,7 @@ pub(super) async fn images(
     Checked(Query(params)): Checked<Query<ListParams>>,
 ) -> Result<Json<Images>, ApiError> {
     let job = convert::job_id(&job)?;
-    // Other jobs have no images, so their nodes need not be asked.
+    // Only Python scripts report images, so the nodes of other jobs need not be asked.
     let spec = JobSpec::from_json(&api.spec_json(&job).await?);
     if spec.is_ok_and(|spec| spec.python.is_none()) {
         return Ok(Json(Images::default()));
@@ -209,7 +211,8 @@ async fn list_node(
         }
     }
     Err(Status::failed_precondition(format!(
-        "the images on node {node} are not listed, because there are over {MAX_LISTED_IMAGES}: delete some, or list later ones with `from_step`"
+        "the images on node {node} are not listed, because there are over {MAX_LISTED_IMAGES}: \
+         delete some, or use `from_step` to list only those of later steps"
     )))
 }
 
@@ -222,7 +225,9 @@ async fn download(api: &Api, job: &JobId, source: &NodeFile) -> Result<Vec<u8>, 
     while part.offset < source.file.bytes {
         let reply = read_with_retries(api, job, &source.node, &part).await?;
         if reply.files.first() != Some(&source.file) || reply.bytes.is_empty() {
-            return Err(Status::unavailable("the image changed while it was read"));
+            return Err(Status::unavailable(
+                "the image changed while it was being read: try again",
+            ));
         }
         bytes.extend(reply.bytes);
         part.offset = bytes.len() as u64;

@@ -171,12 +171,14 @@ pub(super) async fn curve(
     for point in &mut curve.points {
         point.learning_rate = schedule
             .as_ref()
+            // `point.step` counts completed steps, so the last step taken has index `step - 1`.
             .map(|schedule| schedule.at(point.step.saturating_sub(1)));
     }
     Ok(Json(curve))
 }
 
-/// None until the job's workers have reported the length of an epoch.
+/// The job's learning-rate schedule. It is `None` until the workers have reported the total number
+/// of steps, from which the length of an epoch is derived.
 async fn learning_rate_schedule(
     api: &Api,
     job: &str,
@@ -191,7 +193,7 @@ async fn learning_rate_schedule(
     Ok(spec_and_progress.and_then(|(spec, progress)| schedule_in_spec(&spec, progress.steps)))
 }
 
-/// None for a script, which sets its own learning rates.
+/// Returns `None` for a Python script, which sets its own learning rates.
 fn schedule_in_spec(spec: &JobSpec, total_steps: u64) -> Option<Schedule> {
     let steps_per_epoch = spec.training.steps_per_epoch(total_steps);
     let is_script = spec.python.is_some();

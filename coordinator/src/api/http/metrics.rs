@@ -31,8 +31,8 @@ use super::problem::ApiError;
 use crate::api::events::ReadSource;
 use crate::leader::{Event, JobFilter, JobQuery, Page, StateRead};
 
-/// How long an ended job's evaluation is still exported. The last one comes just before the end,
-/// and a scrape could otherwise miss it.
+/// How long an ended job's evaluation is still exported. A job's last evaluation happens just
+/// before it ends, so a scrape could otherwise miss it.
 const EVALUATION_RETENTION: Duration = Duration::from_mins(10);
 
 type Labels = Vec<(&'static str, String)>;
@@ -220,7 +220,8 @@ fn has_ended_recently(job: &JobSummary) -> bool {
     ended.is_some_and(|ended| ended.elapsed().unwrap_or_default() < EVALUATION_RETENTION)
 }
 
-/// The counts are in the replicated state, so they survive a change of leader.
+/// Registers the counts of ended jobs. They are part of the replicated state, so they survive a
+/// change of leader.
 async fn register_ended_jobs(registry: &mut Registry, api: &Api) -> Result<(), Status> {
     let info = api.cluster_info().await?;
     let EndedJobCounts {

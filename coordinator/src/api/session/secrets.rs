@@ -1,5 +1,6 @@
-//! Adds revocations, worker tokens and ring keys to the directives of authenticated sessions.
-//! This keeps the secrets out of the leader loop.
+//! Adds revocations, worker tokens and ring keys to the directives of authenticated sessions. A
+//! ring key protects the connections between the workers of one job (their ring). Adding the
+//! secrets here keeps them out of the leader loop.
 
 use std::io;
 use std::sync::LazyLock;
@@ -94,7 +95,7 @@ impl AgentSecrets {
 }
 
 /// Supplies ring keys and new tokens to the session of a worker that has a token. Both come from
-/// the authority that signs at that moment.
+/// the certificate authority that is current when the directive is sent.
 pub(super) struct WorkerSecrets {
     identity: Identity,
     principal: Principal,
@@ -132,7 +133,8 @@ impl WorkerSecrets {
         directives: ResponseStream<WorkerDirective>,
     ) -> ResponseStream<v1::WorkerDirective> {
         let welcomes = WatchStream::from_changes(self.identity.trust_changes()).map(|()| {
-            // Workers don't use the term, and keep their addresses if the list is empty.
+            // This `Welcome` only carries the token. Workers ignore the term, and keep their list
+            // of coordinators if the new list is empty.
             let (term, members) = (0, Default::default());
             WorkerDirective::Welcome { term, members }
         });
@@ -165,8 +167,9 @@ impl WorkerSecrets {
     }
 }
 
-/// Converts `directives` for a run that admits only its owner. A random key keeps the machine's
-/// other users out of its rings. One leader prepares all members of a ring, so they get the same.
+/// Converts `directives` for a local `convoy run` that admits only its own Unix user. A random ring
+/// key stops the machine's other users from connecting to the workers. The key is per process,
+/// which is enough because one leader prepares all members of a ring.
 pub(super) fn convert_with_run_key(
     directives: ResponseStream<WorkerDirective>,
 ) -> ResponseStream<v1::WorkerDirective> {
@@ -185,7 +188,7 @@ pub(super) fn convert_with_run_key(
     }))
 }
 
-/// `None` unless the directive starts a ring.
+/// The message's ring key field, or `None` if the directive does not set up a ring.
 fn ring_key_field(message: &mut v1::WorkerDirective) -> Option<&mut Vec<u8>> {
     let (ToWorker::Prepare(v1::Prepare { ring_key, .. })
     | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. })) = message.directive.as_mut()?
@@ -208,7 +211,7 @@ fn worker_token(identity: &Identity, principal: Principal) -> Result<String, Sta
     Ok(token.expose().to_owned())
 }
 
-/// Merges `updates` into `directives`, and ends with those.
+/// Merges `updates` into `directives`. The merged stream ends when `directives` ends.
 fn interleave<M: Send + 'static>(
     directives: ResponseStream<M>,
     updates: impl Stream<Item = M>,

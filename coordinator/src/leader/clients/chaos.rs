@@ -10,10 +10,11 @@ use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reaso
 use crate::leader::sessions::{SessionId, Sessions};
 use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// Long, because filling a disk takes seconds.
+/// How long to wait for the agent's response. Some faults, such as filling a disk, take seconds.
 const RESPONSE_TIMEOUT_MS: u64 = 12_000;
 
-/// Per agent. Every fault is instant or time-limited, so needing more indicates a mistake.
+/// The limit on pending requests per agent. Every fault is instant or time-limited, so needing more
+/// indicates a mistake.
 const MAX_IN_FLIGHT: usize = 16;
 
 const FORBIDDEN: &str = "its agent does not allow chaos: start it with --allow-chaos, or set allow_chaos = true in its configuration file";
@@ -52,7 +53,7 @@ impl FaultRequests {
             reply,
         };
         let directive = |request| {
-            tracing::warn!(%node, "a fault is caused on purpose");
+            tracing::warn!(%node, "chaos test: asking a node's agent to inject a fault");
             AgentDirective::InjectFault { request, fault }
         };
         let result = self.0.send(call, MAX_IN_FLIGHT, directive, sessions);

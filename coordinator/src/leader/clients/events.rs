@@ -14,7 +14,8 @@ use crate::leader::{Leader, LeaderError};
 
 /// Keeps a page well below the message size limit, even with the longest texts.
 const MAX_PAGE_EVENTS: usize = 1_000;
-/// An event about a step that is not finite has up to 6 KB, so a page ends after this many.
+/// An event about a step with NaN or infinite values can take 6 KB, so a page holds at most this
+/// many of them.
 const MAX_PAGE_NOT_FINITE: usize = 100;
 
 /// Filters and paging for events.
@@ -95,7 +96,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// A job's curves, ordered by step. They are denser for the steps that this leader observed.
+    /// Returns a job's curves, ordered by step. They have more points for the steps that this
+    /// leader observed, because only some points are replicated.
     pub(super) fn curve(&self, id: JobId) -> Result<JobCurves, LeaderError> {
         let job = find_job(&self.cluster, &id)?;
         let empty = Default::default();

@@ -1,4 +1,5 @@
-//! Serves paged lists of jobs and nodes, and a job's ledger and submitted spec.
+//! Serves paged lists of jobs and nodes, a job's submitted spec, and its ledger (the record of
+//! steps and epochs that `convoy audit` checks).
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::leader::{Leader, LeaderError, WireLoad};
 /// Keeps a page below the message size limit, even with the longest reasons and all labels.
 const MAX_PAGE_ITEMS: usize = 500;
 
-/// Lower, because nodes also carry their load.
+/// Pages of nodes are shorter, because each node also carries its load report.
 const MAX_PAGE_NODES: usize = 300;
 
 /// One page of a list.
@@ -39,7 +40,7 @@ pub(crate) struct ListedNode {
     pub(crate) silent_ms: Option<u64>,
     /// The agent's latest load report.
     pub(crate) load: Option<WireLoad>,
-    /// Whether a job may pin inputs that are uploaded to this node.
+    /// Whether a job may use inputs (code, weights or data) that are uploaded to this node.
     pub(crate) accepts_uploads: bool,
     pub(crate) warnings: Vec<String>,
     /// What a drain is still waiting for.
@@ -87,7 +88,8 @@ impl JobFilter {
         }
     }
 
-    /// If so, only the open jobs need scanning, which are far fewer than the ended ones.
+    /// Whether the filter matches only open jobs. If so, the far more numerous ended jobs need not
+    /// be scanned.
     fn matches_only_open(self) -> bool {
         match self {
             Self::All | Self::Ended => false,
@@ -143,7 +145,8 @@ impl<L: Log> Leader<L> {
             return Err(LeaderError::State(Rejection::UnknownNode { node: id }));
         };
         let mut listed = self.describe_node(&id, node);
-        // This is too slow for a list, which may have thousands of lost nodes.
+        // This check is done only for a single node. It is too slow for a list, which may have
+        // thousands of lost nodes.
         if let Some(files) = self.last_files_on(&id) {
             listed
                 .warnings

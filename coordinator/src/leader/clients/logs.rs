@@ -1,5 +1,5 @@
-//! Relays reads of worker logs and checkpoint slices: a client requests a part, and the leader
-//! fetches it from the agent of the node that has the file.
+//! Relays reads of worker logs and checkpoint slices (one worker's file of a checkpoint). A client
+//! requests a part of a file, and the leader fetches it from the agent of the node that has it.
 //!
 //! **Invariant:** parts are sent only on request, so a slow client causes no buffering here. Each
 //! agent has at most [`MAX_LOG_READS`] reads in flight.
@@ -16,7 +16,8 @@ use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reaso
 use crate::leader::sessions::{SessionId, Sessions};
 use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// Reading 64 KiB or finding the last lines takes milliseconds on a healthy disk.
+/// How long to wait for the agent. On a healthy disk, reading 64 KiB or finding the last lines
+/// takes only milliseconds.
 const RESPONSE_TIMEOUT_MS: u64 = 5_000;
 
 /// A request for part of a worker's log.
@@ -230,8 +231,8 @@ impl FileReads {
     }
 }
 
-/// The worker's job and node, and whether it has ended. A client that follows a command may still
-/// be reading the log of its previous run.
+/// Returns the worker's job, its node, and whether the worker has exited. Past workers are found
+/// too: when a command job restarts, a client may still be reading the log of its previous run.
 fn locate_log<'a>(
     cluster: &'a Cluster,
     worker: &WorkerRef,

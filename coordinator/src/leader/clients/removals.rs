@@ -1,7 +1,7 @@
 //! Asks agents to delete the files of removed jobs.
 //!
-//! **Invariant:** the replicated state determines which files are deleted; a client only names the
-//! node and the jobs, and whether their output files go too.
+//! **Invariant:** the replicated state determines which files are deleted. A client only chooses
+//! the node, the jobs, and whether their output files are deleted too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::leader::{AgentDirective, LeaderError, Reply};
 /// take much longer.
 const RESPONSE_TIMEOUT_MS: u64 = 45_000;
 
-/// Per agent. More than one, because a client that times out retries while its first call is
-/// pending.
+/// The limit on pending calls per agent. It is more than one, because a client that times out
+/// retries while its first call is still pending.
 const MAX_IN_FLIGHT: usize = 8;
 
 /// A client's request to delete job files on one node.
@@ -150,7 +150,7 @@ fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(
     let record = cluster.node(node).ok_or_else(unknown)?;
     let reason = match sessions.agent(node) {
         Some(agent) if !agent.supports_cleanup => {
-            "its agent is too old to delete jobs: upgrade it".to_owned()
+            "its agent is too old to delete jobs' files: upgrade it".to_owned()
         }
         None if !record.is_alive() => format!("it is down ({})", unreachable_reason(node, cluster)),
         // If the node isn't lost, its agent will reconnect shortly.
@@ -159,8 +159,8 @@ fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(
     Err(LeaderError::CleanupFailed(reason))
 }
 
-/// The longest prefix of the requested jobs that can be cleaned now and fits into a message. Fails
-/// if the first job can't be cleaned.
+/// Returns as many of the requested jobs, in order, as can be cleaned now and fit into one message.
+/// Fails if the first job can't be cleaned.
 fn jobs_to_clean(cleanup: &CleanupRequest, cluster: &Cluster) -> Result<JobsToClean, LeaderError> {
     let mut jobs = Vec::new();
     let mut spec_bytes = 0;
@@ -205,6 +205,7 @@ fn retained_inputs(cleanup: &CleanupRequest, cluster: &Cluster) -> BTreeSet<Dige
     remaining.flat_map(|job| job.pins().into_values()).collect()
 }
 
+/// Describes the job's files on the node to be cleaned. Fails if they can't be deleted yet.
 fn removed_job(
     job: &Job,
     cleanup: &CleanupRequest,

@@ -1,6 +1,6 @@
-//! Relays reads of checkpoint slices (one worker's file of a checkpoint), and of the loss files
-//! and output files beside them, from the nodes that have them. Shares its mechanism and its limits
-//! with log reads.
+//! Relays reads of a job's files from the nodes that have them: checkpoint slices (one worker's
+//! file of a checkpoint), files of recorded losses, and the job's output files. These reads use the
+//! same mechanism and limits as log reads.
 //!
 //! **Invariant:** a slice's folder and file name come from a committed checkpoint; a client only
 //! selects the checkpoint and the node. The agent checks the paths of the other files.
@@ -71,7 +71,7 @@ pub(crate) struct FolderRead {
 }
 
 impl FileReads {
-    /// Like [`Self::read_slice`].
+    /// Sends a read of loss files or output files to the node's agent, like [`Self::read_slice`].
     pub(super) fn read_folder(
         &mut self,
         query: FolderQuery,

@@ -140,8 +140,8 @@ impl Coordinators {
         Ok(ReplaceProgress::WaitsFor(format!("{new} to be added")))
     }
 
-    /// Checks that `replica` is either already a member at `address` (a retry) or has never been
-    /// one.
+    /// Checks that `replica` may join: either it has never been a member, or it is already a member
+    /// at `address`, which means that the request is a retry.
     fn check_joiner(
         &self,
         replica: ReplicaId,

@@ -1,4 +1,5 @@
-//! Forgets ephemeral nodes once they are gone and nothing depends on them.
+//! Removes ephemeral nodes (those that may vanish together with their disk, such as spot instances)
+//! from the cluster state once they are gone and nothing depends on them.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,10 @@ use crate::command_log::Log;
 use crate::leader::Leader;
 use crate::leader::proposals::Waiter;
 
-/// Until then, a lost node may only be restarting or cut off.
+/// How long a lost node is given to return, because it may only be restarting or cut off.
 const RETURN_TIMEOUT_MS: u64 = 300_000;
 
-/// A check scans all jobs, so it is rare.
+/// The time between checks of one lost node. It is long because each check scans all jobs.
 const RECHECK_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ struct LostNode {
 }
 
 impl<L: Log> Leader<L> {
-    /// Checks at most one node.
+    /// Updates the list of lost ephemeral nodes, and checks whether one of them can be removed.
     pub(in crate::leader) fn forget_ephemeral_nodes(&mut self) {
         if self.cluster.version() < ClusterVersion::GUARDED_NODE_REMOVAL {
             return;
@@ -54,23 +55,27 @@ impl<L: Log> Leader<L> {
     }
 
     fn forget_if_unneeded(&mut self, node: NodeId, may_return: bool) {
-        // A node that an admin has drained would lose that state in a restart.
+        // A node that announced its departure can be removed without waiting, unless an admin has
+        // drained it: if it were only restarting, it would come back without the drain.
         let record = self.cluster.node(&node);
         let has_left = record.is_some_and(|node| node.leaving.is_some() && node.drained.is_none());
         if self.cluster.has_workers_on(&node) || (may_return && !has_left) {
             return;
         }
         let last_copies = Vec::from_iter(self.cluster.last_copies_on(&node));
+        // Keep the node if it has the last copy of a checkpoint that is not in a bucket either.
         let uploads = &self.copies.uploads;
         if !last_copies.iter().all(|(job, copy)| uploads.has(job, copy)) {
             return;
         }
-        // A job does not wait for these, and keeping the node's name would not bring them back.
+        // The node may also have the only copy of other files. Once it is not expected to return,
+        // remove it anyway: no job waits for those files, and keeping its record would not bring
+        // them back.
         if let Some(files) = self.last_files_on(&node) {
             if may_return {
                 return;
             }
-            tracing::warn!(%node, files, "an ephemeral node is gone with the only copy of files");
+            tracing::warn!(%node, files, "removing an ephemeral node that is gone; it had the only copy of some files");
         }
         let force = !last_copies.is_empty();
         let command = Command::ForgetNode(NodeRemoval { node, force });

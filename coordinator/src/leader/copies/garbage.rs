@@ -82,7 +82,8 @@ fn is_recorded(node: &NodeId, target: &CheckpointRef, cluster: &Cluster) -> bool
 fn must_keep(target: &CheckpointRef, cluster: &Cluster) -> bool {
     let job = cluster.job(&target.job);
     let job = job.filter(|job| job.token() == target.owner.token);
-    // After a recovery, checkpoints that the old cluster wrote later are unknown but not garbage.
+    // After a recovery from a backup, the state doesn't list the checkpoints that the old cluster
+    // wrote after the backup was taken. They are unknown, but they are not garbage.
     let first_term = cluster.recovery().map_or(0, |recovery| recovery.first_term);
     job.is_none_or(|job| {
         let is_released = job.released.iter().any(|record| target.refers_to(record));

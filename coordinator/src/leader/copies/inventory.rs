@@ -1,11 +1,12 @@
 //! Asks agents to verify that the checkpoint copies listed in the state are really on their disks.
 //!
-//! A *pass* covers all copies of one node in batches, including lost ones. It runs in each new
-//! session, periodically, and when a drain or a restore depends on it. Agents can't list their
-//! checkpoints on their own, because each job chooses its own folder.
+//! A *pass* checks all copies of one node in batches, including those recorded as lost, which may
+//! have reappeared. It runs in each new session, periodically, and when a drain or a restore
+//! depends on it. The leader must name each copy: agents can't list their checkpoints on their own,
+//! because each job chooses its own folder.
 //!
-//! An older agent is checked one copy at a time, with a `KeepCopy` directive without sources. It
-//! only looks for the manifest, which detects a wiped disk but not corruption.
+//! An agent of an older release is checked one copy at a time, with a `KeepCopy` directive without
+//! sources. That agent only looks for the manifest, which detects a wiped disk but not corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,7 @@ pub(crate) struct ExpectedCopy {
     pub(crate) target: CheckpointRef,
     /// `key.folder` and `manifest_written` describe this node's copy.
     pub(crate) checkpoint: Checkpoint,
-    /// Whether the slices are read even if they seem unchanged.
+    /// Whether the checkpoint's files are hashed again even if they seem unchanged.
     pub(crate) rehash: bool,
     /// Set if the node lacks the manifest and no worker is going to write it.
     pub(crate) write_manifest: bool,
@@ -108,7 +109,7 @@ impl Inventory {
         self.verify_again(&self.partners(node));
     }
 
-    /// These nodes count as unverified until they have completed a pass that begins now.
+    /// Marks the nodes as unverified until each has completed a new pass.
     pub(in crate::leader) fn verify_again(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             if let Some(entry) = self.nodes.get_mut(node) {
@@ -126,7 +127,8 @@ impl Inventory {
         }
     }
 
-    /// Also true for an agent that is too old to verify copies.
+    /// Whether the node's copies have been verified in its current session. Also true if the node
+    /// has no copies, or its agent is too old to verify them.
     pub(in crate::leader) fn is_verified(&self, node: &NodeId, sessions: &Sessions) -> bool {
         self.nodes.get(node).is_none_or(|entry| {
             sessions.agent(node).is_some_and(|agent| {
@@ -277,8 +279,8 @@ fn can_verify(agent: &AgentSession) -> bool {
 
 /// The job's copies that `node` is to verify: first the lost ones, then the retained ones.
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
-    // Workers that are exiting wouldn't rewrite their last checkpoint, so it is verified only after
-    // they exit.
+    // If the job's workers on this node are exiting, they would not rewrite a damaged last
+    // checkpoint. So that checkpoint is verified only after they have exited.
     let is_ending =
         (job.is_vacant() || job.final_checkpoint().is_some()) && job.has_writer_on(node);
     // Newest first, so that `skip` omits the last checkpoint.
@@ -310,7 +312,8 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
 }
 
 impl ExpectedCopy {
-    /// `None` if the state is right about this copy. `problem` is empty for an intact one.
+    /// Returns the command that corrects the state, or `None` if the state is right about this
+    /// copy. `problem` is empty if the copy is intact.
     fn correction(self, agent: AgentRef, problem: String) -> Option<Command> {
         let (job, (generation, step)) = (self.target.job, self.checkpoint.id());
         let is_intact = problem.is_empty();

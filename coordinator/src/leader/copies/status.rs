@@ -39,8 +39,8 @@ impl<L: Log> Leader<L> {
         ))
     }
 
-    /// Warns of the job's most endangered checkpoint. Names no step, so that the text is stable
-    /// while the job trains.
+    /// Warns of the job's checkpoint that is most at risk. The warning names no step, so that its
+    /// text stays the same while the job trains.
     pub(in crate::leader) fn job_copy_warning(&self, job: &Job) -> Option<String> {
         let missing = shortfalls(&self.cluster, job);
         let at_risk = missing.iter().filter(|entry| self.is_at_risk(job, entry));
@@ -68,7 +68,8 @@ impl<L: Log> Leader<L> {
         Some(format!("{subject} {copies}: {explanation}"))
     }
 
-    /// Warns of the node's checkpoints that no other node has, or else of those that only one has.
+    /// Warns of the node's checkpoints that no other node has. If there are none, warns of those
+    /// that only one other node has.
     pub(in crate::leader) fn node_copy_warning(&self, node: &NodeId) -> Option<String> {
         let (mut only_here, mut once_elsewhere) =
             (CheckpointList::default(), CheckpointList::default());
@@ -89,8 +90,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// The copies or verifications that must complete before a draining node's disk is known to be
-    /// expendable.
+    /// Describes the copies or verifications that must complete before a draining node's disk can
+    /// be lost safely, or returns `None` if there are none.
     pub(in crate::leader) fn drain_waits_for(&self, node: &NodeId) -> Option<String> {
         if !self.leadership.is_leader() {
             return Some(
@@ -120,8 +121,8 @@ impl<L: Log> Leader<L> {
         self.pending_verification(node)
     }
 
-    /// The uploads, losses and output files that only `node` may have, if it is lost and its
-    /// workers are evicted. Scans all jobs.
+    /// Describes the uploaded inputs, loss files and output files of which `node` may have the only
+    /// copy. Returns `None` unless the node is lost and its workers are evicted. Scans all jobs.
     pub(in crate::leader) fn last_files_on(&self, node: &NodeId) -> Option<String> {
         let is_gone = !self.cluster.node(node)?.is_alive() && !self.cluster.has_workers_on(node);
         if !is_gone || self.is_single_run || !self.leadership.is_leader() {
@@ -134,7 +135,8 @@ impl<L: Log> Leader<L> {
 
     /// Describes the checkpoints and files of `node` that no remaining node has or can receive.
     pub(in crate::leader) fn would_lose(&self, node: &NodeId) -> Option<String> {
-        // A node of an allocation leaves when its time is up, and its files stay where they are.
+        // In a `convoy run`, a node leaves when its allocated time is up, and its files stay on its
+        // disk.
         if self.is_single_run {
             return None;
         }
@@ -154,8 +156,8 @@ impl<L: Log> Leader<L> {
         all.reduce(|checkpoints, inputs| format!("{checkpoints}; {inputs}"))
     }
 
-    /// Whether an agent that is shutting down may exit now. Its time is limited, so one copy
-    /// elsewhere is enough.
+    /// Whether an agent that is shutting down may exit now. It has only limited time, so one copy
+    /// of each checkpoint on another node is enough.
     pub(in crate::leader) fn may_leave(&self, node: &NodeId) -> bool {
         let is_source = self
             .copies
@@ -163,7 +165,7 @@ impl<L: Log> Leader<L> {
             .orders()
             .any(|(_, order)| order.sources.contains(node));
         let has_last_copy_to_save = |(job, shortfall): (&Job, Shortfall<'_>)| {
-            // A usable node is worth retrying, even after a failure.
+            // Wait as long as some usable node could take the copy, even if it has failed before.
             let is_usable = |node| self.cluster.node(node).is_some_and(Node::accepts_workers);
             let has_target = shortfall.candidates().any(|(node, _)| is_usable(node))
                 || self.obstacle(job, &shortfall).is_none();
@@ -171,7 +173,8 @@ impl<L: Log> Leader<L> {
         };
         // Until the node's departure is committed, its own copies would count as safe.
         let is_in_service = self.cluster.node(node).is_some_and(Node::is_in_service);
-        // A stable node's disk stays, so its agent need not wait.
+        // Only an ephemeral node's disk goes away with it, so only its agent must wait for its
+        // jobs' files to be copied to other nodes (evacuated).
         let ephemeral = self.cluster.node(node).filter(|node| node.is_ephemeral());
         let is_evacuating = ephemeral.is_some_and(|record| self.awaits_evacuation(record, node));
         !is_in_service
@@ -226,8 +229,8 @@ impl<L: Log> Leader<L> {
         })
     }
 
-    /// Whether a shortfall deserves a warning. A training job's new checkpoint doesn't, as long as
-    /// it can be copied.
+    /// Whether a shortfall deserves a warning. A training job's new checkpoint does not, as long as
+    /// it can be copied, because every checkpoint starts out with too few copies.
     fn is_at_risk(&self, job: &Job, shortfall: &Shortfall<'_>) -> bool {
         let is_routine = || {
             let mut lost = job.lost_copies.iter().map(|lost| lost.checkpoint.id());

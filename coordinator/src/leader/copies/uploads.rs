@@ -1,9 +1,10 @@
-//! Keeps the bucket of a job up to date. The leader orders one agent at a time to upload a
-//! checkpoint and the job's record. Training never waits for this, and checkpoints that expire
-//! before their turn are skipped.
+//! Keeps a job's object storage bucket up to date. The leader orders one agent at a time to upload
+//! a checkpoint and the job's *record* (the metadata from which a new job can continue the
+//! training). Training never waits for this, and checkpoints that expire before their turn are
+//! skipped. Progress is published as an annotation on the job, called its *note* here.
 //!
-//! When a job stops, its machines may be about to go. So its *saved step*, the newest checkpoint,
-//! is uploaded before any other.
+//! When a job stops, its machines may be about to shut down. So its *saved step*, the newest
+//! checkpoint, is uploaded before any other.
 
 mod orders;
 mod related_jobs;
@@ -24,13 +25,13 @@ use self::related_jobs::RelatedJobs;
 use crate::leader::planner::Planner;
 use crate::leader::sessions::{SessionId, Sessions};
 
-/// Marks the note of a job whose folder lacks older checkpoints.
+/// Appears in the note of a job whose bucket still lacks some of its older checkpoints.
 const WITHOUT_STEPS: &str = ", still without steps";
 
 /// How long agents get to connect to a new leader, such as that of a resumed run.
 const RECONNECT_GRACE_MS: u64 = 10_000;
 
-/// The generations of checkpoints, by step.
+/// A set of checkpoints, as a map from each one's step to its generation.
 type Steps = BTreeMap<u64, u64>;
 
 /// See [`convoy_proto::v1::SyncBucket`].
@@ -70,12 +71,13 @@ pub(super) struct Uploads {
 
 #[derive(Debug, Default)]
 struct BucketState {
-    /// The next annotation. It ends a command's wait, so an idle job first uploads all it can.
+    /// The note to commit next. A CLI command that waits for the upload returns when the note
+    /// appears, so a job without workers first uploads all that it can.
     note: Option<String>,
     uploaded: Steps,
     /// The copies that their nodes could not read, and when to try each again.
     unreadable: BTreeMap<((Generation, StepIndex), NodeId), MonotonicTime>,
-    /// As of the last order that succeeded.
+    /// The job's summary as of the last order that succeeded.
     synced: Option<Summary>,
     problem: Option<String>,
     /// When to warn that no node with a missing checkpoint is connected.
@@ -89,11 +91,12 @@ struct Order {
     job: u64,
     checkpoint: Option<(Generation, StepIndex)>,
     summary: Summary,
-    /// Whether the agent was told to stop, so that a missing checkpoint is no fault of its copy.
+    /// Whether the agent was told to stop. If so, a checkpoint that wasn't uploaded does not mean
+    /// that the node's copy is unreadable.
     is_cancelled: bool,
 }
 
-/// The parts of a job whose change calls for a new record.
+/// The parts of a job's state that require a new record to be uploaded when they change.
 #[derive(Clone, Debug, PartialEq)]
 struct Summary {
     kept: Steps,
@@ -138,7 +141,8 @@ fn saved_step(job: &Job) -> Option<&Checkpoint> {
 }
 
 impl BucketState {
-    /// The checkpoint to upload next, or `None` for the record alone, and the nodes that can do it.
+    /// Returns the checkpoint to upload next (or `None` to upload only the record), and the nodes
+    /// that can do the upload.
     fn next_task<'a>(
         &self,
         job: &'a Job,
@@ -165,7 +169,7 @@ impl BucketState {
         tasks.find(|(_, nodes)| !nodes.is_empty())
     }
 
-    /// Records why a checkpoint stays missing, when there is no task for any node.
+    /// Records why a checkpoint is still not uploaded. Call when no node can be given a task.
     fn update_problem(&mut self, job: &Job, now: MonotonicTime) {
         let Some(missing) = self.missing(job).pop() else {
             self.problem = None;
@@ -183,7 +187,7 @@ impl BucketState {
         }
     }
 
-    /// The job's annotation, if its newest checkpoint is uploaded.
+    /// The job's note, or `None` until its newest checkpoint is uploaded.
     fn describe(&self, summary: &Summary, address: &str) -> Option<String> {
         let note = summary.note()?;
         let steps = summary.kept.keys();
@@ -195,9 +199,10 @@ impl BucketState {
         }
     }
 
-    /// The checkpoints to upload, most urgent first: the newest, but once the bucket has any, those
-    /// that retention keeps for long. They would never get a turn if uploads can't keep up. A
-    /// saved step comes before all.
+    /// The checkpoints to upload, most urgent first. A saved step always comes first. While the
+    /// bucket is empty, the newest checkpoint is next. After that, the checkpoints that the
+    /// retention rule keeps for long have priority, because they would otherwise never get a turn
+    /// when uploads can't keep up.
     fn missing<'a>(&self, job: &'a Job) -> Vec<&'a Checkpoint> {
         let mut missing = job.bucket_checkpoints();
         missing.retain(|entry| !contains(&self.uploaded, entry.id()) && !entry.awaits_download());
@@ -271,7 +276,7 @@ impl Uploads {
     }
 }
 
-/// The connected nodes that can upload `checkpoint`, or else the job's record.
+/// The connected nodes that can upload `checkpoint`, or the job's record if it is `None`.
 fn uploaders<'a>(
     job: &'a Job,
     checkpoint: Option<&'a Checkpoint>,

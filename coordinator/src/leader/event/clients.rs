@@ -82,7 +82,8 @@ pub(crate) enum StateRead {
     },
 }
 
-/// A request that needs what only the leader has: its live views, or its sessions with agents.
+/// A request that only the leader can serve, because it needs the leader's in-memory job views or
+/// its sessions with agents.
 #[derive(Debug)]
 pub(crate) enum LiveRequest {
     Watch {
@@ -101,7 +102,8 @@ pub(crate) enum LiveRequest {
         query: FolderQuery,
         reply: Reply<LogPart>,
     },
-    /// The response is `None` while workers are being asked. The client then repeats the request.
+    /// Collects the stack traces of a job's workers. The response is `None` while the workers are
+    /// still being asked; the caller then repeats the request.
     Stacks {
         job: JobId,
         reply: Reply<Option<Vec<StackGroup>>>,
@@ -187,8 +189,8 @@ impl From<LiveRequest> for ClientRequest {
     }
 }
 
-/// A change to the replicated state that a client requests. The leader builds the commands that
-/// depend on its state.
+/// A change to the replicated state that a client requests. Most are ready-made commands. For the
+/// other variants the leader builds the command, because it depends on the leader's state.
 #[derive(Debug)]
 pub(crate) enum StateChange {
     Command(Box<Command>),

@@ -6,6 +6,7 @@ use convoy_common::command::Rendezvous;
 use convoy_common::ids::{SlotIndex, WorkerRef};
 use convoy_common::owner::JobOwner;
 
+/// A worker that an agent should be running, with all that the agent needs to start it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DesiredWorker {
     pub(crate) worker: WorkerRef,

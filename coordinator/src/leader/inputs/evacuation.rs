@@ -1,12 +1,14 @@
-//! Before a drained node's disk goes, copies what the repair of open jobs leaves there: the inputs
-//! of ended jobs, and each job's *files*, which are its loss files and its script's output files.
+//! Copies data off a drained node before its disk goes away. The regular repair of inputs
+//! (networks, starting weights and data) covers only open jobs. This module covers the rest: the
+//! inputs of ended jobs, and each job's *files*, which are its loss files and its script's output
+//! files.
 //!
 //! An *evacuation* begins when the node's last worker has exited, so that its files no longer
-//! change. It begins anew with each drain, each leader, and each new session of a node that it
-//! relies on. Agents skip the files that they already have.
+//! change. It starts over with each drain, each new leader, and each new session of a node that it
+//! relies on. Starting over is cheap, because agents skip the files that they already have.
 //!
-//! **Invariant:** while the node's agent can serve its files, only a copy that was made or checked
-//! in this evacuation counts. Otherwise the job's replicated records decide.
+//! **Invariant:** while the node's agent can serve its files, a copy counts only if it was made or
+//! checked in this evacuation. Otherwise, the copies recorded in the replicated state count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,22 +38,24 @@ pub(super) struct Evacuation {
     jobs: BTreeSet<JobId>,
     /// The nodes that have received files.
     holders: BTreeSet<NodeId>,
-    /// `None` until a round has checked the copies, and while some are being made.
+    /// What can't be copied. `None` until a round has checked the copies, and while some are still
+    /// being made.
     at_risk: Option<FilesAtRisk>,
 }
 
-/// What would go with a node's disk.
+/// The jobs whose uploaded inputs or files would be lost with a node's disk.
 #[derive(Debug, Default)]
 struct FilesAtRisk {
     uploads: BTreeSet<JobId>,
     files: BTreeSet<JobId>,
-    /// Why the last of them can't be copied.
+    /// Why the most recently checked item can't be copied.
     obstacle: String,
 }
 
 impl Evacuation {
-    /// Leaves out what may be lost: downloads and file lists, which can be made again, shared
-    /// folders, and jobs that were removed with their models.
+    /// Adds `subject` to `at_risk` if losing it matters, and returns whether it does. It doesn't
+    /// for downloads and file lists (which can be made again), for shared folders, and for jobs
+    /// that were removed together with their models.
     fn record_risk(
         &self,
         subject: &RepairSubject,
@@ -78,7 +82,8 @@ impl Evacuation {
         }
     }
 
-    /// Removing a job deletes its inputs.
+    /// The jobs that still need the input. Removed jobs don't, because removal deletes their
+    /// inputs.
     fn jobs_with_input<'a>(
         &'a self,
         id: &Digest,
@@ -106,13 +111,14 @@ impl FilesAtRisk {
 }
 
 impl Inputs {
-    /// Whether a drained node must wait for copies, or for the leader to find out.
+    /// Whether a drained node must still wait, either for copies or for the leader to check which
+    /// copies are needed.
     pub(in crate::leader) fn is_evacuating(&self, node: &NodeId) -> bool {
         let evacuation = self.evacuations.get(node);
         evacuation.is_none_or(|evacuation| evacuation.at_risk.is_none())
     }
 
-    /// What would be lost with the disk of a drained node, and why it is not copied.
+    /// Describes what would be lost with the disk of a drained node, and why it can't be copied.
     pub(in crate::leader) fn would_lose(&self, node: &NodeId) -> Option<String> {
         let at_risk = self.evacuations.get(node)?.at_risk.as_ref()?;
         let lost = at_risk.describe()?;
@@ -122,7 +128,8 @@ impl Inputs {
         ))
     }
 
-    /// What only this lost node may have. Scans all jobs.
+    /// Describes the uploads and files of which this lost node may have the only copy. Scans all
+    /// jobs.
     pub(in crate::leader) fn last_copies(
         &self,
         node: &NodeId,
@@ -173,25 +180,31 @@ impl Inputs {
         }
     }
 
+    /// Lists the inputs and the jobs' files that may have to be copied off `node`.
     fn begin_evacuation(&self, node: &NodeId, Round { cluster, now, .. }: Round<'_>) -> Evacuation {
         let store = self.stores.get(node).map(|store| &store.report.held);
         let held = store.or(self.last_held.get(node));
+        // A report that reaches the limit may be truncated, so it doesn't show all that the node
+        // holds.
         let is_known = held.is_some_and(|held| held.len() < MAX_REPORTED_INPUTS);
         let needs_evacuation = cluster.node(node).is_some_and(Node::needs_evacuation);
         let mut inputs = BTreeMap::<Digest, Vec<JobId>>::new();
         let mut jobs = BTreeSet::new();
         for job in cluster.jobs() {
-            // An agent that has no files of the job answers so.
+            // If the job's list of nodes is incomplete, ask this node anyway. If it has no files of
+            // the job, its agent reports that.
             let must_ask = self.copies_job_files(node) && job.has_unrecorded_nodes();
             let has_files = must_ask || job.may_have_files_on(node);
             if has_files {
                 jobs.insert(job.id.clone());
             }
-            // If an earlier leader has drained the node, an ended job's missing input was evicted.
+            // If an earlier leader already evacuated this node and an ended job's input is missing
+            // now, its new holder has evicted it. So don't assume that this node holds it.
             let was_copied = || !has_files || job.are_files_copied_from(node, cluster);
             let was_evacuated = needs_evacuation && job.phase.is_over() && was_copied();
             let may_hold = !is_known && !was_evacuated;
-            // An ephemeral node has no time to copy what can be downloaded or listed again.
+            // An ephemeral node has little time, so copy only what users uploaded, and not what can
+            // be downloaded or listed again.
             let pins = if cluster.is_ephemeral_node(node) {
                 job.spec.uploads().clone()
             } else {
@@ -233,7 +246,7 @@ impl Inputs {
         inputs.copied().map(RepairSubject::Input).chain(files)
     }
 
-    /// Whether an evacuation still needs a repair that is running.
+    /// Whether an evacuation still needs the running copy of `subject`.
     pub(super) fn evacuates(&self, subject: &RepairSubject, round: Round<'_>) -> bool {
         match subject {
             RepairSubject::Input(id) => {
@@ -251,7 +264,8 @@ impl Inputs {
         }
     }
 
-    /// The inputs that evacuations have put on `node`, which it must not evict for the next one.
+    /// The inputs that evacuations have put on `node`. The node must not evict them to make room
+    /// for the next input.
     pub(super) fn evacuated_inputs(&self, node: &NodeId) -> impl Iterator<Item = &Digest> {
         let evacuations = self.evacuations.values();
         let inputs = evacuations.flat_map(|evacuation| evacuation.inputs.keys());
@@ -269,6 +283,8 @@ impl Inputs {
         self.repairs = repairs;
     }
 
+    /// Orders the node's missing copies. Returns what can't be copied, or `None` while copies or
+    /// agents' reports are still pending.
     fn plan_evacuation(
         &self,
         node: &NodeId,

@@ -1,5 +1,5 @@
-//! Orders a copy of the loss files and output files that a job has on a drained node, and turns the
-//! receiver's report into a command.
+//! Orders another node to copy a job's files (its recorded losses and its output files) from a
+//! drained node, and turns the receiver's report into a command that records the copy.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use super::repair::Repairs;
 use super::{Inputs, Round, source};
 
 impl Inputs {
-    /// Like [`Self::assign`], for a job's files. Prefers a stable node, and then one that has a
-    /// folder of the job.
+    /// Orders a copy of the job's files on `node`, and returns the reason if none can be made. As
+    /// the receiver, prefers a stable (non-ephemeral) node, and then one that already has files or
+    /// checkpoints of the job.
     pub(super) fn assign_files(
         &self,
         repairs: &mut Repairs,
@@ -73,6 +74,7 @@ impl Inputs {
         repairs.obstacle(&subject, candidates())
     }
 
+    /// Explains to the user why files can't be copied from `node`.
     pub(super) fn why_unavailable(&self, node: &NodeId, round: Round<'_>) -> &'static str {
         match round.sessions.agent(node) {
             None => "its agent is not connected",

@@ -1,6 +1,7 @@
 //! Computes and sends each agent's input orders: which job inputs to keep, pin, stage or repair,
 //! and which nodes to fetch them from. To *pin* an input is to list and hash its files; to *stage*
-//! it is to fetch a local copy; to *repair* it is to add a copy on another node.
+//! it is to fetch a local copy; to *repair* it is to add a copy on another node. Each job has one
+//! *pinner*, the node that pins its inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use super::{Inputs, Round, source};
 use crate::leader::AgentDirective;
 use crate::leader::sessions::{DirectiveSendError, Sessions};
 
-/// The pinner runs a thread for each scan, which limits how many nodes it can keep busy.
+/// The limit on other nodes that help the pinner index a dataset. The pinner runs a thread for each
+/// scan, which limits how many nodes it can keep busy.
 const MAX_INDEX_PEERS: usize = 63;
 
 impl Inputs {
-    /// Plans repairs, and sends orders to every node for which they have changed. The nodes of a
-    /// single run leave their files where they are.
+    /// Plans repairs, and sends orders to every node whose orders have changed. In a `convoy run`
+    /// (`is_single_run`), files are not copied off nodes that leave.
     pub(in crate::leader) fn send_orders(
         &mut self,
         cluster: &Cluster,
@@ -133,8 +135,8 @@ impl Inputs {
         current.or_else(|| staging().next())
     }
 
-    /// The nodes that hold the job's inputs. Until its data are pinned, also other nodes that may
-    /// have them.
+    /// The nodes from which the job's inputs can be fetched: those that hold them and, until the
+    /// job's data is pinned, other nodes that may have the data.
     fn sources(
         &self,
         job: &Job,
@@ -161,8 +163,9 @@ impl Inputs {
     }
 }
 
-/// Whether the nodes of `job` may be waiting for its pinner. Data are pinned last, unless the job
-/// has inherited them.
+/// Whether the nodes of `job` may be waiting for its pinner. Data is pinned last, so a pin for the
+/// data means that pinning is done, unless the job inherited that pin from the job that it
+/// continues.
 pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
     let is_pinning_done =
         job.inputs.contains_key(&InputKind::Data) && !job.has_only_inherited_generations();

@@ -1,5 +1,6 @@
 //! Keeps each input (network, starting weights or data) of an open job on two nodes, by ordering
-//! new copies when nodes are lost or leave.
+//! new copies (*repairs*) when nodes are lost or leave. Each agent keeps inputs in a local *store*,
+//! and reports its contents to the leader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +34,8 @@ pub(super) struct UnreportedNodes {
 #[derive(Debug)]
 pub(super) struct Departure {
     since: MonotonicTime,
-    /// Whether the nodes whose copies replace its own have reported since. Until then, they may
-    /// have vanished unnoticed.
+    /// Whether the nodes that have other copies of its inputs have sent a message since the
+    /// departure began. Until then, they may have vanished unnoticed.
     pub(super) is_confirmed: bool,
 }
 
@@ -54,14 +55,15 @@ impl Repairs {
         self.planner.orders()
     }
 
-    /// Ids follow the clock, so that a report about an earlier leader's order matches none.
+    /// Returns a new order id. Ids are derived from the clock, so that a report about an earlier
+    /// leader's order doesn't match a current one.
     pub(super) fn next_order_id(&mut self, now: MonotonicTime) -> u64 {
         let now_ms = now.ms_since(MonotonicTime::default());
         self.last_order_id = now_ms.max(self.last_order_id + 1);
         self.last_order_id
     }
 
-    /// Why `subject` can't be copied, unless another attempt is running.
+    /// Why `subject` can't be copied, or `None` if it can or a copy is already under way.
     pub(super) fn obstacle<'a>(
         &self,
         subject: &RepairSubject,
@@ -87,12 +89,13 @@ impl Repairs {
             .order(node)
             .is_some_and(|repair| repair.subject == *subject)
         {
-            tracing::warn!(%node, ?subject, why = reason, "an input was not copied");
+            tracing::warn!(%node, ?subject, why = reason, "could not copy a job's code, weights, data or output files to another node");
             self.planner.fail(node, reason, now);
         }
     }
 
-    /// The job's network, if only the coordinators have it and the job has no workers.
+    /// The job's network (model) file, if it needs a copy on a node: only the coordinators have it,
+    /// and the job has no workers that would fetch it.
     fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<RepairSubject> {
         let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
         if !is_unpinned || !job.busy_nodes().is_empty() {
@@ -138,6 +141,7 @@ impl Inputs {
         self.unreported.is_awaited = since.any(|since| now.ms_since(*since) < REPORT_TIMEOUT_MS);
     }
 
+    /// Tracks the leaving nodes, and whether the other holders of their inputs are confirmed alive.
     pub(super) fn update_departures(
         &mut self,
         cluster: &Cluster,
@@ -152,7 +156,8 @@ impl Inputs {
                 let silent_ms = sessions.silent_ms(holder, now);
                 silent_ms.is_some_and(|silent_ms| silent_ms < now.ms_since(since))
             };
-            // An input without a staying holder is left to the repairs.
+            // An input that no staying node holds needs no confirmation, because a repair handles
+            // it.
             let is_confirmed = store.report.held.iter().all(|id| {
                 let mut staying = self.holders_of(id).filter(is_staying).peekable();
                 staying.peek().is_none() || staying.any(has_reported)
@@ -212,7 +217,8 @@ impl Inputs {
         for subject in under_replicated {
             let obstacle = self.assign(&mut repairs, &subject, round);
             let holders = || self.holders_of_subject(&subject);
-            // If only leaving nodes have it, they must stay, unless no copy can be made anyway.
+            // If only leaving nodes have the input, they must stay until it is copied, unless no
+            // copy can be made anyway.
             if obstacle.is_none() && !holders().any(&is_staying) {
                 repairs.needed_nodes.extend(holders().cloned());
             }
@@ -240,7 +246,8 @@ impl Inputs {
             && (copies == 0 || !job.busy_nodes().iter().any(is_fetching))
     }
 
-    /// Whether only ephemeral nodes have an input, although a stable one could.
+    /// Whether only ephemeral nodes have an input, although a stable (non-ephemeral) node could
+    /// take a copy.
     fn lacks_stable_copy(&self, id: &Digest, round: Round<'_>) -> bool {
         let is_stable = |node: &NodeId| {
             !round.cluster.is_ephemeral_node(node)
@@ -251,8 +258,9 @@ impl Inputs {
             && self.stores.keys().any(is_stable)
     }
 
-    /// An agent keeps a failed repair until it is withdrawn. If it got the same order again before
-    /// that, it would neither retry nor report another failure.
+    /// Whether the node can be given a repair, which it can't while it still reports a failed one.
+    /// An agent keeps a failed repair until the order is withdrawn. If it got the same order again
+    /// before that, it would neither retry nor report another failure.
     pub(super) fn accepts_repair(&self, node: &NodeId) -> bool {
         let store = self.stores.get(node);
         store.is_some_and(|store| store.report.failed.is_none())
@@ -274,7 +282,7 @@ impl Inputs {
     }
 
     /// Starts a repair of `subject` on an idle node, preferring a stable one, and then the one that
-    /// holds the fewest inputs. Returns why no copy can be made, if so.
+    /// holds the fewest inputs. If no copy can be made, returns the reason.
     pub(super) fn assign(
         &self,
         repairs: &mut Repairs,

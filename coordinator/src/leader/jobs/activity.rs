@@ -1,5 +1,5 @@
-//! Tracks the position and speed of a job's workers, to detect stalls and to rebalance data shards.
-//! Pure.
+//! Tracks the position and speed of a job's workers, to detect stalls and to rebalance data shards
+//! (the parts of each batch that workers share among them). This module does no I/O.
 //!
 //! A worker can send heartbeats and yet be stuck on a disk or device, while all others wait for it
 //! in the next reduction. Times come from the [`crate::leader::clock::LeaderClock`].
@@ -48,7 +48,7 @@ pub(super) struct ActivityTracker {
     latest: BTreeMap<WorkerId, Observation>,
     /// Since when a different assignment of data shards has been better than the current one.
     better_since: Option<MonotonicTime>,
-    /// The longest time without progress after which a worker went on by itself.
+    /// The longest time without progress from which a worker recovered by itself.
     longest_pause_ms: u64,
 }
 
@@ -70,7 +70,7 @@ pub(super) enum Stall {
     Deadlock { reason: String },
 }
 
-/// The time since any of a job's training members made progress.
+/// Describes a period in which none of a job's training workers has made progress.
 #[derive(Debug)]
 pub(super) struct Standstill {
     pub(super) ms: u64,
@@ -116,7 +116,7 @@ impl ActivityTracker {
         self.latest.insert(worker.worker, observed);
     }
 
-    /// The latest activity of exactly this incarnation.
+    /// The worker's latest activity, if it was reported by this same incarnation (process).
     pub(super) fn latest(&self, worker: &WorkerRef) -> Option<&Activity> {
         let observed = self.latest.get(&worker.worker)?;
         (observed.worker == *worker).then_some(&observed.activity)
@@ -145,8 +145,9 @@ impl ActivityTracker {
         self.longest_pause_ms
     }
 
-    /// Considers those of `members` that have reported within `max_silence_ms`, since the others
-    /// have stopped training or are about to be evicted. `None` if there are none.
+    /// Measures how long none of `members` has made progress. Only those that have reported within
+    /// `max_silence_ms` count, since the others have stopped training or are about to be evicted.
+    /// Returns `None` if no member counts.
     pub(super) fn standstill<'a>(
         &self,
         members: impl Iterator<Item = &'a WorkerRef>,
@@ -185,8 +186,8 @@ impl ActivityTracker {
         });
         // Nothing can be concluded until every member has reported.
         let observed: Vec<&Observation> = observed.collect::<Option<_>>()?;
-        // A reduction completes only after all have contributed, so a worker still inside one that
-        // another has completed isn't waiting for anyone.
+        // A reduction completes only after all workers have contributed. So a worker that is still
+        // inside a reduction that another worker has completed isn't waiting for anyone.
         let mut completed: BTreeMap<Generation, u64> = BTreeMap::new();
         for Observation { activity, .. } in &observed {
             let most = completed.entry(activity.position.generation).or_default();

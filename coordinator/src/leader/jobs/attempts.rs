@@ -65,12 +65,13 @@ impl Attempts {
         self.placed_at = Some(now);
     }
 
-    /// When the wait for the placed workers started. `None` once they have all been attached.
+    /// When the leader began to wait for the newly placed workers to connect. `None` once they have
+    /// all been connected at the same time.
     pub(super) fn awaits_workers_since(&self) -> Option<MonotonicTime> {
         self.placed_at.filter(|_| !self.all_attached_once)
     }
 
-    /// Starts that wait now, if this leader didn't see the placement.
+    /// Starts the wait for the workers now, unless this leader already saw their placement.
     pub(super) fn await_workers(&mut self, now: MonotonicTime) {
         self.placed_at.get_or_insert(now);
     }
@@ -83,7 +84,8 @@ impl Attempts {
 }
 
 impl LiveJob {
-    /// Why the current attempt is overdue, once it is and the stacks are known.
+    /// Explains why the current attempt is overdue. Returns `None` until it is overdue and the
+    /// stack traces of the unresponsive workers have been collected.
     pub(super) fn overdue_attempt(&mut self, cx: &mut JobContext<'_>) -> Option<String> {
         let current = self.attempts.current()?;
         let overdue = current.overdue(ms(cx.timings.forming_timeout), cx.now)?;
@@ -114,7 +116,8 @@ impl LiveJob {
         // A flapping worker causes one attempt after another, so they all share one deadline.
         let since = *attempts.since.get_or_insert(cx.now);
         attempts.current = Some(FormationAttempt::new(attempt, input, since));
-        // Whatever the outcome, the previous generation can't continue.
+        // Whatever the attempt's outcome, the previous generation can't continue, because its
+        // workers are stopped.
         self.recovery.mark_broken(format!(
             "the workers were stopped to regroup (attempt {attempt})"
         ));
@@ -243,9 +246,9 @@ fn is_rollback_outdated(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
     in_flight.chain(recorded).max() > rollback.checkpoint || cx.job.has_lost_state()
 }
 
-/// Proposes the new generation. If it includes a member of the parent generation, first records
-/// that the parent started. That can't be recorded later, and without it the parent's steps
-/// wouldn't count.
+/// Proposes the new generation. If it includes a member of the parent (the generation that it
+/// continues from), first records that the parent started. That can't be recorded later, and
+/// without it the parent's steps wouldn't count.
 fn commit(cx: &mut JobContext<'_>, formation: Formation) {
     let mut members = formation.members.iter();
     let start_command =
@@ -276,7 +279,10 @@ pub(super) fn explain(job: &Job, error: &FormationError) -> String {
         return error.to_string();
     }
     format!(
-        "{error}. A job that resumes from a bucket scans its dataset again. If files were added, move them elsewhere and repeat the command. Uploading a streamed object again also counts as a change, even with the same bytes. `convoy fork {}` continues with the current data",
+        "{error}. A job that resumes from a bucket scans its dataset again. If files were added, \
+         move them elsewhere and repeat the command. Uploading a streamed object again also \
+         counts as a change, even with the same bytes. To continue with the current data \
+         instead, run `convoy fork {}`",
         job.id
     )
 }

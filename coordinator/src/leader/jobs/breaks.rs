@@ -11,10 +11,10 @@ use super::losses::MIN_STALL_MS;
 use super::recovery::backoff_ms;
 use crate::leader::sessions::Sessions;
 
-/// A lost worker may break the running group and the next attempt before its loss is known, and
-/// recovery from that must not wait.
+/// The first breaks are retried at once. A single lost worker may break both the running group and
+/// the next attempt to form one before its loss is known, and that recovery must not be delayed.
 const BREAKS_WITHOUT_BACKOFF: u32 = 2;
-/// Doubles with each further break.
+/// The first delay before the group is re-formed. It doubles with each further break.
 const INITIAL_BACKOFF_MS: u64 = 100;
 /// Bounds how long a job idles after the network recovers.
 const MAX_BACKOFF_MS: u64 = 5_000;
@@ -30,6 +30,7 @@ pub(super) struct BreakTracker {
     streak: Option<Streak>,
 }
 
+/// Consecutive breaks of the same workers at the same step.
 #[derive(Debug)]
 struct Streak {
     group_state: GroupState,
@@ -75,7 +76,8 @@ impl BreakTracker {
         reason: &str,
         now: MonotonicTime,
     ) -> Option<String> {
-        // Listing the workers is slow, so only the first report of a break does it.
+        // `group_state` lists all workers, which is slow, so it is called only for the first report
+        // of each break.
         self.streak
             .take_if(|streak| attempt != streak.attempt && streak.group_state != group_state());
         let streak = self.streak.get_or_insert_with(|| Streak {

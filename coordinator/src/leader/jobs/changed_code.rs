@@ -1,5 +1,8 @@
-//! Handles workers of a script whose code has changed, but gives the job's results so far. An edit
-//! may act only in a later epoch, so all workers must still have the same code.
+//! Handles a Python script whose files were edited while its job was running, when the edited code
+//! still passes the job's numerics check. The edit could take effect only in a later epoch, so all
+//! workers must still run the same code.
+//!
+//! Each worker reports a `NumericsClass`, which for a script includes the hashes of its files.
 
 use convoy_common::ids::WorkerRef;
 use convoy_common::script::{CHANGED_CODE, CHANGED_CODE_ANNOTATION};
@@ -11,8 +14,8 @@ use convoy_state_machine::numerics::NumericsClass;
 
 use super::JobContext;
 
-/// Rejects a worker whose code differs from that of the others. If they agree, records how their
-/// code differs from that with which the job began.
+/// Returns a command that rejects a worker whose code differs from that of the others. If all
+/// agree, the command instead annotates the job with how their code differs from its original code.
 pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     let own = job.numerics.as_ref().filter(|own| own.is_script())?;
@@ -24,6 +27,8 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
         class.filter(|class| job.is_live(worker) && class.matches(own) && class.script.is_some())
     };
     let loaded = || job.live_workers().filter_map(|worker| class_of(&worker));
+    // The code that all workers must have: that of a current member of the group, or else the job's
+    // original code if a loaded worker has it, or else that of any loaded worker.
     let reference = (job.members().find_map(|member| class_of(&member.worker)))
         .or_else(|| loaded().find(|class| edited_files(own, class).is_none()))
         .or_else(|| loaded().next())?;
@@ -43,7 +48,8 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     rejection.or_else(|| annotate(job, own, reference))
 }
 
-/// Nodes were excluded so that all workers have the same code. Without workers, any code will do.
+/// Readmits the nodes that were excluded for having different code. The job has no workers left, so
+/// there is no running code that new workers must match.
 fn lift_exclusions(job: &Job, own: &NumericsClass) -> Option<Command> {
     let mut classes = job
         .excluded_nodes
@@ -57,6 +63,8 @@ fn lift_exclusions(job: &Job, own: &NumericsClass) -> Option<Command> {
     })
 }
 
+/// Updates the annotation that lists the files in which the `running` code differs from the job's
+/// original code (`own`). Returns `None` if no update is needed or possible.
 fn annotate(job: &Job, own: &NumericsClass, running: &NumericsClass) -> Option<Command> {
     let newest = job.restorable_checkpoint(None);
     let step = newest.map_or(0, |newest| newest.key.step.0);

@@ -1,5 +1,6 @@
 //! Handles workers' reports of a broken collective (the connections over which they reduce
-//! gradients) and of their own failure, and proposes rollbacks.
+//! gradients) and of their own failure, and proposes rollbacks. A *generation* is a fixed set of
+//! workers (its *members*) that train together, and an *attempt* is one try to form a generation.
 
 use convoy_common::ids::{Attempt, Generation, Rank, WorkerRef};
 use convoy_state_machine::Command;
@@ -30,7 +31,7 @@ impl LiveJob {
             if forming.attempt() != attempt {
                 return tracing::info!(%worker, given = %attempt, reason, "a collective of another attempt broke");
             }
-            tracing::warn!(%worker, %attempt, reason, "an attempt failed");
+            tracing::warn!(%worker, %attempt, reason, "the workers could not connect to each other while forming a group");
             self.count_break(cx, attempt, &reason);
             return self.on_attempt_failed(cx, attempt, unreachable);
         }
@@ -43,7 +44,7 @@ impl LiveJob {
         // it forever.
         let is_saving = job.saving_attempt() == Some(attempt);
         if job.current_attempt() == attempt || is_planned || is_saving {
-            tracing::warn!(%worker, %attempt, reason, "the collective broke");
+            tracing::warn!(%worker, %attempt, reason, "communication between the workers failed; regrouping");
             self.count_break(cx, attempt, &reason);
             self.on_generation_broken(cx, reason);
         } else if generation != Generation::default()
@@ -55,7 +56,8 @@ impl LiveJob {
         }
     }
 
-    /// Every member reports this, but only the first report changes anything.
+    /// Marks the running generation as broken. Every member reports the break, but only the first
+    /// report changes anything.
     fn on_generation_broken(&mut self, cx: &mut JobContext<'_>, reason: String) {
         if self.recovery.broken().is_none() {
             self.recovery.mark_broken(reason);
@@ -63,7 +65,7 @@ impl LiveJob {
         }
     }
 
-    /// Fails the job if its group keeps breaking.
+    /// Counts a break, and fails the job if its group keeps breaking.
     pub(super) fn count_break(&mut self, cx: &mut JobContext<'_>, attempt: Attempt, reason: &str) {
         let group_state = || GroupState::new(cx.job, cx.sessions, self.progress.newest());
         if let Some(failure) = self.breaks.record(group_state, attempt, reason, cx.now) {
@@ -145,7 +147,7 @@ impl LiveJob {
     ) {
         let Rollback { checkpoint, reason } = rollback;
         let job = cx.job;
-        tracing::warn!(job = %job.id, reason, "goes back");
+        tracing::warn!(job = %job.id, reason, "rolling the job back to an earlier step");
         let newest = job.newest_generation();
         let is_already_restored = newest.is_some_and(|newest| {
             newest.restored.is_some() && newest.start == checkpoint.unwrap_or_default()
@@ -165,8 +167,10 @@ impl LiveJob {
         });
     }
 
-    /// Fails the job at once, since a replacement would run the same code. But if the script works
-    /// on the members, a joiner lacks something on its node, such as the data.
+    /// Handles an error in the job's own script by failing the job at once, since a replacement
+    /// worker would run the same code. The exception is a worker that is joining a running group:
+    /// the script works on the members, so the joiner's node must lack something, such as the data.
+    /// That is treated as the failure of one worker.
     pub(super) fn on_script_failed(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -191,7 +195,8 @@ impl LiveJob {
         reason: String,
     ) {
         tracing::warn!(%worker, reason, "a worker failed");
-        // Errors are expected from a stopping worker: the signal also ends its subprocesses.
+        // Ignore errors from an evicted worker. They are expected, because the signal that stops it
+        // also ends its subprocesses.
         if cx.is_evicted(worker) {
             return;
         }

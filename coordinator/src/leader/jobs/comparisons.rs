@@ -7,12 +7,14 @@
 //!   in checkpoints.
 //! - Every `checks.recompute_every_steps`, a second worker recomputes one data shard.
 //!
-//! A worker that contradicts itself, or else the minority, is evicted and its node excluded from
-//! the job. Its results may be in all weights by then, so the job rolls back to the newest verified
-//! checkpoint. Without a majority the job rolls back once, and fails if the workers differ again.
+//! On a mismatch, the leader blames a worker that contradicts its own earlier result, or else the
+//! workers in the minority. They are evicted, and their nodes are excluded from the job. Their
+//! results may have reached all workers' weights by then, so the job rolls back to the newest
+//! checkpoint that passed the checks. Without a majority the job rolls back once, and fails if the
+//! workers differ again.
 //!
-//! **Limit:** recomputation catches a faulty node only on that node's turn. What it contributed
-//! before the last verified checkpoint stays in the weights.
+//! **Limit:** recomputation catches a faulty node only when it is that node's turn to be checked.
+//! Errors that it contributed before the last verified checkpoint stay in the weights.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +110,8 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
     let Some(pinned) = job.numerics.as_ref().or(members_numerics) else {
         return Vec::new();
     };
-    // A member has the whole description, of which the state may hold only the start.
+    // The replicated state may hold only the beginning of the numerics description, so prefer a
+    // member's complete one.
     let pinned = members_numerics
         .filter(|class| class.matches(pinned))
         .unwrap_or(pinned);
@@ -130,7 +133,8 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
             numerics: can_record_numerics.then(|| reported.clone().for_version(version)),
         })
     });
-    // Stop when the list fills up: the job may then move, before it forgets the kinds of nodes.
+    // Stop when the list of excluded nodes is full. That gives the job a chance to move to other
+    // hardware before older entries, which record the nodes' numerics, are dropped.
     match MAX_EXCLUDED_NODES.saturating_sub(job.excluded_nodes.len()) {
         0 => exclusions.collect(),
         capacity => exclusions.take(capacity).collect(),
@@ -210,7 +214,7 @@ impl LiveJob {
                 self.record_fault(cx, Cause::CoordinatorDecision(text));
             }
             (true, None) => {
-                tracing::warn!(job = %cx.job.id, %step, %shard, "a data shard came to different results, and not when it was computed again");
+                tracing::warn!(job = %cx.job.id, %step, %shard, "two workers got different results for a data shard, but the mismatch did not recur when it was recomputed");
             }
         }
     }
@@ -230,8 +234,9 @@ impl LiveJob {
             return false;
         };
         if key.generation < cx.job.current_generation() {
-            // The remaining workers agree, or forming the next generation would have revealed it.
-            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "abandoned a checkpoint of an earlier generation");
+            // No action is needed: the remaining workers must agree, or forming the next generation
+            // would have revealed the mismatch.
+            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "abandoned a checkpoint of an earlier generation because its workers' weights differ");
         } else {
             self.resolve_mismatch(cx, &mismatch);
         }
@@ -265,13 +270,13 @@ impl LiveJob {
         faulty: &[(WorkerId, String)],
         verified: Option<StepIndex>,
     ) {
-        // Roll back first: a new leader would detect the faulty workers again, but not the
-        // corruption.
+        // Roll back first. If the leader changes between the two commands, the new one can detect
+        // the faulty workers again, but could not tell that the weights are corrupt.
         let cause = faulty.first().map_or("", |(_, reason)| reason.as_str());
         self.roll_back_to(cx, verified, cause);
         for (worker, reason) in faulty {
             if let Some(worker) = cx.job.worker_ref(*worker) {
-                tracing::warn!(%worker, reason, "evicts a worker and avoids its node");
+                tracing::warn!(%worker, reason, "evicting a worker that computed wrong results, and excluding its node from the job");
                 let reason = reason.clone();
                 cx.propose(Command::ExcludeNode {
                     worker,

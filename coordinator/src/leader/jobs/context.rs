@@ -1,4 +1,8 @@
 //! [`JobContext`]: what the code that decides about one job can read, and how it proposes commands.
+//!
+//! A *generation* is a fixed set of workers (its *members*) that train together. A *fence* names
+//! the worker and generation that a report came from, so that the state machine can reject the
+//! report if it has become stale.
 
 use convoy_common::ids::{Generation, JobId, NodeId, Rank, WorkerRef};
 use convoy_common::topology::MIN_WORLD_FOR_SHORTCUTS;
@@ -82,7 +86,8 @@ impl<'a> JobContext<'a> {
         *self.needs_round = true;
     }
 
-    /// Whether a group of `world_size` gets shortcuts, which all `participants` must support.
+    /// Whether a group of `world_size` workers gets shortcuts: connections in addition to the ring
+    /// that speed up all-reduces. All `participants` must support them.
     pub(super) fn allows_shortcuts<'w>(
         &self,
         world_size: usize,
@@ -93,14 +98,16 @@ impl<'a> JobContext<'a> {
             && sessions.all(|session| session.is_some_and(|session| session.supports_shortcuts))
     }
 
-    /// Whether the worker can be in a generation with spares, and all coordinators can lead that.
+    /// Whether the worker can be in a generation with spares (standby members). Both its build and
+    /// the cluster version must support them.
     pub(super) fn supports_spares(&self, worker: &WorkerRef) -> bool {
         let session = self.sessions.worker(worker);
         self.cluster.version() >= ClusterVersion::SPARES
             && session.is_some_and(|session| session.supports_spares)
     }
 
-    /// Whether the worker is connected, and of a build that reports its stacks and all its waits.
+    /// Whether the worker is connected and runs a build that reports its stack traces and
+    /// everything that it waits for.
     pub(super) fn reports_stacks(&self, worker: &WorkerRef) -> bool {
         let session = self.sessions.worker(worker);
         session.is_some_and(|session| session.reports_stacks)
@@ -111,7 +118,7 @@ impl<'a> JobContext<'a> {
         self.cluster.leave_reason(worker).is_some()
     }
 
-    /// No other decision about the job is made until this one completes.
+    /// Proposes a decision. No other decision about the job is made until this one completes.
     pub(super) fn propose_decision(&mut self, command: Command) {
         let job = self.job.id.clone();
         self.proposals.propose(command, Waiter::Decision(job));
@@ -141,12 +148,12 @@ impl<'a> JobContext<'a> {
     }
 
     pub(super) fn evict(&mut self, worker: &WorkerRef, reason: String) {
-        tracing::warn!(%worker, reason, "evicts a worker");
+        tracing::warn!(%worker, reason, "evicting a worker");
         let worker = worker.clone();
         self.propose(Command::EvictWorker { worker, reason });
     }
 
-    /// A worker has made progress in loading the job.
+    /// Records that a worker has made progress in loading the job.
     pub(super) fn record_loading(&mut self, worker: &WorkerRef) {
         if let Some(WorkerLocation { node, .. }) = self.locate(worker) {
             self.inputs
@@ -212,8 +219,9 @@ impl<'a> JobContext<'a> {
         Some(members.find(worker)?.rank)
     }
 
-    /// Whether a proposal in flight is sure to record the generation's start, which all members
-    /// report. In doubt each report is proposed, since that of an evicted worker is rejected.
+    /// Whether a proposal in flight is certain to record the generation's start, so that the other
+    /// members' reports of that start need not be proposed. When in doubt this returns false,
+    /// because the proposal would be rejected if its worker has been evicted.
     pub(super) fn is_starting(&self, generation: Generation) -> bool {
         let Some(Command::GenerationStarted { by, .. }) = self.proposals.next_to_apply() else {
             return false;
@@ -238,8 +246,8 @@ impl<'a> JobContext<'a> {
         Some(Command::GenerationStarted { by, start: None })
     }
 
-    /// Marks a generation as started on the first report of work in it. A planned generation's
-    /// start step comes from `Entered` instead.
+    /// Marks a generation as started on the first report of work in it. For a generation that was
+    /// planned while its predecessor ran, the start step comes from the `Entered` report instead.
     pub(super) fn ensure_started(&mut self, worker: &WorkerRef, generation: Generation) {
         if let Some(start_command) = self.start_command(worker, generation)
             && !self.is_starting(generation)

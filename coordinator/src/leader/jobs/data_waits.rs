@@ -1,4 +1,5 @@
-//! Tracks how much and why a job's workers wait for data, and says what would help.
+//! Tracks how long and why a job's workers wait for training data, and suggests changes to the job
+//! spec that would help.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -20,15 +21,15 @@ const MIN_SHARE_FOR_ADVICE: f64 = 0.1;
 
 #[derive(Debug, Default)]
 pub(super) struct DataWaits {
-    /// One entry per worker that is waiting for a data store.
+    /// The reason for each worker that is currently waiting for a remote data store.
     reasons: BTreeMap<WorkerRef, String>,
     last_reported_at: Option<MonotonicTime>,
-    /// Cached, because computing it requires parsing the spec.
+    /// The suggested change to the spec. Cached, because computing it requires parsing the spec.
     advice: OnceLock<&'static str>,
 }
 
 impl DataWaits {
-    /// An empty `reason` ends the worker's wait.
+    /// Records why the worker is waiting for data. An empty `reason` ends its wait.
     pub(super) fn record(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -45,7 +46,8 @@ impl DataWaits {
         }
     }
 
-    /// Consistency checks read data while a group forms, so a wait restarts the timeout for that.
+    /// Whether a recent wait for data should postpone the timeout for forming a group of workers.
+    /// Workers read data for consistency checks while a group forms, so a slow store can delay it.
     pub(super) fn delays_forming(&self, cx: &JobContext<'_>) -> bool {
         self.last_reported_at
             .is_some_and(|at| cx.now.ms_since(at) < ms(cx.timings.forming_timeout))
@@ -76,6 +78,7 @@ impl DataWaits {
     }
 }
 
+/// The fraction of a step's time that was spent waiting for data.
 fn data_share(step: StepTimes) -> f64 {
     let others = [
         step.forward_us,

@@ -1,7 +1,9 @@
-//! Decides how the members of a group protect their ring, and explains that in the job's view.
+//! Decides how a job's workers authenticate and encrypt their ring (the connections over which they
+//! add up gradients), and explains the result in the job's status.
 //!
-//! **Invariant:** the decision rests on what workers said in sessions with a token, and on the
-//! nodes that the state assigns to them. Workers negotiate nothing with each other.
+//! **Invariant:** the decision is based only on what workers reported in token-authenticated
+//! sessions, and on the nodes that the state assigns to them. Workers negotiate nothing with each
+//! other.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +19,9 @@ use crate::leader::sessions::{Sessions, WorkerSession};
 /// How one member protects its links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RingSecurity {
-    /// Some member has no token, so peers prove the cluster key, if there is one.
+    /// Some member has no token, so workers authenticate each other with the cluster key, if any.
     ClusterKey,
-    /// Peers prove the job's key.
+    /// Workers authenticate each other with a key that is specific to the job.
     JobKey,
     /// Like `JobKey`, and links use TLS, except to the members on the same node.
     Encrypted { local_workers: Arc<[WorkerId]> },
@@ -35,12 +37,13 @@ enum Obstacle {
 
 #[derive(Debug, Default)]
 pub(super) struct RingPolicy {
-    /// `ring.encrypt`. Cached, because it takes parsing the spec.
+    /// The spec's `ring.encrypt` setting. Cached, because reading it requires parsing the spec.
     is_wanted: OnceLock<bool>,
 }
 
 impl RingPolicy {
-    /// Decides for a group of `members`. Returns the function that looks up each worker's part.
+    /// Decides how a group of `members` protects its ring. Returns a function that gives the
+    /// setting for each worker.
     pub(super) fn decide<'w, 'j, M: Iterator<Item = &'w WorkerRef> + Clone>(
         &self,
         job: &'j Job,
@@ -70,7 +73,8 @@ impl RingPolicy {
         }
     }
 
-    /// A worker without a session is no obstacle, so that cutting one turns nothing off.
+    /// Why the ring can't be encrypted, if it can't. Workers without a session are ignored, so that
+    /// cutting a worker's connection to the leader can't turn encryption off.
     fn obstacle<'w>(
         &self,
         job: &Job,
@@ -91,7 +95,8 @@ impl RingPolicy {
         }
     }
 
-    /// Goes by what a member reports, because an earlier leader may have formed the group.
+    /// Describes the ring's encryption for users. This uses what a member reports instead of this
+    /// leader's own decision, because an earlier leader may have formed the group.
     pub(super) fn view(
         &self,
         job: &Job,

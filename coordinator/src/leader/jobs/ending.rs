@@ -1,5 +1,6 @@
-//! Decides when a job is finished: all members are done and its final results are committed. Also
-//! handles workers and checkpoints that are late at the end.
+//! Decides when a job is finished: all members (the workers of its current generation) are done,
+//! and its final results are committed. Also handles workers and checkpoints that are late at the
+//! end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +55,7 @@ impl Ending {
         }
     }
 
-    /// Call when a worker attaches; it then resends its errors.
+    /// Call when a worker opens a session. The worker then sends its current errors again.
     pub(super) fn clear_write_errors(&mut self, worker: &WorkerRef) {
         self.write_errors.remove(worker);
     }
@@ -156,8 +157,8 @@ impl LiveJob {
     pub(super) fn finish(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let generation = job.newest_generation()?;
-        // A resize or a replacement plans the next generation while this one trains. Once workers
-        // have entered that one, the job must finish there.
+        // A resize or a replacement plans the next generation while this one trains. Once any
+        // worker has switched to the next generation, the job must finish in that one.
         let successor = job.planned.as_ref();
         if successor.is_some_and(|successor| self.switch.has_started(successor.number)) {
             return None;
@@ -170,7 +171,7 @@ impl LiveJob {
         if !self.ending.are_all_trained(job) {
             return None;
         }
-        // Checked late, because it scans all proposals in flight.
+        // This check comes after the cheap ones, because it scans all proposals in flight.
         if self.results.unrecorded_evaluations(cx).next().is_some() {
             return None;
         }
@@ -212,8 +213,8 @@ impl LiveJob {
         }
     }
 
-    /// For a job that ended under an earlier leader: restarts the time that its workers have to
-    /// exit.
+    /// Sets the end time of a job that ended under an earlier leader. This restarts the time that
+    /// its workers have to exit.
     pub(in crate::leader) fn set_ended_at(&mut self, now: MonotonicTime) {
         self.ending.ended_at = Some(now);
     }

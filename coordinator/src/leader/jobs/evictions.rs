@@ -1,4 +1,6 @@
-//! Evicts responsive workers that keep the next generation from forming.
+//! Evicts workers that still respond to the leader, but keep the job from forming its next
+//! generation (the set of workers that will train together). An evicted worker is stopped and
+//! replaced.
 
 use convoy_state_machine::Command;
 use convoy_state_machine::job::Job;
@@ -10,8 +12,8 @@ use super::JobContext;
 /// evicted.
 const MAX_FAILED_ATTEMPTS: u32 = 3;
 
-/// If the checkpoint is on no worker's node and can't be copied there, evicts one worker so that it
-/// restarts on the checkpoint's node and tries to read it.
+/// If no worker's node has the job's newest checkpoint and copying it there has failed, evicts one
+/// worker so that it restarts on a node that has the checkpoint and tries to read it there.
 pub(super) fn relocate_to_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     if !cx.copies.has_failed(cx.job, cx.now) {
         return None;

@@ -8,15 +8,16 @@ use convoy_state_machine::job::{ExitReport, Job};
 use convoy_state_machine::text::{first_line, truncate_reason};
 use convoy_state_machine::worker_set::format_workers;
 
-/// A single failed start may be bad luck, and the next one is tried on another slot.
+/// A single failed start causes no warning: it may be bad luck, and the next start is tried on
+/// another slot.
 const MIN_FAILED_STARTS_FOR_WARNING: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct ExitErrors {
     /// The first line of each worker's fatal error, until its exit is reported.
     reported: BTreeMap<WorkerId, (Incarnation, String)>,
-    /// The last failure of each worker that keeps failing to start. The replicated state drops it
-    /// when the worker is started again.
+    /// The last failure of each worker that keeps failing to start. It is kept here because the
+    /// replicated state drops it when the worker is started again.
     failed_starts: BTreeMap<WorkerId, FailedStart>,
 }
 
@@ -45,7 +46,8 @@ impl ExitErrors {
         }
     }
 
-    /// Call before lost workers are replaced.
+    /// Remembers the causes of repeated failed starts. Call before lost workers are replaced,
+    /// because replacing them erases the cause from the state.
     pub(super) fn update_failed_starts(&mut self, job: &Job) {
         self.failed_starts
             .retain(|id, _| is_failing_to_start(job, *id));
@@ -66,7 +68,8 @@ impl ExitErrors {
     }
 
     /// One warning about all workers that keep failing to start, with the cause of the first. It
-    /// has no count, because commands print a warning again whenever its text changes.
+    /// doesn't include the number of failures, because the CLI prints a warning again whenever its
+    /// text changes.
     pub(super) fn warning(&self, job: &Job) -> Option<String> {
         if job.phase.is_over() || job.paused.is_some() {
             return None;
@@ -75,7 +78,8 @@ impl ExitErrors {
         workers.retain(|id| is_failing_to_start(job, *id));
         let FailedStart { node, cause } = self.failed_starts.get(workers.first()?)?;
         Some(format!(
-            "{} failed to start repeatedly, last on node {node}: {cause}; fix that node or add another, and Convoy will retry automatically",
+            "{} failed to start repeatedly, last on node {node}: {cause}; fix that node or add \
+             another, and Convoy will retry automatically",
             format_workers(&workers)
         ))
     }

@@ -1,4 +1,4 @@
-//! Sums up what agents report about the GPUs of a job's workers.
+//! Aggregates the agents' reports about the GPUs of a job's workers, for the job's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,8 @@ impl GpuUsage {
                 continue;
             };
             utilizations.push(gpus.utilization);
-            // A node's only worker has no use for NVLink.
+            // Warn only from a node's second isolated worker on: a single one has no use for
+            // NVLink.
             if gpus.lacks_peer_access && !isolated_nodes.insert(&assigned.node) {
                 nodes_without_nvlink.insert(assigned.node.to_string());
             }

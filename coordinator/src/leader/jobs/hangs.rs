@@ -87,7 +87,7 @@ impl LiveJob {
             } else {
                 format!("{}{advice}", hang.reason)
             };
-            tracing::warn!(%worker, reason, "evicts a worker that hangs");
+            tracing::warn!(%worker, reason, "evicting a hung worker");
             Command::EvictWorker { worker, reason }
         };
         hang.workers.into_iter().enumerate().map(evict).collect()
@@ -112,7 +112,7 @@ impl LiveJob {
             }),
             Stall::Stuck { .. } => None,
             Stall::Deadlock { reason } => {
-                tracing::warn!(job = %job.id, reason, "a new group is formed");
+                tracing::warn!(job = %job.id, reason, "the workers are deadlocked; regrouping them");
                 self.count_break(cx, newest.attempt, &reason);
                 self.recovery.mark_broken(reason);
                 cx.invalidate_view();
@@ -144,6 +144,7 @@ impl LiveJob {
     }
 }
 
+/// The reason shown for a job that failed by hanging too often, with advice and stack traces.
 fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
     let reason = format!(
         "{HANG_MARKER}{MAX_HANGS} times, last after step {}{}",

@@ -20,8 +20,9 @@ pub(super) struct HardwareWait {
 }
 
 impl HardwareWait {
-    /// The move to other hardware, if that is due. The job fails instead if its results differ for
-    /// another reason.
+    /// Returns the command that moves the job to other hardware, once that is due. If the results
+    /// differ for a reason other than hardware, the command accepts the changed code or fails the
+    /// job instead.
     pub(super) fn due_move(&mut self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let reported = job.live_workers().filter_map(|worker| {
@@ -46,7 +47,7 @@ impl HardwareWait {
             let job = job.id.clone();
             return Some(Command::FailJob { job, reason });
         }
-        tracing::warn!(job = %job.id, to = %numerics, waited_ms, "moves to other hardware");
+        tracing::warn!(job = %job.id, to = %numerics, waited_ms, "moving the job to different hardware; its results will no longer be bitwise reproducible");
         Some(Command::MoveJob {
             job: job.id.clone(),
             current: job.current_generation(),
@@ -55,8 +56,9 @@ impl HardwareWait {
     }
 }
 
-/// Whether resuming the job may move it, which requires that it isn't training. This needs the
-/// sessions, because after a cluster restart the state still lists the old workers.
+/// Whether resuming the job may move it to other hardware, which requires that it isn't training.
+/// The sessions are needed to tell, because after a cluster restart the state still lists the old
+/// workers.
 pub(in crate::leader) fn may_move(cluster: &Cluster, job: &Job, sessions: &Sessions) -> bool {
     let members = job.members().map(|member| &member.worker);
     let active = members.filter(|worker| job.is_live(worker) && sessions.is_present(worker));

@@ -1,4 +1,4 @@
-//! Decides when a job fails because it keeps losing members without making progress. See
+//! Decides when a job fails because it keeps losing workers without making progress. See
 //! [`convoy_state_machine::member_losses`].
 
 use convoy_common::ids::StepIndex;
@@ -6,8 +6,9 @@ use convoy_state_machine::time::MonotonicTime;
 
 use super::JobContext;
 
-/// Losses other than out-of-memory must continue for this long without progress, so that a burst,
-/// such as a rack going down node by node, doesn't fail the job.
+/// Workers must keep being lost for this long without progress before the job fails, so that a
+/// burst, such as a rack going down node by node, doesn't fail it. This delay doesn't apply to
+/// workers that ran out of memory.
 pub(super) const MIN_STALL_MS: u64 = 60_000;
 
 /// The job's current period without progress, as this leader has observed it.
@@ -26,8 +27,9 @@ struct Stall {
 }
 
 impl LossTracker {
-    /// The reason to fail the job, if there is one. Losses other than out-of-memory fail it only at
-    /// the moment of a new loss, because between losses it may still be catching up.
+    /// The reason to fail the job, if there is one. Unless workers ran out of memory, the job fails
+    /// only at the moment that another worker is lost, because between losses it may still be
+    /// catching up.
     pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<String> {
         let Some(losses) = cx.job.losses_without_progress() else {
             self.stall = None;

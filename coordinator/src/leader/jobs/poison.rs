@@ -8,7 +8,8 @@ use convoy_state_machine::job::{Crashes, Job, WorkerProcess};
 use convoy_state_machine::limits::MAX_CRASHES;
 use convoy_state_machine::worker_set::format_workers;
 
-/// A data shard may have thousands of samples.
+/// The limit on samples named in a message. A data shard (a worker's part of a batch) may have
+/// thousands.
 const MAX_LISTED_SAMPLES: usize = 8;
 
 /// The reason to fail the job, if repeated crashes point to the data of one step.
@@ -46,7 +47,8 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         | None => String::new(),
     };
     Some(format!(
-        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: not retrying{last_exit}",
+        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: \
+         not retrying{last_exit}",
         crashes.start,
         format_workers(&workers),
         shards.join(", "),
@@ -75,7 +77,8 @@ pub(super) fn describe_samples(
 ) -> Option<String> {
     let is_balanced = spec.training.balance_classes == Balance::Sampling;
     if spec.streaming().is_some() || is_balanced || spec.has_sampler() {
-        // The order depends on the data's blocks or labels or on a script, which only workers know.
+        // The sample order then depends on the data's blocks, its labels or a script's sampler,
+        // which only the workers know.
         return None;
     }
     let samples = job.dataset.as_ref()?.train_samples;

@@ -101,8 +101,9 @@ impl LiveProgress {
         }
     }
 
-    /// Like [`Self::record`], without the rate limit. Call before evicting a member: if the others
-    /// are lost too, the steps since the last record would count as waiting time.
+    /// Like [`Self::record`], but without the rate limit. Call before evicting a worker: if the
+    /// others are lost too, the time spent on steps since the last record would be counted as
+    /// waiting time.
     pub(super) fn record_now(&mut self, cx: &mut JobContext<'_>) {
         self.recorded_at = None;
         self.record(cx);

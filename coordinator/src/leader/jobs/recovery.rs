@@ -1,13 +1,15 @@
 //! Keeps a job training when workers are lost: decides on evictions, replacements, and when to form
-//! the next generation.
+//! the next generation (a fixed set of workers, its *members*, that train together).
 //!
-//! - When the ring breaks, all responsive workers are stopped at once. A silent worker must first
-//!   reconnect or be evicted, since it may hold the training state.
+//! - When the ring (the connections between the members) breaks, all responsive workers are stopped
+//!   at once. A silent worker must first reconnect or be evicted, since it may hold the training
+//!   state.
 //! - If no worker holds the state, `RestoreFrom` rolls back to the newest readable checkpoint
 //!   ([`super::restores`]).
 //! - A responsive worker may be stuck, and is then evicted ([`super::hangs`]).
-//! - Attempts that fail although all workers respond are counted in the state, with the unreachable
-//!   workers. After three, the one named most often is evicted.
+//! - Attempts to form a generation that fail although all workers respond are counted in the state,
+//!   along with the workers that others couldn't reach. After three failures, the worker that was
+//!   unreachable most often is evicted.
 //! - Before the first generation, a lost worker usually indicates a bad spec, and other nodes are
 //!   tried ([`super::startup`]).
 //!
@@ -59,13 +61,14 @@ pub(super) struct Recovery {
     tried_nodes: BTreeSet<NodeId>,
 }
 
-/// A worker's incarnation, as this leader last observed it.
+/// A worker's incarnation (its current process), as this leader last observed it.
 #[derive(Clone, Copy, Debug)]
 struct IncarnationStatus {
     incarnation: Incarnation,
     /// False once the worker has exited or been evicted.
     is_live: bool,
-    /// When the fields above last changed, or when a live worker was last present.
+    /// When the fields above last changed, or when a live worker was last present, that is,
+    /// connected and done loading the job.
     since: MonotonicTime,
 }
 
@@ -97,7 +100,7 @@ impl Recovery {
         self.retry_at = cx.now.plus_ms(backoff_ms(RETRY_MS, failed, MAX_RETRY_MS));
     }
 
-    /// Returns whether all members have now reported a fatal error.
+    /// Records a worker's fatal error. Returns whether all members have now reported one.
     pub(super) fn record_worker_failure(&mut self, job: &Job, worker: &WorkerRef) -> bool {
         self.failed_workers.insert(worker.clone());
         let members = job
@@ -164,7 +167,8 @@ impl Recovery {
         }
     }
 
-    /// Evicts the workers that no heartbeat timeout covers: never attached, or on a lost node.
+    /// Evicts the workers that no heartbeat timeout covers: those that never connected, and those
+    /// on a lost node.
     fn evict_absent(&self, cx: &JobContext<'_>) -> Vec<Command> {
         let heartbeat_timeout_ms = ms(cx.timings.heartbeat_timeout);
         let attach_timeout_ms = ms(cx.timings.attach_timeout);
@@ -260,7 +264,7 @@ impl LiveJob {
         }
     }
 
-    /// An attempt can't succeed once one of its candidates is gone.
+    /// Drops the current attempt if one of its workers is gone, since it can no longer succeed.
     fn drop_infeasible_attempt(&mut self, cx: &mut JobContext<'_>) {
         let current = self.attempts.current().into_iter();
         let mut candidates = current.flat_map(FormationAttempt::candidates);
@@ -304,8 +308,9 @@ impl LiveJob {
         if is_state_unreachable(job) || awaits_verification {
             return false;
         }
-        // The job must restore a checkpoint. Wait for the workers that are still loading, beyond
-        // the timeout only if one of them is on a node with a copy.
+        // No worker holds the state, so the job must restore a checkpoint. Wait for the workers
+        // that are still loading. After the timeout, keep waiting only if one of them is on a node
+        // that has a copy of the checkpoint.
         let since = *recovery.gathering_since.get_or_insert(cx.now);
         let has_waited = cx.now.ms_since(since) >= ms(cx.timings.gather_timeout);
         worker_set.loading.is_empty() || (has_waited && !may_bring_checkpoint(job, worker_set))

@@ -1,4 +1,5 @@
-//! Dispatches a worker's reports to the components of its [`LiveJob`].
+//! Dispatches a worker's reports to the components of [`LiveJob`], the leader's in-memory state
+//! about the worker's job.
 
 use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_common::not_finite::NotFiniteStep;
@@ -115,8 +116,9 @@ impl LiveJob {
         }
     }
 
-    /// Handles the result of a proposed report. A rejection is a fault unless the report was stale,
-    /// because the job would otherwise wait for it forever.
+    /// Handles the result of proposing a worker's report to the log. Unless the report was stale, a
+    /// rejection is recorded as a fault, because the job would otherwise wait for the report
+    /// forever.
     pub(in crate::leader) fn on_report_applied(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -143,8 +145,8 @@ impl LiveJob {
         self.results.has_pending() || has_progress_to_record
     }
 
-    /// Proposes the job's progress, and any results held back by an evaluation whose first reporter
-    /// may be gone.
+    /// Proposes the job's progress and any pending results. Results may be held back by an
+    /// evaluation that is still unrecorded because the worker that first reported it is gone.
     pub(in crate::leader) fn tick(&mut self, cx: &mut JobContext<'_>) {
         self.results.propose_ready(cx);
         self.progress.record(cx);
@@ -178,7 +180,8 @@ fn on_loaded(
     cx.request_round();
 }
 
-/// Proposed at once, so that it precedes the end of the job in the log.
+/// Records a step with NaN or infinite values. It is proposed at once, so that it precedes the end
+/// of the job in the log.
 fn on_not_finite(cx: &mut JobContext<'_>, worker: &WorkerRef, step: Box<NotFiniteStep>) {
     let is_new = cx.job.not_finite_index(step.step).is_some();
     if is_new && cx.cluster.version() >= ClusterVersion::NOT_FINITE_STEPS {

@@ -18,7 +18,8 @@ use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 
-/// A failed restore that triggered a verification, and that no lost copy has explained yet.
+/// A failed restore for which the checkpoint's copies are being verified. It is kept until a copy
+/// is found to be lost, which explains the failure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailedRestore {
     attempt: Attempt,
@@ -26,7 +27,8 @@ pub(super) struct FailedRestore {
 }
 
 impl LiveJob {
-    /// No worker of the attempt could read the checkpoint of `step`. Does the first that applies:
+    /// Handles a report that the checkpoint of `step` could not be read, with the first action
+    /// below that applies:
     /// 1. If it is in a shared folder that no agent verifies yet, starts tracking it and retries.
     /// 2. If its copies haven't been verified since the failure, verifies them and retries.
     /// 3. Rolls back to an older checkpoint.
@@ -40,8 +42,8 @@ impl LiveJob {
         reason: &str,
     ) {
         let job = cx.job;
-        // The attempt may already be dropped, if other workers reported it broken when the reader
-        // left.
+        // The attempt may already have been dropped: when the worker that was reading the
+        // checkpoint left it, the other workers may have reported it as broken.
         let is_current = match self.attempts.current() {
             Some(forming) => forming.attempt() == attempt,
             None => attempt > job.newest_attempt(),
@@ -145,9 +147,9 @@ impl LiveJob {
     }
 }
 
-/// Makes the reader's node a holder of the checkpoints in the shared folder, if its agent can
-/// verify them. Returns whether it can. Without a holder, an outage of that folder would make the
-/// job roll back through one checkpoint after another.
+/// Records the reader's node as having a copy of each checkpoint in the shared folder, so that its
+/// agent verifies them. Returns false if the agent can't verify copies. Without this tracking, an
+/// outage of the folder would make the job roll back through one checkpoint after another.
 fn track_shared(cx: &mut JobContext<'_>, reader: &WorkerRef) -> bool {
     let agent = cx.locate(reader).and_then(|reader| {
         let agent = cx.sessions.agent(&reader.node)?;

@@ -24,10 +24,10 @@ use crate::leader::proposals::Waiter;
 /// Reported results that haven't been proposed yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingResults {
-    /// All members report the same evaluation. The duplicates are a fallback in case the first is
-    /// rejected.
+    /// The reported evaluations, by step. All members report the same evaluation; the duplicates
+    /// are kept as a fallback in case the first report is rejected.
     evaluations: BTreeMap<StepIndex, KeyedQueue<EvaluationReport>>,
-    /// Slices of checkpoints that are not complete.
+    /// The reported slices (one worker's file each) of checkpoints that are not complete yet.
     slices: SliceCollector,
     /// Like `slices`, for jobs whose nodes each write a whole copy.
     copies: CopyCollector,
@@ -193,7 +193,8 @@ impl LiveJob {
             );
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
-        // Agents verify, copy and delete what is in this folder, so it must be the job's own.
+        // Agents will verify, copy and delete the contents of this folder, so a sandboxed job may
+        // only report a folder of its own.
         let folder = Path::new(&key.folder);
         let job_folder = folder.file_name().and(folder.parent());
         let is_own = job_folder.is_some_and(|folder| folder.ends_with(worker.job.as_str()));
@@ -219,8 +220,8 @@ impl LiveJob {
             .on_checkpoint_complete(cx, worker, step, command);
     }
 
-    /// One of `holders` wrote a whole checkpoint, because the job has no folder shared by all
-    /// nodes.
+    /// Handles a report that one of the ranks in `holders` wrote a whole checkpoint. Workers write
+    /// whole copies when the job has no folder shared by all nodes.
     pub(super) fn on_copy_written(
         &mut self,
         cx: &mut JobContext<'_>,

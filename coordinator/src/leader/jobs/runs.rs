@@ -1,5 +1,6 @@
-//! Supervises the current run of a command. Its workers have no sessions, so the leader knows them
-//! only from their agents' reports.
+//! Supervises a command job: one that runs an arbitrary program instead of training steps. A *run*
+//! is one start of all of its workers. These workers have no sessions with the leader, so it knows
+//! them only from their agents' reports.
 
 use convoy_common::ids::WorkerId;
 use convoy_state_machine::command::{Command, RunChange};
@@ -10,10 +11,11 @@ use convoy_state_machine::time::{MonotonicTime, Seconds};
 use super::{JobContext, LiveJob};
 use crate::config::ms;
 
-/// Paces the restarts of a command that fails at once, and lets clients see the logs of each run.
+/// The minimum time before a run is restarted. It slows the restarts of a command that fails at
+/// once, and gives clients time to see the logs of each run.
 const MIN_RUN_MS: u64 = 2_000;
 
-/// A period in which no further worker has started.
+/// Tracks since when the number of workers that have yet to start in a run has been unchanged.
 #[derive(Debug)]
 pub(super) struct RunStage {
     run: u64,
@@ -22,6 +24,7 @@ pub(super) struct RunStage {
 }
 
 impl LiveJob {
+    /// Proposes the command job's next step, such as restarting it, ending it or evicting a worker.
     pub(super) fn decide_run(&mut self, cx: &mut JobContext<'_>) {
         let run = cx.job.runs.number;
         let unstarted_workers = unstarted(cx.job).count();
@@ -34,7 +37,8 @@ impl LiveJob {
                 since: cx.now,
             })
             .since;
-        // After an election, agents must first resend the exits that came in time.
+        // A new leader must not enforce the time limit at once. Agents first need to resend the
+        // exits of workers that finished within the limit.
         let knows_all_exits = cx.now.ms_since(since) >= ms(cx.timings.failover_grace);
         let at_limit = runs::enforce_time_limit(cx.job, cx.proposals.unix_ms());
         let decision = runs::decide(cx.cluster, cx.job)
@@ -61,7 +65,8 @@ fn unstarted(job: &Job) -> impl Iterator<Item = WorkerId> {
     workers.filter_map(|(id, worker)| (worker.process == WorkerProcess::Assigned).then_some(*id))
 }
 
-/// Blames only the first worker that has not started, since the others may be waiting for it.
+/// Evicts a worker that has taken too long to start. Only the first unstarted worker is blamed,
+/// since the others may be waiting for it.
 fn evict_late_worker(cx: &JobContext<'_>, since: MonotonicTime) -> Option<Command> {
     let id = unstarted(cx.job).next()?;
     let node = &cx.job.workers[&id].node;

@@ -1,5 +1,6 @@
-//! Decides when a training job gives up a worker: a slow one as soon as another can take over, and
-//! a lost one that finds no slot. The scheduler then adjusts the job's spares.
+//! Decides when a training job releases a worker: a slow one as soon as another can take over, and
+//! a lost one for which no new slot is found. The scheduler then adjusts the job's spares, the
+//! standby members that own no data shard and can take over at once.
 
 use convoy_common::ids::WorkerRef;
 use convoy_state_machine::Command;
@@ -15,6 +16,7 @@ use super::{JobContext, LiveJob};
 use crate::config::ms;
 
 impl LiveJob {
+    /// Returns the command that releases slow or lost workers, if the job is training steadily.
     pub(super) fn release_unneeded(
         &self,
         cx: &JobContext<'_>,
@@ -32,8 +34,9 @@ impl LiveJob {
         })
     }
 
-    /// Stops waiting for lost workers without a slot, if they were spares or if other workers are
-    /// of no use without them. Otherwise they keep their right to the next free slot.
+    /// Releases lost workers that have found no new slot in time, if they were spares or if some
+    /// remaining workers are of no use without them. Otherwise they keep their right to the next
+    /// free slot.
     fn release_lost(&self, cx: &JobContext<'_>) -> Option<Resize> {
         let (job, timeout_ms) = (cx.job, ms(cx.timings.resize_cooldown));
         let overdue = job.current_workers().filter(|(id, worker)| {
@@ -54,15 +57,17 @@ impl LiveJob {
     }
 }
 
-/// Releases as many slow workers as there are spare members to take over. One that has ended is
-/// released if its successor is placed, so that it isn't restarted as well.
+/// Releases as many slow workers as there are spare members to take over. A slow worker that has
+/// already exited is released as soon as its successor has a slot, so that it isn't restarted as
+/// well.
 fn release_slow(cx: &JobContext<'_>, worker_set: &WorkerSet, switch: &Switch) -> Option<Resize> {
     let job = cx.job;
     job.slow_workers().next()?;
     let (live, ended): (Vec<_>, Vec<_>) =
         job.slow_workers().partition(|id| job.workers[id].is_live());
     let present = &worker_set.present;
-    // In a group that can't have spares, a loaded successor joins as the slow worker leaves.
+    // Normally the successor must already have joined the group. In a group that can't have spares
+    // it only needs to be loaded, and joins as the slow worker leaves.
     let joins_first = present.iter().all(|worker| cx.supports_spares(worker));
     let staying = present.iter().filter(|worker| {
         !cx.is_leaving(worker)
@@ -77,7 +82,8 @@ fn release_slow(cx: &JobContext<'_>, worker_set: &WorkerSet, switch: &Switch) ->
     (!workers.is_empty()).then_some(Resize::Shrink { workers, reason })
 }
 
-/// Whether a change of the job's size calls for more or fewer spares among the same members.
+/// Whether the job's size has changed so that more or fewer of its current members should be
+/// spares.
 pub(super) fn has_wrong_spare_count(cx: &JobContext<'_>) -> bool {
     let job = cx.job;
     let active = job.members().count().min(job.active_size() as usize);
@@ -87,8 +93,8 @@ pub(super) fn has_wrong_spare_count(cx: &JobContext<'_>) -> bool {
             .all(|member| cx.supports_spares(&member.worker))
 }
 
-/// Drops the workers that would be spares in a group that can't have any: first joiners, which hold
-/// no state, then those that leave anyway.
+/// If the group can't have spares, because some worker doesn't support them, drops the surplus
+/// workers. Joiners, which hold no state, are dropped first, then workers that are leaving anyway.
 pub(super) fn limit_group(cx: &JobContext<'_>, mut workers: Vec<WorkerRef>) -> Vec<WorkerRef> {
     let (job, bounds) = (cx.job, cx.job.spec.bounds());
     let limit = bounds.max_workers.min(bounds.data_shards) as usize;
@@ -107,7 +113,8 @@ pub(super) fn limit_group(cx: &JobContext<'_>, mut workers: Vec<WorkerRef>) -> V
     workers
 }
 
-/// [`next_workers`], without the joiners that [`limit_group`] drops.
+/// The workers of the next group: those of [`next_workers`], without the joiners that
+/// [`limit_group`] drops.
 pub(super) fn next_group(cx: &JobContext<'_>, worker_set: &WorkerSet) -> Option<Vec<WorkerRef>> {
     let is_leaving = |worker: &WorkerRef| cx.is_leaving(worker);
     let limited = WorkerSet {

@@ -1,4 +1,5 @@
-//! Asks a job's workers for their stacks, for `convoy stack` and for the causes of timeouts.
+//! Asks a job's workers for their stack traces, which `convoy stack` shows and which are attached
+//! to timeout errors.
 //!
 //! Nothing here waits: a caller that gets `None` tries again later, and has an answer within
 //! [`ANSWER_TIMEOUT_MS`].
@@ -13,13 +14,16 @@ use convoy_state_machine::time::MonotonicTime;
 use super::{JobContext, LiveJob};
 use crate::leader::WorkerDirective;
 
-/// A worker gives up on its loaders well before this.
+/// How long to wait for the workers' answers. A worker stops waiting for the stacks of its data
+/// loader processes well before this.
 const ANSWER_TIMEOUT_MS: u64 = 4_000;
-/// How long a complete request serves all callers. It also limits how often workers are asked.
+/// How long a completed request is reused for other callers. This also limits how often workers are
+/// asked.
 const REUSE_MS: u64 = 1_000;
-/// The stacks in a cause, which is stored in the replicated state.
+/// The size limit for the stacks in a failure reason, which is stored in the replicated state.
 const MAX_CAUSE_STACKS_BYTES: usize = 8 << 10;
-/// Only so many evictions of one decision get stacks, or the job's view would outgrow a message.
+/// The number of evictions per decision whose reasons include stacks. With more, the job's status
+/// might not fit into one message.
 pub(super) const MAX_EXPLAINED_EVICTIONS: usize = 4;
 
 /// One request to all workers of a job.
@@ -27,27 +31,29 @@ pub(super) const MAX_EXPLAINED_EVICTIONS: usize = 4;
 pub(super) struct StackRequest {
     pending: BTreeSet<WorkerRef>,
     answers: BTreeMap<WorkerRef, Vec<ProcessStack>>,
-    /// When the last answer came, or else when the wait ends.
+    /// When the last answer arrived or, while some are missing, when the wait times out.
     complete_at: MonotonicTime,
 }
 
 /// The stacks of the workers that block a job. Both parts are empty if none has reported.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StackReport {
-    /// A clause about the first of them, with a leading colon.
+    /// A short description of where the first of those workers is, with a leading colon.
     pub(super) summary: String,
-    /// The grouped stacks of all workers, theirs first.
+    /// The grouped stacks of all workers, starting with those that block the job.
     pub(super) stacks: String,
 }
 
 impl StackReport {
-    /// A cause whose first line has `reason`, the summary and `advice`, with the stacks below it.
+    /// Formats a failure reason: `reason`, the summary and `advice` on the first line, with the
+    /// stacks below.
     pub(super) fn explain(&self, reason: &str, advice: &str) -> String {
         let line = format!("{reason}{}{advice}", self.summary);
         if self.stacks.is_empty() {
             return line;
         }
-        // An evicted worker's exit status is appended later, and must not look like code.
+        // End with a newline: an evicted worker's exit status is appended later, and must not look
+        // like part of the last stack frame.
         format!("{line}\n{}\n", self.stacks)
     }
 }
@@ -105,7 +111,8 @@ impl LiveJob {
         })
     }
 
-    /// Adds stacks to the reasons of `evictions`, and holds back those whose stack is awaited.
+    /// Adds stacks to the reasons of `evictions`. Evictions whose stacks haven't arrived yet are
+    /// left out of the result, so the caller must try again later.
     pub(super) fn with_stacks(
         &mut self,
         cx: &mut JobContext<'_>,

@@ -1,5 +1,5 @@
-//! Reports a job that makes no progress, in its view and by one event for each stall. That comes
-//! well before a timeout acts on it ([`super::hangs`], [`super::startup`]).
+//! Reports a job that makes no progress, in the job's status and with one event per stall. The
+//! report comes well before a timeout acts on the stall ([`super::hangs`], [`super::startup`]).
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::stacks::StackReport;
 use super::{JobContext, LiveJob};
 use crate::config::{STARTUP_MARGIN, ms};
 
-/// A training job is stalled after this, unless its timeout is short or it has had long pauses.
+/// The time without progress after which a training job is reported as stalled. The delay is
+/// shorter if the job's step timeout is short, and longer if the job has had long pauses before.
 const REPORT_DELAY_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
@@ -91,7 +92,8 @@ impl LiveJob {
         cx.invalidate_view();
     }
 
-    /// `None` unless a member is training.
+    /// How long the job's workers have made no progress, or `None` unless some of them are
+    /// training.
     pub(super) fn standstill(&self, cx: &JobContext<'_>) -> Option<Standstill> {
         let members = cx.job.live_members().map(|member| &member.worker);
         self.activities
@@ -100,13 +102,14 @@ impl LiveJob {
 
     fn pause_in_training(&self, cx: &JobContext<'_>, standstill: Standstill) -> Option<LongPause> {
         let timeout_ms = cx.job.spec.step_timeout_ms()?;
-        // A job whose steps or evaluations always take long is reported only the first time.
+        // Wait for twice the longest earlier pause, so that a job whose steps or evaluations always
+        // take long is reported only the first time.
         let usual_ms = self.activities.longest_pause_ms();
         let delay_ms = REPORT_DELAY_MS.min(timeout_ms / 2).max(2 * usual_ms);
         if standstill.ms < delay_ms.min(timeout_ms * 3 / 4) {
             return None;
         }
-        // A write that fails has a warning of its own.
+        // Don't report waiting for a failing disk write, which has a warning of its own.
         if !self.ending.write_errors(cx.job).is_empty() && standstill.waits_for_disk {
             return None;
         }
@@ -121,7 +124,7 @@ impl LiveJob {
         })
     }
 
-    /// For a job that waits for workers to load it, or to form a generation.
+    /// Detects a stall while the job waits for its workers to load it or to form a group.
     fn pause_in_start(&mut self, cx: &JobContext<'_>) -> Option<LongPause> {
         let mut starting = self.attempts.unresponsive();
         if starting.is_empty() {
@@ -147,7 +150,8 @@ impl LiveJob {
     }
 }
 
-/// Half the timeout, or the user's `CONVOY_STARTUP_TIMEOUT_S` if that is less.
+/// How long a start may stall before it is reported: half the timeout, or the user's
+/// `CONVOY_STARTUP_TIMEOUT_S` if that is less.
 fn start_delay(attach_timeout: Duration) -> Duration {
     let half = attach_timeout / 2;
     match attach_timeout.saturating_sub(STARTUP_MARGIN) {
@@ -158,7 +162,7 @@ fn start_delay(attach_timeout: Duration) -> Duration {
 
 fn record_event(cx: &mut JobContext<'_>, reason: String) {
     let job = cx.job.id.clone();
-    tracing::warn!(%job, reason, "a job makes no progress");
+    tracing::warn!(%job, reason, "a job is making no progress");
     if cx.cluster.version() >= ClusterVersion::STALL_EVENTS {
         cx.propose(Command::RecordStall { job, reason });
     }

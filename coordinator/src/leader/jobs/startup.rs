@@ -1,5 +1,5 @@
-//! A job's startup, before its first generation is formed. Workers that fail to start are retried
-//! on other nodes, as long as there are any.
+//! Handles a job's startup, until its first generation (set of workers that train together) is
+//! formed. Workers that fail to start are retried on other nodes, as long as there are any.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,8 @@ const DISK_ERRORS: [&str; 4] = [
 ];
 
 impl LiveJob {
-    /// Starts an attempt once all workers of a forming job have loaded it.
+    /// Starts an attempt to form the first generation, once all of the job's workers have loaded
+    /// it.
     pub(super) fn start_first_attempt(&mut self, cx: &mut JobContext<'_>) {
         let job = cx.job;
         if job.phase != JobPhase::Forming {
@@ -82,9 +83,10 @@ impl LiveJob {
         }
     }
 
-    /// The next command towards moving the workers that block the first generation to other nodes.
-    /// `None` if no particular worker is at fault, one has failed too often, or no other node has a
-    /// free slot. The job itself is then the likely cause.
+    /// Returns the next command towards moving the workers that block the first generation to other
+    /// nodes. Returns `None` if no particular worker is at fault, if one has failed too often, or
+    /// if no other node has a free slot. In those cases the job itself is the likely cause, and it
+    /// fails.
     pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
         let job = cx.job;
         if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC_JOBS {
@@ -126,7 +128,7 @@ impl LiveJob {
                     reason,
                 },
                 None => {
-                    tracing::warn!(job = %job.id, reason, "tries other nodes");
+                    tracing::warn!(job = %job.id, reason, "some workers failed to start; trying other nodes");
                     Command::ReplaceWorkers {
                         job: job.id.clone(),
                         placements,
@@ -139,14 +141,15 @@ impl LiveJob {
     /// Finds a worker that has stalled while loading the job.
     pub(super) fn late_workers(&mut self, cx: &mut JobContext<'_>) -> Option<Cause> {
         let job = cx.job;
-        // Workers that were attached before are covered by the heartbeat timeout.
+        // Once all workers have connected, the heartbeat timeout covers them instead.
         let since = self.attempts.awaits_workers_since()?;
         let late = job.current_workers().filter(|(id, assigned)| {
             let worker_ref = job.worker_ref(**id);
             worker_ref.is_none_or(|worker_ref| !cx.sessions.is_present(&worker_ref))
                 && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach_timeout)
         });
-        // Blame the pinner first: the others may only be waiting for it to pin the inputs.
+        // Blame the pinner (the node that lists and hashes the job's input files) first, because
+        // the others may only be waiting for it.
         let (worker, assigned) =
             late.min_by_key(|(_, assigned)| !cx.inputs.is_pinner(&assigned.node, &job.id))?;
         let node = &assigned.node;
@@ -191,7 +194,8 @@ fn avoid_bad_nodes(
     let failed = stuck.values().filter(|worker| !worker.has_lost_node);
     let mut nodes = BTreeSet::from_iter(failed.map(|worker| worker.node.clone()));
     nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::accepts_workers));
-    // Nodes that no longer accept workers needn't be excluded, so this is empty if none does.
+    // `avoid` is empty if none of the failed nodes still accepts workers. The job is then requeued
+    // without excluding any.
     let avoid = Vec::from_iter(nodes);
     let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
         && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES

@@ -17,11 +17,13 @@ use detector::Window;
 
 pub(super) use detector::StragglerDetector;
 
-/// A replacement must shorten the step by this much more than moving data shards would.
+/// A replacement must shorten the step by at least this much, compared with only rebalancing the
+/// data shards among the current workers.
 const MIN_REPLACEMENT_GAIN_PERCENT: u64 = 5;
 
 impl LiveJob {
-    /// Records a worker's activity report, and looks for stragglers at the end of each window.
+    /// Records a worker's activity report, and looks for stragglers at the end of each measurement
+    /// window.
     pub(super) fn on_activity(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -30,7 +32,8 @@ impl LiveJob {
     ) {
         self.activities.record(worker, activity, cx.now);
         let step = activity.position.step;
-        // Totals of 0 don't imply an older build: the worker may still be filling its cache.
+        // Older builds report compute totals of 0, but so does a current worker that is still
+        // filling its cache. So detect older builds by the features that they lack.
         let is_old = |worker: &WorkerRef| {
             let session = cx.sessions.worker(worker);
             session.is_some_and(|session| !session.supports_shortcuts && !session.supports_spares)
@@ -51,8 +54,9 @@ impl LiveJob {
         }
     }
 
-    /// The slowest stragglers for which there are spares or free slots, if replacing them pays. Its
-    /// cost is taken to be that of any resize, `timings.resize_ms`.
+    /// Chooses the stragglers to replace: the slowest ones for which there are spares or free
+    /// slots, provided that this saves more time than it costs. The cost is taken to be that of any
+    /// resize, `timings.resize_ms`.
     fn replacements(&mut self, cx: &JobContext<'_>, window: &Window<'_>) -> Vec<SlowWorker> {
         let job = cx.job;
         let mut chosen = self.stragglers.replaceable(window);

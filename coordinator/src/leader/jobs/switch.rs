@@ -1,9 +1,10 @@
 //! Planned switches: workers join and leave a job without stopping training.
 //!
-//! The collective of the next generation (set of workers) is built alongside the running one. Once
-//! that generation is committed, its members switch to it on their own. It is *settled* when all
-//! members have reported that they train in it. Until then no other switch starts, and no leaving
-//! worker is terminated, because it may hold the last copy of the state.
+//! The collective (the connections for reducing gradients) of the next generation (set of workers)
+//! is built alongside the running one. Once that generation is committed, its members switch to it
+//! on their own. The generation is *settled* when all members have reported that they train in it.
+//! Until then no other switch starts, and no leaving worker is terminated, because it may hold the
+//! last copy of the training state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::leader::WorkerDirective;
 const MAX_FAILED_PLANS: u32 = 3;
 /// The backoff after a failed plan. It doubles with each further failure.
 const RETRY_MS: u64 = 100;
-/// Can be long, because training continues meanwhile.
+/// The longest backoff. It can be long, because training continues meanwhile.
 const MAX_RETRY_MS: u64 = 30_000;
 
 /// A worker's progress through a switch.
@@ -58,7 +59,8 @@ pub(super) struct Switch {
     /// The newest generation that each worker reported entering, and the incarnation that reported
     /// it.
     entered: BTreeMap<WorkerId, (Incarnation, Generation)>,
-    /// The newest generation in `entered`, and the number of reports since its first.
+    /// The newest generation in `entered`, and the number of `Entered` reports received since the
+    /// first one about it.
     entered_count: (Generation, usize),
     /// When a switch first became due while other workers were still loading the job.
     gathering_since: Option<MonotonicTime>,
@@ -105,8 +107,8 @@ impl Switch {
         self.entered.get(&worker.worker) == Some(&(worker.incarnation, generation))
     }
 
-    /// Whether all members of the newest generation train in it, or it has none and its state is
-    /// safe.
+    /// Whether all members of the newest generation are training in it. A generation without
+    /// members is settled once the job's state is safe in a checkpoint.
     fn is_settled(&self, job: &Job) -> bool {
         let newest = job.newest_generation();
         let Some(newest) = newest.filter(|newest| newest.started && job.planned.is_none()) else {
@@ -156,7 +158,7 @@ impl Switch {
                 cx.invalidate_view();
             } else if switch_attempt.is_overdue(ms(cx.timings.switch_timeout), cx.now) {
                 let late: Vec<WorkerRef> = switch_attempt.late_joiners().cloned().collect();
-                tracing::warn!(job = %job.id, ?late, "the next generation is not ready in time");
+                tracing::warn!(job = %job.id, ?late, "a planned change of workers timed out; training continues with the current ones");
                 self.fail(&late, cx.now);
                 cx.invalidate_view();
             }
@@ -335,7 +337,7 @@ impl LiveJob {
         }
         let suspects = switch_attempt.suspects(worker, unreachable);
         self.switch.fail(&suspects, cx.now);
-        tracing::warn!(%worker, %attempt, reason, "the next generation could not be built");
+        tracing::warn!(%worker, %attempt, reason, "the workers could not connect to each other for a planned change of workers");
         true
     }
 }

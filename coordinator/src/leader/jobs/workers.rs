@@ -15,8 +15,8 @@ use crate::leader::sessions::Peer;
 use crate::leader::{DetachReason, LeaderError, WorkerDirective, WorkerHello};
 
 impl LiveJob {
-    /// Checks whether a worker may open a session. Any build is accepted: a fixed test computation
-    /// later shows whether it produces the same bits.
+    /// Checks whether a worker may open a session. Any build with the same protocol version is
+    /// accepted: a fixed test computation later shows whether it gives bit-identical results.
     pub(in crate::leader) fn admit(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -46,7 +46,8 @@ impl LiveJob {
         cx.request_round();
     }
 
-    /// Directives sent in an ended session may have been lost, so these attempts must start over.
+    /// Drops the attempts to form a group that involve the worker. Call when its session ends or is
+    /// replaced, because directives sent in that session may have been lost.
     fn drop_attempts_involving(&mut self, worker: &WorkerRef) {
         self.attempts.drop_current_involving(worker);
         self.switch.drop_plan_involving(worker);
@@ -76,7 +77,8 @@ impl LiveJob {
         }
     }
 
-    /// The worker may reconnect. Until then its heartbeat timeout keeps running.
+    /// Handles the end of a worker's session. The worker may reconnect; until then its heartbeat
+    /// timeout keeps running.
     fn on_session_lost(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, reason: String) {
         self.drop_attempts_involving(worker);
         cx.request_round();

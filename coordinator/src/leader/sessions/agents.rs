@@ -1,9 +1,9 @@
-//! The leader's agent sessions, and the commands that it proposes when an agent changes its offer,
-//! leaves or times out.
+//! The leader's agent sessions, and the commands that it proposes when an agent changes its offer
+//! (the slots, labels and addresses of its node), leaves or times out.
 //!
-//! **Invariant:** a connected agent is leaving, or its node is alive in the replicated state. If an
-//! agent reconnects while `NodeLost` is in flight and that command commits last, the session is
-//! closed and the agent registers again.
+//! **Invariant:** if an agent is connected, then either it is leaving or its node is alive in the
+//! replicated state. If an agent reconnects while `NodeLost` is in flight and that command commits
+//! last, the session is closed and the agent registers again.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::command::AgentRef;
@@ -70,8 +70,8 @@ impl Sessions {
         if let Some(old) = self.agents.insert(node.clone(), new) {
             let peer = agent_name(node);
             old.outbound.close(match old.incarnation == incarnation {
-                // An abandoned connection attempt may arrive after its retry, so the agent must try
-                // again.
+                // The same process connected twice. Its abandoned connection may have arrived after
+                // its retry, so the one closed here may be the live one: let it retry.
                 true => LeaderError::RetryLater(format!("{peer} opened two sessions")),
                 false => LeaderError::Replaced { peer },
             });
@@ -188,7 +188,7 @@ impl Sessions {
 
     pub(in crate::leader) fn drop_slow_agent(&mut self, node: &NodeId) {
         let (peer, queued) = (agent_name(node), MAX_QUEUED_DIRECTIVES);
-        tracing::warn!(%peer, queued, "too slow, dropped");
+        tracing::warn!(%peer, queued, "disconnected an agent that is not reading its messages fast enough");
         self.close_agent(node, LeaderError::Slow { peer, queued });
     }
 

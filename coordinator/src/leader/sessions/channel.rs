@@ -1,5 +1,6 @@
-//! The channel from the leader loop to one peer's network stream: a bounded queue of directives,
-//! plus a signal that closes the session with an error.
+//! The channel from the leader loop to the network stream of one peer (an agent or a worker): a
+//! bounded queue of directives, which are the leader's instructions, plus a signal that closes the
+//! session with an error.
 
 use futures::future::{Fuse, FutureExt};
 use tokio::sync::{mpsc, oneshot};

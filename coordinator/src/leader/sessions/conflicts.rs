@@ -13,8 +13,9 @@ use convoy_state_machine::time::MonotonicTime;
 use super::{AgentSession, Sessions};
 use crate::leader::{AgentAttach, LeaderError};
 
-/// Two heartbeat periods. A message received this long after a registration request was also sent
-/// after it, so its sender is alive.
+/// Two heartbeat periods. If a message from the registered agent arrives this long after another
+/// agent's request to register, it was also sent after that request, so the registered agent is
+/// alive.
 const LIVENESS_MARGIN_MS: u64 = 1_000;
 
 /// How long agents take to reconnect to a new leader.
@@ -122,7 +123,7 @@ impl Sessions {
                     existing_address: owner_address,
                     new_address: remote_address.unwrap_or(hello.offer.advertised_host),
                 };
-                tracing::warn!(refused = %error, "agent refused");
+                tracing::warn!(refused = %error, "rejected an agent's registration");
                 reply.send(Err(error));
             }
         }

@@ -18,7 +18,8 @@ pub(in crate::leader) enum Peer {
 #[derive(Debug)]
 pub(super) struct FailureDetector {
     timeout_ms: u64,
-    /// Multiplies the timeout of nodes.
+    /// Multiplies the timeout of nodes. Above 1 in large clusters, whose agents send fewer
+    /// heartbeats.
     pub(super) node_slowdown: u32,
     last_seen: BTreeMap<Peer, LastSeen>,
 }

@@ -1,4 +1,4 @@
-//! Metrics of the time that training jobs wait for their data.
+//! Prometheus metrics for the time that training jobs spend waiting for their data.
 
 use convoy_status::Job;
 use prometheus_client::metrics::family::Family;

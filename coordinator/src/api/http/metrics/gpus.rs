@@ -1,4 +1,5 @@
-//! Metrics of the use of GPUs by jobs, and of the slots that nodes withhold.
+//! Prometheus metrics for the GPU usage of jobs, and for withheld slots: worker slots that a node
+//! has but currently can't offer.
 
 use convoy_status::{Job, Node};
 use prometheus_client::metrics::family::Family;
@@ -51,7 +52,7 @@ impl WithheldMetrics {
     }
 }
 
-/// The library writes label values as they are.
+/// Escapes a label value, because the Prometheus client library does not.
 fn escape_label(text: &str) -> String {
     let text = text.replace(char::is_control, " ");
     text.replace('\\', "\\\\").replace('"', "\\\"")

@@ -1,4 +1,5 @@
-//! The Prometheus metrics of the jobs that train.
+//! The Prometheus metrics of training jobs: progress, workers, speed and goodput (the share of wall
+//! time spent on useful training steps).
 
 use convoy_status::Job;
 use prometheus_client::metrics::family::Family;
@@ -56,8 +57,8 @@ impl TrainingMetrics {
         if let Some(progress) = &job.progress {
             set_gauge(&self.step, progress.step);
             set_gauge(&self.steps, progress.steps);
-            // A missing loss means divergence if steps were measured; otherwise the loss is
-            // unknown.
+            // If steps have been measured but there is no loss, training has diverged, so export
+            // NaN. Before the first measurement the loss is just unknown, so export nothing.
             let diverged = (progress.images_per_second > 0.0).then_some(f64::NAN);
             if let Some(loss) = progress.loss.or(diverged) {
                 self.loss.get_or_create(&labels).set(loss);
@@ -126,11 +127,11 @@ impl TrainingMetrics {
         );
         registry.register(
             "job_goodput_ratio",
-            "Share of the wall time in training steps at full speed",
+            "Share of wall time spent in training steps at full speed",
             self.goodput,
         );
         let seconds = Unit::Seconds;
-        let help = "Where the wall time went";
+        let help = "The job's wall time, by activity";
         registry.register_with_unit("job_time", help, seconds, self.time);
         let help = "A worker's own computing time for a data shard";
         registry.register_with_unit("job_shard_time", help, Unit::Seconds, self.shard_time);

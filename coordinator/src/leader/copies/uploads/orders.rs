@@ -1,4 +1,6 @@
-//! Sends the orders to upload, cancels those that delay a saved step, and handles their results.
+//! Orders agents to upload checkpoints to jobs' buckets, and handles the results. Also cancels
+//! uploads that delay a job's *saved step*: the newest checkpoint of a job that has stopped, which
+//! is urgent because the job's machines may be about to shut down.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::leader::{AgentDirective, Leader};
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 
 impl<L: Log> Leader<L> {
-    /// Sends the orders that are due, for the next part of the jobs.
+    /// Sends the upload orders that are due. Each call covers the next batch of jobs, round-robin.
     pub(in crate::leader) fn sweep_uploads(&mut self) {
         let Uploads {
             planner,
@@ -41,8 +43,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// Cancels the job's upload of an older checkpoint if its saved step waits. On a node that is
-    /// leaving, it also cancels the upload of another job.
+    /// If the job's saved step is waiting to be uploaded, cancels the job's upload of an older
+    /// checkpoint. On a node that is leaving, also cancels another job's upload that is in the way.
     fn cancel_uploads_that_delay(&mut self, number: u64) {
         for node in self.nodes_that_delay(number).unwrap_or_default() {
             let order = self.copies.uploads.planner.order_mut(&node);
@@ -56,7 +58,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// `None` unless the job has a saved step that waits only for its turn.
+    /// The nodes whose current uploads delay the job's saved step. Returns `None` unless the saved
+    /// step is the job's next upload.
     fn nodes_that_delay(&self, number: u64) -> Option<Vec<NodeId>> {
         let Uploads { planner, jobs, .. } = &self.copies.uploads;
         let job = self.cluster.job_by_number(number)?;
@@ -85,7 +88,8 @@ impl<L: Log> Leader<L> {
         Some(Vec::from_iter(delaying.map(|(node, _)| node.clone())))
     }
 
-    /// Returns `None` if no order is sent.
+    /// Sends the job's next upload order, and commits its pending note (the annotation that reports
+    /// upload progress). Returns `None` if no order is sent.
     fn order_upload(&mut self, number: u64) -> Option<()> {
         let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
         let Some(job) = self
@@ -190,12 +194,14 @@ impl<L: Log> Leader<L> {
                 return;
             }
         };
+        // If the agent reports success without the ordered checkpoint, it couldn't read its copy.
         let skipped = order
             .checkpoint
             .filter(|id| !order.is_cancelled && !contains(&synced.uploaded, *id));
         let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
         let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
-        // A retry that failed must not interrupt the warning, whose duration commands measure.
+        // If this was a failed retry, keep the warning set, because CLI commands measure how long
+        // it has lasted without interruption.
         if earlier.is_none() {
             state.problem = None;
         }
@@ -208,7 +214,7 @@ impl<L: Log> Leader<L> {
             state.related_jobs.update(synced.related_jobs, *own_step);
         }
         state.synced = Some(order.summary);
-        // Other jobs get their turn first.
+        // Move the cursor past this job, so that other jobs get their turn first.
         self.copies.uploads.cursor = order.job + 1;
     }
 }

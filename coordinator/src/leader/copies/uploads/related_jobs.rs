@@ -1,9 +1,10 @@
-//! Notices that another job continues the same training, as when a machine that seemed lost is
-//! still running.
+//! Detects that another job is continuing the same training and uploading to the same bucket. This
+//! happens when a job is resumed elsewhere while a machine that seemed lost is still running it.
 
 use std::collections::BTreeMap;
 
-/// A job that has uploaded nothing during so many of this job's uploads has stopped.
+/// A related job counts as stopped if it uploads nothing while this job uploads this many new
+/// steps.
 const MAX_IDLE_UPLOADS: u32 = 3;
 
 /// The jobs in the bucket that began with the same submission as this one, by address.
@@ -28,7 +29,8 @@ impl RelatedJobs {
         let previous = self.jobs.take();
         let has_advanced = own_step > self.own_step;
         let idle_uploads = |address: &String, last_step: u64| {
-            // What was there from the start is most likely a predecessor.
+            // A job that is already in the first report is most likely a predecessor of this one,
+            // so treat it as stopped.
             let Some(previous) = &previous else {
                 return MAX_IDLE_UPLOADS;
             };
@@ -50,7 +52,8 @@ impl RelatedJobs {
         self.own_step = own_step;
     }
 
-    /// The address of a job that trains too, or has come further than this one.
+    /// The bucket address of a related job that is still training, or has reached a later step than
+    /// this job.
     pub(super) fn duplicate(&self) -> Option<&str> {
         let mut jobs = self.jobs.iter().flatten();
         let (address, _) = jobs.find(|(_, job)| {

@@ -1,7 +1,8 @@
-//! Measures each worker's time per data shard over consecutive windows, and tracks which workers
-//! stay slow. Pure.
+//! Detects stragglers: measures each worker's time per data shard (its part of a batch) over
+//! consecutive time windows, and tracks which workers stay slow. This module does no I/O.
 //!
-//! The time excludes waits for the ring, so a slow link makes no straggler. It includes waits for
+//! Workers report running *totals* of compute time and computed shards. The time excludes waits for
+//! other workers, so a slow network link doesn't make a worker a straggler. It includes waits for
 //! data, which one node's disk or CPUs may cause.
 
 use std::cmp::Reverse;
@@ -16,18 +17,19 @@ use convoy_state_machine::time::MonotonicTime;
 
 use crate::leader::jobs::activity::{Activity, ActivityTracker};
 
-/// A window is long enough to average over bursts. A single long step falls into only one.
+/// A window must be long enough to average out bursts. It also spans several steps, so that a
+/// single long step affects only one window.
 const MIN_WINDOW_MS: u64 = 5_000;
 const MIN_WINDOW_STEPS: u64 = 3;
 
-/// A slow window adds one to a worker's score, and any other subtracts one. The warning starts at
-/// this score, and ends at 0.
+/// A window in which a worker is slow adds one to its score, and any other window subtracts one.
+/// The warning starts at this score, and ends at 0.
 const WARNING_SCORE: u32 = 2;
 /// The highest score, at which a worker may be replaced.
 const REPLACEMENT_SCORE: u32 = 3;
 
-/// If the slowness outlasts this many replacements, the workers are not its cause. The second
-/// allows for a successor on a node that is slow too.
+/// If the slowness outlasts this many replacements, the workers are not its cause. The limit is two
+/// because the first replacement may land on a node that is slow too.
 const MAX_REPLACEMENTS: u32 = 2;
 /// A replacement has helped once its data shards were not slow for this many windows.
 const RECOVERY_WINDOWS: u32 = 12;
@@ -67,8 +69,8 @@ pub(super) struct Window<'a> {
     timings: Vec<Timing<'a>>,
     /// The owners whose totals stood still, e.g. while they filled a cache. They are not judged.
     unmeasured: Vec<&'a Member>,
-    /// An older owner reports no totals, so all times are the workers' own recent averages. Those
-    /// only suffice for warnings.
+    /// Set if some worker runs an older build that reports no totals. All times are then the
+    /// workers' own recent averages, which are good enough for warnings but not for replacements.
     is_estimate: bool,
     median_us: u64,
     /// The job's generation at the end of the window.
@@ -240,7 +242,7 @@ impl StragglerDetector {
         findings
     }
 
-    /// The reports about workers that wait to be replaced, but whose warning has ended.
+    /// Reports the workers that are marked for replacement but are no longer slow.
     pub(super) fn recovered(&self, job: &Job, window: &Window<'_>) -> Vec<SlowWorker> {
         let marked = BTreeSet::from_iter(job.slow_workers());
         let measured = window.timings.iter().map(|timing| &timing.member.worker);
@@ -253,7 +255,7 @@ impl StragglerDetector {
             .collect()
     }
 
-    /// The window's indexes of the stragglers whose replacement may help, slowest first.
+    /// The indexes in `window` of the stragglers whose replacement may help, slowest first.
     pub(super) fn replaceable(&mut self, window: &Window<'_>) -> Vec<usize> {
         let mut indexes = Vec::new();
         for (index, timing) in window.slow().enumerate() {
