@@ -1,5 +1,10 @@
-//! The commands that change the coordinators' replicated state, and their results. In reports, `by`
-//! or `agent` identifies the sender, so that stale reports can be rejected.
+//! The commands that change the coordinators' replicated state, and their results. In the reports
+//! of workers and agents, the field `by` or `agent` identifies the sender, so that stale reports
+//! can be rejected.
+//!
+//! A *generation* is a fixed set of workers that train a job together, and an *attempt* is one try
+//! to form a generation. To *fence* an attempt is to reject all later reports from it. A worker's
+//! *numerics class* identifies the hardware and software that determine its exact results.
 
 mod envelope;
 mod fence;
@@ -44,8 +49,8 @@ pub use run_change::RunChange;
 /// A change that is proposed to the replicated state.
 ///
 /// **Boundary:** commands are stored in the Raft log, so their serialized names and meaning are
-/// frozen. A new field needs a default and a new variant a cluster version ([`Command::since`]).
-/// Golden files check this.
+/// frozen. A new field needs a default, and a new variant needs a new cluster version
+/// ([`Command::since`]). Golden files check this.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     SubmitJob {
@@ -95,7 +100,8 @@ pub enum Command {
         /// `None` removes the annotation.
         value: Option<String>,
     },
-    /// Pins inputs to the file lists that a node found. The first pin of each kind wins.
+    /// Fixes the job's inputs (such as its data) to the file lists that a node found. Only the
+    /// first list for each kind of input is kept.
     PinInputs { job: JobId, pins: Pins },
     /// An agent registers its node, or reconnects.
     RegisterNode { agent: AgentRef, offer: NodeOffer },
@@ -112,7 +118,8 @@ pub enum Command {
     },
     /// Removes a lost node until an agent registers it again.
     RemoveNode { node: NodeId },
-    /// Like `RemoveNode`, but guards the last copies of checkpoints and records their loss.
+    /// Like `RemoveNode`, but needs `force` if the node has the last copy of a checkpoint, and
+    /// records the loss of its copies.
     ForgetNode(NodeRemoval),
     /// Returns a job that could not start on its nodes to the queue.
     RequeueJob(Requeue),
@@ -157,13 +164,14 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         start: Option<StepIndex>,
     },
-    /// Sent every few seconds, never per step.
+    /// Records training progress. It is proposed every few seconds, never per step.
     RecordProgress { by: Fence, progress: Progress },
     /// The first evaluation recorded for a job and step wins.
     RecordEvaluation { by: Fence, evaluation: Evaluation },
     /// The per-class results of the newest evaluation.
     RecordClasses { by: Fence, results: ClassResults },
-    /// The first explanation of a step wins, also over one after a rollback.
+    /// Records why a step had a NaN or infinite result. Only the first explanation of a step is
+    /// kept, even if the step is repeated after a rollback.
     RecordNotFinite {
         worker: WorkerRef,
         step: Box<NotFiniteStep>,
@@ -272,7 +280,8 @@ pub enum Command {
         generation: Generation,
         step: StepIndex,
     },
-    /// After a recovery, a job continues from a checkpoint that is newer than the state.
+    /// After a cluster recovery, a job continues from a checkpoint on disk that is newer than those
+    /// in the recovered state.
     AdoptCheckpoint(Box<FoundCheckpoint>),
     /// Ends a job that can't continue.
     FailJob {
@@ -296,10 +305,10 @@ pub enum Command {
     RemoveCoordinator { replica: ReplicaId },
     /// A coordinator became the leader.
     LeaderElected { replica: ReplicaId, term: u64 },
-    /// A webhook is done with the events up to this number. A new one starts after the newest
-    /// event instead, and no cursor moves back.
+    /// Advances a webhook's cursor past the event with this number. The cursor of a new webhook
+    /// starts after the newest event instead, and a cursor never moves back.
     AdvanceWebhook { name: String, event: u64 },
-    /// Creates an event, unless the job's current wait has had one.
+    /// Creates the event that a job has waited for a long time, at most once per wait.
     RecordLongWait {
         job: JobId,
         waited_ms: u64,
@@ -325,18 +334,20 @@ pub enum Command {
     },
     /// The worker leaves between two steps, as in a drain, and is replaced.
     RestartWorker { worker: WorkerRef, reason: String },
-    /// Rejected unless `run` is the number of the job's current run.
+    /// Changes the current run of a job that runs an arbitrary command. It is rejected unless `run`
+    /// is the number of that run.
     ChangeRun {
         job: JobId,
         run: u64,
         change: RunChange,
     },
-    /// Changes the limits of a user or, without one, the defaults.
+    /// Changes the limits of a user, or the default limits if `user` is `None`.
     SetLimits {
         user: Option<UserName>,
         /// Unset fields stay as they are. `None` removes all limits that were set.
         limits: Option<UserLimits>,
     },
-    /// Adds the time so far, and what agents have measured, to the history of usage.
+    /// Adds the slot time used since the last record, and the agents' GPU measurements, to the
+    /// usage history.
     RecordUsage { gpus: Vec<(JobId, GpuSamples)> },
 }

@@ -10,6 +10,7 @@ use crate::limits::{MAX_CURVE_POINTS, MAX_ENDED_CURVE_POINTS};
 use crate::records::Progress;
 pub use values::{ValueCurves, ValuePoint};
 
+/// A point of a curve, which belongs to one training step.
 pub trait Point: Copy {
     /// Completed steps.
     fn step(&self) -> StepIndex;
@@ -32,7 +33,8 @@ pub struct CurvePoint {
 /// Points are serialized as tuples to save space.
 type Columns = (StepIndex, u64, f32, f32, f32);
 
-/// When the curve is full, every second point is dropped and the minimum gap doubles.
+/// A bounded series of points, ordered by step. When the curve is full, every second point is
+/// dropped and the minimum gap doubles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Curve<P = CurvePoint> {
     /// The minimum number of steps between two points.
@@ -134,7 +136,7 @@ impl<P: Point> Curve<P> {
         self.compact_to(MAX_ENDED_CURVE_POINTS);
     }
 
-    /// `max_points` must be at least 1.
+    /// Downsamples until at most `max_points` remain. `max_points` must be at least 1.
     fn compact_to(&mut self, max_points: usize) {
         while self.points.len() > max_points {
             self.downsample();

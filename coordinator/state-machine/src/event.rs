@@ -34,7 +34,8 @@ const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// By the leader's clock. Never before the previous event, unless that event's clock was wrong.
+    /// The time by the leader's clock. It is never earlier than the previous event's, unless that
+    /// event's clock was wrong.
     pub unix_ms: u64,
     pub kind: EventKind,
     /// The preformatted message, stored instead of `fact` before
@@ -91,8 +92,8 @@ impl Event {
         Some(step)
     }
 
-    /// The one-sentence message, at most [`MAX_EVENT_BYTES`]. That of a step which is not finite
-    /// is longer, and limited by its fields.
+    /// The one-sentence message, of at most [`MAX_EVENT_BYTES`]. The message about a step with NaN
+    /// or infinite values may be longer; the limits on its fields bound its length.
     #[must_use]
     pub fn text(&self) -> String {
         let actor_suffix = self
@@ -200,8 +201,8 @@ pub enum Fact {
         /// None for a network without an accuracy.
         correct: Option<u64>,
         samples: u64,
-        /// The first test metrics as (name, `f64` bits); from [`ClusterVersion::EVENT_METRICS`]
-        /// on.
+        /// The first few test metrics as (name, `f64` bits). They are stored from
+        /// [`ClusterVersion::EVENT_METRICS`] on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         metrics: Vec<(String, u64)>,
     },
@@ -286,7 +287,7 @@ pub enum Fact {
         user: UserName,
         slots: u32,
     },
-    /// The last copy was lost, on the node in [`EventSubject`].
+    /// The last copy of a checkpoint was lost, on the node in [`EventSubject`].
     CheckpointLost {
         reason: String,
     },
@@ -304,11 +305,11 @@ pub enum Fact {
     NodeFaulty {
         reason: String,
     },
-    /// A command is started again after a failure.
+    /// A job that runs an arbitrary command is started again after a failure.
     JobRestarted {
         reason: String,
     },
-    /// `limits` are those that now apply to the user, or by default.
+    /// `limits` are the limits that now apply to `user`, or the defaults if `user` is `None`.
     LimitsSet {
         user: Option<UserName>,
         limits: UserLimits,

@@ -8,8 +8,8 @@ use crate::job::Job;
 use crate::records::Progress;
 
 impl Job {
-    /// `newest` is reported progress that is not committed yet. Returns `None` before the first
-    /// report.
+    /// Summarizes how much of the job's time went into useful training. `newest` is reported
+    /// progress that is not committed yet. Returns `None` before the first report.
     #[must_use]
     pub fn goodput(&self, newest: Option<&Progress>) -> Option<Goodput> {
         let progress = newest.or(self.progress.as_ref())?;
@@ -37,7 +37,7 @@ impl Job {
     }
 
     /// The time breakdown before account `next` started. A restore starts a new account even if no
-    /// step was lost, as after all workers left.
+    /// step was lost, for example when the job continues after all of its workers left.
     fn time_until(&self, next: Option<&TimeAccount>) -> Option<TimeAccount> {
         if !self.is_new_account(next) {
             return self.time_before;

@@ -1,5 +1,6 @@
 //! Records a job's moves to hardware whose results are not bit-identical, and the nodes that are
-//! known to be of its current kind. [`crate::hardware_search`] decides on a move.
+//! known to be of its current *kind*: nodes on which its workers compute identical results.
+//! [`crate::hardware_search`] decides on a move.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::limits::MAX_KNOWN_NODES;
 /// [`HARDWARE_MOVES`](crate::version::ClusterVersion::HARDWARE_MOVES) on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareHistory {
-    /// Set when a stalled job is resumed; cleared once it trains.
+    /// Set when a user resumes a stalled job, which allows it to move. Cleared once the job trains.
     pub is_move_requested: bool,
     /// For each move, the first generation after it; oldest first.
     pub moves: Vec<Generation>,
@@ -23,8 +24,8 @@ pub struct HardwareHistory {
 }
 
 impl Job {
-    /// The step at which the job first moved to other hardware. Only up to there is it
-    /// bit-identical to a run that stayed on one kind.
+    /// The step at which the job first moved to other hardware. Only up to that step are its
+    /// results bit-identical to those of a run that never moved.
     #[must_use]
     pub fn comparable_until(&self) -> Option<StepIndex> {
         let moves = &self.hardware.moves;
@@ -60,7 +61,8 @@ impl Job {
         self.hardware.nodes.iter().chain(member_nodes)
     }
 
-    /// Saves [`Self::known_nodes`]. Call it before replacing workers.
+    /// Saves [`Self::known_nodes`]. Call this before replacing workers, because a replacement
+    /// overwrites the record of where its predecessor ran.
     pub(crate) fn remember_nodes(&mut self) {
         let mut known: BTreeSet<NodeId> = self.known_nodes().cloned().collect();
         let nodes = &mut self.hardware.nodes;

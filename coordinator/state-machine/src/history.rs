@@ -1,4 +1,5 @@
-//! A job's history: which generation contributed which steps.
+//! A job's history: which generation (a fixed set of workers that train together) contributed which
+//! steps.
 //!
 //! Each generation continues from some step of its parent. The history is the chain of parents from
 //! the newest generation back to the first. All other work was discarded and left no trace in the
@@ -25,23 +26,23 @@ pub struct JobLedger {
     pub job: JobId,
     /// Samples of the training split; 0 until a generation fixed the dataset.
     pub samples: u64,
-    /// As in [`Job`].
+    /// Identifies the job's dataset, which the first generation fixed.
     pub dataset: Option<DatasetFingerprint>,
-    /// As in [`Job`].
+    /// Identifies the hardware and software that determine the job's exact results.
     pub numerics: Option<NumericsClass>,
-    /// As in [`Job`].
+    /// The explanations of steps that were skipped because of NaN or infinite values.
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// Oldest first.
     pub generations: Vec<LedgerGeneration>,
-    /// As in [`Job`].
+    /// The number of leading epochs that are not listed in `ends`; see [`Job`].
     pub forgotten_epochs: u32,
     /// The ends of epochs, oldest first.
     pub ends: Vec<LedgerEpoch>,
     /// Completed steps: exact for a finished job, otherwise the highest recorded.
     pub reached: StepIndex,
-    /// As in [`crate::records::Progress`].
+    /// The earliest of the skipped steps; see [`crate::records::Progress`].
     pub skipped_steps: Vec<StepIndex>,
-    /// As in [`crate::records::Progress`].
+    /// The number of skipped steps; see [`crate::records::Progress`].
     pub skipped: u64,
     /// The samples skipped over the whole job.
     pub skipped_samples: Option<SkippedSamples>,
@@ -114,8 +115,9 @@ impl Job {
         steps.into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// Call this before dropping the evaluation at `index`. If its epoch has the same sums as the
-    /// next one, it is counted in `forgotten_epochs`: auditing the next epoch then covers both.
+    /// Call this before dropping the evaluation at `index`. If its epoch has the same sample count
+    /// and hash sum as the next epoch, it is counted in `forgotten_epochs`, because auditing the
+    /// next epoch then covers both.
     pub(crate) fn compact_epoch(&mut self, index: usize) {
         let sums = |index: usize| self.evaluations.get(index)?.epoch;
         let (Some(current), Some(next)) = (sums(index), sums(index + 1)) else {
@@ -135,6 +137,7 @@ impl Job {
             self.forgotten_epochs = self.spec.inherited_epochs().unwrap_or(0);
             return;
         }
+        // Derive the length of an epoch from the oldest evaluation that is still stored.
         let oldest = self.evaluations.first();
         let steps_per_epoch = oldest.and_then(|oldest| {
             let epochs = u64::from(oldest.epoch?.epoch.next().0);
@@ -146,8 +149,8 @@ impl Job {
         }
     }
 
-    /// The earliest skipped steps of the job. Workers only know those since the last rollback
-    /// (`listed`), so the recorded ones from before it are added.
+    /// The earliest skipped steps of the job. Workers know only the steps skipped since the last
+    /// rollback (`listed`), so this adds the recorded steps from before the rollback.
     #[must_use]
     pub fn skipped_steps(&self, listed: &[StepIndex]) -> Vec<StepIndex> {
         let rollback = self.last_rollback().map(|rollback| rollback.start);
@@ -178,13 +181,15 @@ impl Job {
         nodes.collect()
     }
 
-    /// Before cluster version 6, a generation's nodes were not recorded.
+    /// The names of the nodes that the generation ran on. Before cluster version 6 they were not
+    /// recorded, so the nodes of members that are still current are added.
     fn generation_nodes(&self, generation: &GenerationRecord) -> Vec<String> {
         let mut nodes = self.nodes_of(&generation.members);
         nodes.extend(generation.nodes.iter());
         nodes.iter().map(ToString::to_string).collect()
     }
 
+    /// Collects the data that `convoy audit` checks.
     #[must_use]
     pub fn ledger(&self) -> JobLedger {
         let generation = |record: &GenerationRecord| LedgerGeneration {

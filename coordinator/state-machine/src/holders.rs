@@ -1,5 +1,5 @@
-//! A checkpoint's *holders* are the nodes with a local copy. It has none if it is in a folder that
-//! all nodes share.
+//! Tracks which nodes have a copy of a checkpoint. A checkpoint's *holders* are the nodes with a
+//! local copy. A checkpoint in a folder that all nodes share has no holders.
 
 use convoy_common::ids::{NodeId, WorkerRef};
 
@@ -13,7 +13,7 @@ impl Job {
         all.any(|checkpoint| checkpoint.holder(node).is_some())
     }
 
-    /// Drops a removed node as a holder, and the checkpoints that only it had.
+    /// Removes `node` from all lists of holders, and drops the checkpoints that had no other copy.
     pub(crate) fn remove_copies_on(&mut self, node: &NodeId) {
         for checkpoints in [&mut self.checkpoints, &mut self.released] {
             checkpoints.retain_mut(|checkpoint| {
@@ -24,7 +24,7 @@ impl Job {
         }
     }
 
-    /// `None` unless `worker` is the current incarnation.
+    /// The node that `worker` was placed on, or `None` if that process has been replaced.
     pub(crate) fn node_of(&self, worker: &WorkerRef) -> Option<&NodeId> {
         let assigned = self.workers.get(&worker.worker);
         let assigned = assigned.filter(|assigned| assigned.incarnation == worker.incarnation);

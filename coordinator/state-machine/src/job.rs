@@ -1,4 +1,8 @@
 //! A training job in the replicated state.
+//!
+//! A job trains in a series of *generations*, each a fixed set of workers called its *members*. An
+//! *incarnation* is one process of a worker, so a replacement has the same worker id and a new
+//! incarnation.
 
 mod endings;
 mod exit_report;
@@ -55,7 +59,8 @@ pub struct Job {
     pub id: JobId,
     /// The job's sequence number in the cluster, from 1.
     pub number: u64,
-    /// Marks the job's folders; `None` if it was submitted before cluster version 5.
+    /// Marks folders on disk as belonging to this job. It is `None` for jobs submitted before
+    /// cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_token: Option<OwnerToken>,
     /// `None` if the submitter was not a user.
@@ -79,7 +84,8 @@ pub struct Job {
     pub removed: Option<RemovalRecord>,
     /// The newest incarnation of each worker, including exited ones.
     pub workers: BTreeMap<WorkerId, AssignedWorker>,
-    /// How many of the `workers` are released. Cached, because every command needs the job's size.
+    /// How many of the `workers` the scheduler has released, that is, told to leave without
+    /// replacement. The count is cached because every command needs the job's size.
     #[serde(skip)]
     pub(crate) released_workers: usize,
     /// Replaced incarnations, which hold their slots until their exit is reported.
@@ -90,20 +96,21 @@ pub struct Job {
     /// The committed successor of the newest generation, until its start is reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<PlannedGeneration>,
-    /// After a cluster recovery, the next generation's number must exceed this. Cleared when it
-    /// forms.
+    /// After a cluster recovery, the next generation's number must exceed this. Cleared when that
+    /// generation forms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_generations: Option<Generation>,
     /// Fixed by the first generation.
     pub dataset: Option<DatasetFingerprint>,
-    /// The inputs pinned by nodes. [`Job::pins`] also includes the uploaded ones.
+    /// The file lists that nodes found for the job's inputs. [`Job::pins`] also includes those of
+    /// uploaded inputs.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     pub inputs: Pins,
     /// The build of the newest generation's members, if known.
     #[serde(default)]
     pub build: Option<String>,
-    /// The class that all members must have, if reported. Fixed by the first generation or a
-    /// hardware move.
+    /// Identifies the hardware and software that all members must share to get identical results,
+    /// if reported. Fixed by the first generation or by a move to other hardware.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -111,7 +118,8 @@ pub struct Job {
     /// The step up to which the members' states and results were verified to be identical.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<StepIndex>,
-    /// Oldest first; at most [`crate::limits::MAX_EXCLUDED_NODES`].
+    /// Nodes that the job no longer uses, oldest first; at most
+    /// [`crate::limits::MAX_EXCLUDED_NODES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "barred")]
     pub excluded_nodes: Vec<NodeExclusion>,
@@ -121,16 +129,17 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_before: Option<TimeAccount>,
     /// The part of [`JobTimes::idle_ms`] after the last reported time breakdown. It is subtracted
-    /// from the gap before the next one.
+    /// from the gap before the next breakdown, so that a pause does not count as waiting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pending_idle_ms: u64,
-    /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on
-    /// also the best one and those of `checkpoints`.
+    /// Ordered from oldest to newest. Holds the newest [`crate::limits::MAX_EVALUATIONS`] and, from
+    /// cluster version 5 on, also the best evaluation and the evaluations of `checkpoints`.
     pub evaluations: Vec<Evaluation>,
     /// The per-class results of the newest evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub classes: Option<Box<ClassResults>>,
-    /// The skipped steps that workers have explained, by step.
+    /// The workers' explanations of steps that were skipped for NaN or infinite values, ordered by
+    /// step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// The number of leading epochs whose evaluations were dropped or belong to a fork's parent.
@@ -165,13 +174,14 @@ pub struct Job {
     /// Loss, accuracy and throughput over time, sampled from `progress`.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
-    /// The same for the values of a script.
+    /// The values that a user's script logs, over time.
     #[serde(default, skip_serializing_if = "ValueCurves::is_empty")]
     pub value_curves: ValueCurves,
-    /// Oldest first; at most [`crate::limits::MAX_FILE_COPIES`].
+    /// Copies of the job's loss and output files that were made when nodes drained, oldest first;
+    /// at most [`crate::limits::MAX_FILE_COPIES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_copies: Vec<FileCopy>,
-    /// Empty unless the job is a command.
+    /// Empty unless the job runs an arbitrary command instead of training steps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runs: CommandRuns,
     /// Measured only for a job with a time limit.
@@ -309,8 +319,8 @@ impl Job {
             && self.state_by_slots() == PhaseName::Training
     }
 
-    /// Like [`Self::state`], but workers count as soon as they have a slot. Rejections store this,
-    /// so it must not change.
+    /// Like [`Self::state`], but workers count as soon as they have a slot. The result is stored in
+    /// rejections, which are replicated, so this logic must not change.
     pub(crate) fn state_by_slots(&self) -> PhaseName {
         let live = self.live_entries().count();
         let is_paused = self.paused.is_some() && !self.phase.is_over();

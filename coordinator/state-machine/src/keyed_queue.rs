@@ -12,11 +12,11 @@ pub trait Keyed {
     fn key(&self) -> Self::Key;
 }
 
-/// Compared and stored as a plain list, oldest first. Of items with equal keys, lookups find the
-/// oldest.
+/// A queue that is compared and serialized as a plain list, oldest first. If several items have the
+/// same key, a lookup finds the oldest.
 #[derive(Clone, Debug)]
 pub struct KeyedQueue<T: Keyed> {
-    /// By sequence number.
+    /// The items, keyed by a sequence number that gives their order.
     items: BTreeMap<u64, T>,
     index: BTreeSet<(T::Key, u64)>,
 }

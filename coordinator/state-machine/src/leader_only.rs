@@ -1,6 +1,6 @@
 //! Code that [`Cluster::apply`](crate::Cluster::apply) never reaches. It reads the replicated
 //! state, and derives the leader's proposals, the actions of agents and workers, and what users
-//! see. Its own state is soft: it may be lost with the leader.
+//! see. Its own state is not replicated, and may be lost when the leader changes.
 //!
 //! An edit here can't change how an old journal is replayed, so it needs no cluster version. It may
 //! only propose commands that the committed version allows, and `apply` validates them again.

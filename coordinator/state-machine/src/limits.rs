@@ -5,7 +5,7 @@
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 pub use convoy_common::limits::{MAX_EVALUATIONS, MAX_LABELS};
 
-/// Every scheduler pass visits all open jobs.
+/// Jobs that have not ended. The number is limited because every scheduler pass visits all of them.
 pub const MAX_OPEN_JOBS: usize = 20_000;
 /// [`MAX_OPEN_JOBS`] before cluster version 5.
 pub const MAX_OPEN_JOBS_BEFORE_LONG_QUEUE: usize = 1_000;
@@ -17,10 +17,10 @@ pub const MAX_ENDED_JOBS: usize = 10_000;
 /// Clients whose last result is stored for deduplication. The least recently seen is evicted first.
 pub const MAX_CLIENTS: usize = 10_000;
 
-/// Enough for a random number, or a host name with a suffix.
+/// The length of a client id. It is enough for a random number, or a host name with a suffix.
 pub const MAX_CLIENT_ID_BYTES: usize = 128;
 
-/// At this limit, each new node displaces a lost node without workers.
+/// Nodes in the cluster. At this limit, each new node displaces a lost node without workers.
 pub const MAX_NODES: usize = 20_000;
 
 /// See [`MAX_LABELS`].
@@ -35,33 +35,38 @@ pub const MAX_ANNOTATION_KEY_BYTES: usize = 128;
 /// See [`MAX_ANNOTATIONS`].
 pub const MAX_ANNOTATION_VALUE_BYTES: usize = 4 << 10;
 
-/// Coordinators, including learners: five voters, each of which may be being replaced.
+/// Coordinators, including non-voting learners. This leaves room for five voters and a replacement
+/// for each.
 pub const MAX_REPLICAS: usize = 16;
 
-/// A host name has at most 253 bytes, and a port follows.
+/// The length of a `host:port` address. A host name has at most 253 bytes.
 pub const MAX_ADDRESS_BYTES: usize = 300;
 
 /// The length of a build's name.
 pub const MAX_BUILD_BYTES: usize = 128;
 
-/// One sentence plus the last log lines of a crashed worker. Longer reasons are truncated.
+/// The length of a reason: one sentence plus the last log lines of a crashed worker. Longer reasons
+/// are truncated.
 pub const MAX_REASON_BYTES: usize = 16 << 10;
 
 /// Linux's `PATH_MAX`. Longer paths are truncated.
 pub const MAX_PATH_BYTES: usize = 4 << 10;
 
-/// One message holds hundreds of job summaries. Longer reasons are truncated.
+/// The length of a reason in the job list, so that one message holds hundreds of jobs. Longer
+/// reasons are truncated.
 pub const MAX_SUMMARY_REASON_BYTES: usize = 400;
 /// Warnings of a job or node in a list, so that a page fits into a message.
 pub const MAX_SUMMARY_WARNINGS: usize = 3;
 
-/// The description of a numerics class: versions, instruction set, threads and formats.
+/// The length of the description of a worker's numerics: versions, instruction set, threads and
+/// formats.
 pub const MAX_CLASS_BYTES: usize = 256;
 
-/// Enough for two numerics class descriptions and a hint. Longer reasons are truncated.
+/// The length of the reason for excluding a node. It is enough for two numerics descriptions and a
+/// hint. Longer reasons are truncated.
 pub const MAX_EXCLUSION_REASON_BYTES: usize = 1 << 10;
 
-/// Per job. Beyond this, the oldest excluded node may be tried again.
+/// Nodes that one job excludes. Beyond this, the oldest excluded node may be tried again.
 pub const MAX_EXCLUDED_NODES: usize = 64;
 
 /// Nodes per job that are remembered to be of its hardware kind. Beyond this, the oldest is
@@ -72,11 +77,12 @@ pub const MAX_KNOWN_NODES: usize = 64;
 /// order, so few are in flight.
 pub const MAX_OPEN_POLLS: usize = 8;
 
-/// Replaced agent incarnations remembered per node, so that they are rejected if they reconnect.
+/// Replaced agent processes that are remembered per node, so that they are rejected if they
+/// reconnect.
 pub const MAX_RETIRED_AGENTS: usize = 16;
 
-/// The number of recent generations whose member lists are stored. Reports about older ones are
-/// rejected.
+/// The number of a job's recent generations (successive sets of workers) whose member lists are
+/// stored. Reports about older ones are rejected.
 pub const MAX_MEMBERSHIPS: usize = 64;
 
 /// The total length of the node lists of a job's generations: 64 nodes through 256 generations.
@@ -89,7 +95,8 @@ pub const MAX_CRASHES: usize = 3;
 /// spot preemptions do to a healthy job.
 pub const MAX_MEMBER_LOSSES: u32 = 10;
 
-/// Like [`MAX_MEMBER_LOSSES`], for out-of-memory exits. One or two may be another process's fault.
+/// Like [`MAX_MEMBER_LOSSES`], for out-of-memory exits. One or two of them may be another process's
+/// fault.
 pub const MAX_OUT_OF_MEMORY_LOSSES: u32 = 3;
 
 /// The description of the last member loss. Longer ones are truncated.
@@ -110,7 +117,7 @@ pub const MAX_CHECKPOINTS_IN_FLIGHT: usize = 2;
 /// Failure reports stored per job. The first ones matter; later ones are consequences.
 pub const MAX_EVIDENCE: usize = 1_000;
 
-/// Enough for the events of a few hundred jobs.
+/// The length of the event log. It is enough for the events of a few hundred jobs.
 pub const MAX_EVENTS: usize = 10_000;
 /// Longer event messages are truncated.
 pub const MAX_EVENT_BYTES: usize = 300;

@@ -25,7 +25,7 @@ pub const MAX_COUNTED_CHECKPOINTS: usize = 500;
 /// A copy that a node no longer has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostCopy {
-    /// Has that node as its only holder.
+    /// The checkpoint, with that node as its only holder.
     pub checkpoint: Checkpoint,
     /// What was wrong with the copy.
     pub reason: String,
@@ -77,7 +77,8 @@ impl Job {
             .unwrap_or_else(|| Holder::complete(node.clone(), retained.key.folder.clone()));
         retained.holders.retain(|other| other.node != *node);
         if let Some(first) = retained.holders.first_mut() {
-            // A shared folder counts as a copy on the first of the nodes that share it.
+            // Nodes that share a folder count as one copy, which is attributed to the first of
+            // them. So the first holder is never marked as shared.
             first.is_shared = false;
         }
         let checkpoint = Checkpoint {

@@ -1,4 +1,5 @@
-//! The members of a committed generation, searchable in logarithmic time.
+//! The members of a committed generation (a fixed set of workers that train a job together),
+//! searchable in logarithmic time.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -8,18 +9,19 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::records::Member;
 
-/// Ordered by rank, and stored as a plain list. Clones share it, so that copying a job does not
-/// copy the members of all its generations.
+/// The members are ordered by rank, and serialized as a plain list. Clones share the list, so that
+/// copying a job does not copy the members of all its generations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<Member>")]
 pub struct Members {
     by_rank: Arc<[Member]>,
-    /// Leaders assign ranks in the order of worker ids, but `apply` accepts any order.
+    /// Whether the list is not sorted by worker id, so that it needs a linear search. Leaders
+    /// assign ranks in the order of worker ids, but `apply` accepts any order.
     is_unsorted: bool,
 }
 
 impl Members {
-    /// The entry of exactly this incarnation.
+    /// The entry of exactly this worker process, not of an earlier or later one with the same id.
     #[must_use]
     pub fn find(&self, worker: &WorkerRef) -> Option<&Member> {
         if self.is_unsorted {

@@ -30,11 +30,11 @@ pub struct Node {
     /// again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_revoked: bool,
-    /// The latest jobs that had a slow worker here, newest last. Cleared by a new agent and by the
-    /// end of a drain, which follow a repair.
+    /// The latest jobs that had a slow worker here, newest last. The list is cleared when a new
+    /// agent registers or a drain ends, since either usually follows a repair.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_jobs: Vec<SlowJob>,
-    /// The faults for which its agent withholds slots until an admin returns them.
+    /// The faults because of which the agent keeps slots out of use until an admin clears them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }
@@ -44,7 +44,8 @@ pub struct Node {
 pub struct SlowJob {
     pub job: JobId,
     pub unix_ms: u64,
-    /// Such an entry makes only this job use the node last.
+    /// Whether the worker was slow because it waited for data. Such an entry makes only this job,
+    /// and no other, choose the node last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_data: bool,
 }
@@ -82,7 +83,7 @@ pub struct NodeOffer {
 /// Slots in which the agent can't start a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithheldSlots {
-    /// A count; no particular slots are meant.
+    /// The number of unusable slots. It does not refer to particular slot indexes.
     pub slots: u32,
     pub reason: String,
 }
@@ -134,8 +135,8 @@ impl Node {
         self.offer.labels.get(name).is_some_and(|own| own == value)
     }
 
-    /// Whether its disk is about to go, so that other nodes need its files. A stable node whose
-    /// agent only shuts down keeps its disk.
+    /// Whether the node's disk is about to become unavailable, so that its files must be copied to
+    /// other nodes. A stable node whose agent merely shuts down keeps its disk.
     #[must_use]
     pub fn needs_evacuation(&self) -> bool {
         self.drained.is_some() || (self.leaving.is_some() && self.is_ephemeral())

@@ -13,7 +13,7 @@ use crate::records::{Checkpoint, Digest};
 use crate::text::{ELLIPSIS, truncate_text};
 use crate::version::ClusterVersion;
 
-/// For workers of a script that differ although their descriptions don't.
+/// The hint for workers of a script whose results differ although their descriptions are equal.
 pub const SCRIPT_HINT: &str = "the script's results may depend on its process, as on the time, its own random generator or the order of files: `convoy validate` checks that";
 
 /// Identifies the hardware and software that determine the exact bits of a worker's results.
@@ -24,12 +24,13 @@ pub struct NumericsClass {
     /// The digest of a fixed computation. Workers with equal canaries compute bit-identical
     /// results.
     pub canary: Digest,
-    /// None from workers and in logs that are older than cluster version 5: see
-    /// [`Self::is_on_gpu`].
+    /// Whether the worker computes on a GPU. It is `None` from workers and in logs that are older
+    /// than cluster version 5; use [`Self::is_on_gpu`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_gpu: Option<bool>,
-    /// None for graphs, from older workers, and before cluster version 7. A job keeps the files
-    /// with which it began.
+    /// The files and packages of the user's Python script. It is `None` for jobs without a script,
+    /// from older workers, and before cluster version 7. A job keeps the file list with which it
+    /// began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<ScriptFingerprint>,
 }
@@ -41,7 +42,8 @@ impl NumericsClass {
         self.canary == other.canary
     }
 
-    /// Older workers don't report this. Their description names an instruction set only on CPUs.
+    /// Whether the worker computes on a GPU. Older workers don't report this, but their description
+    /// names an instruction set only on CPUs.
     #[must_use]
     pub fn is_on_gpu(&self) -> bool {
         self.on_gpu
@@ -60,7 +62,8 @@ impl NumericsClass {
         if !self.is_script() {
             return format!("{self}, {conjunction} {other}");
         }
-        // The state holds only the start of a long description, so compare no more than that.
+        // The state holds only the start of a long description. If one was truncated, compare only
+        // as many items as it still has in full.
         let cut = [self, other].map(|class| class.declared.strip_suffix(ELLIPSIS));
         let whole_items = cut
             .iter()
@@ -121,12 +124,13 @@ impl fmt::Display for NumericsClass {
 pub struct NodeExclusion {
     pub node: NodeId,
     pub reason: String,
-    /// The node's class, if it is excluded only for being of another hardware kind. That lasts
-    /// until its agent restarts, or the job is resumed or moves to this kind.
+    /// The node's class, if it is excluded only because its hardware gives different results. Such
+    /// an exclusion lasts until the node's agent restarts, or the job is resumed or moves to this
+    /// hardware.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
-    /// Whether the job merely failed to start there. That lasts until the job trains or is resumed,
-    /// or the node's agent restarts.
+    /// Whether the job merely failed to start on the node. Such an exclusion lasts until the job
+    /// trains or is resumed, or the node's agent restarts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
 }
@@ -152,8 +156,9 @@ impl Job {
         self.numerics.as_ref().is_some_and(NumericsClass::is_script)
     }
 
-    /// The fewest workers whose memory holds the ranks of the job's script, as measured by its
-    /// first workers. Never more than the job may have, since the measure is an estimate.
+    /// The fewest workers that have enough memory for all ranks of the job's script, as measured by
+    /// its first workers. The measurement is an estimate, so the result is capped at the job's
+    /// maximum size.
     #[must_use]
     pub fn min_workers_for_memory(&self) -> u32 {
         let script = self.numerics.iter().flat_map(|class| &class.script).next();

@@ -1,9 +1,10 @@
-//! A planned generation is committed while its predecessor still trains. The members switch to it
-//! between two steps, without stopping.
+//! A *generation* is a fixed set of workers that train a job together. A *planned* generation is
+//! committed while its predecessor still trains, and the members switch to it between two steps,
+//! without stopping.
 //!
-//! It is ignored by the job's history, member list and fencing until a worker reports its start
-//! step. If that report is lost, a worker that holds its state supplies the step when the next
-//! generation forms.
+//! The job's history, its member list and the checks for stale reports ignore a planned generation
+//! until a worker reports its start step. If that report is lost, a worker that holds the
+//! generation's state supplies the step when the next generation forms.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::records::{GenerationRecord, Member};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedGeneration {
     pub number: Generation,
-    /// The attempt that built its collective.
+    /// The attempt in which its members connected to each other.
     pub attempt: Attempt,
     /// Ordered by rank. If empty, all workers save the state and leave.
     pub members: Members,
@@ -88,8 +89,8 @@ impl Job {
         checkpoints.any(|record| record.manifest_written && Some(record.key.step) == start)
     }
 
-    /// While the leaving members of a vacant job save its state, the attempt that formed their
-    /// group.
+    /// The attempt that formed the group whose members are saving the state before they all leave.
+    /// `None` unless that save is in progress.
     #[must_use]
     pub fn saving_attempt(&self) -> Option<Attempt> {
         let newest = self.newest_generation()?;

@@ -24,8 +24,8 @@ use crate::text::truncate_text;
 
 pub use digest::Digest;
 
-/// Lengths of both splits and a hash over their headers, lengths and labels: equal for all members
-/// of a job.
+/// Identifies a dataset by the lengths of both splits and a hash over their headers, lengths and
+/// labels. It must be equal for all workers of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetFingerprint {
     /// Samples of the training split.
@@ -54,11 +54,12 @@ impl fmt::Display for DatasetFingerprint {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub worker: WorkerRef,
-    /// The worker's index in the ring.
+    /// The worker's index in the all-reduce ring.
     pub rank: Rank,
     /// `host:port` of its ring listener.
     pub data_address: String,
-    /// The data shards it owns, ascending. A spare has none.
+    /// The data shards (fixed parts of each batch) that it computes, ascending. A standby spare has
+    /// none.
     pub shards: Vec<ShardIndex>,
 }
 
@@ -91,7 +92,8 @@ pub struct GenerationRecord {
 }
 
 impl GenerationRecord {
-    /// Whether it comes from the record of a job that this one continues from a bucket.
+    /// Whether this generation was inherited from an earlier job, which this job continues from a
+    /// bucket.
     pub(crate) fn is_inherited(&self) -> bool {
         self.attempt == Attempt::default()
     }
@@ -120,7 +122,8 @@ pub struct Progress {
     pub step_seconds: f64,
     /// Seconds that were spent in evaluations and checkpoints.
     pub other_seconds: f64,
-    /// The first steps whose gradients were not finite: consumed and skipped.
+    /// The first few steps whose gradients were not finite. Their samples were consumed, but their
+    /// updates were skipped.
     pub skipped_steps: Vec<StepIndex>,
     /// The total number of skipped steps.
     pub skipped: u64,
@@ -166,7 +169,7 @@ pub struct Evaluation {
     /// The metric behind `score`; `None` from older workers and before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ranking: Option<RankingMetric>,
-    /// `None` if no sample was skipped; also from older workers and before cluster version 5.
+    /// `None` if no sample was skipped, and also from older workers and before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<Box<SkippedSamples>>,
 }

@@ -330,7 +330,7 @@ pub enum Rejection {
     #[error("the evaluation of step {given} was reported after that of step {newest}")]
     EvaluationTooLate { given: StepIndex, newest: StepIndex },
 
-    #[error("a checkpoint after step {step} does not belong to generation {generation}, which starts at step {start} and reaches {}", describe_end(*.end))]
+    #[error("a checkpoint after step {step} does not belong to generation {generation}, which starts at step {start} and {}", describe_end(*.end))]
     CheckpointOutside {
         step: StepIndex,
         generation: Generation,
@@ -371,7 +371,7 @@ pub enum Rejection {
         given: Digest,
         committed: Digest,
     },
-    #[error("there is no checkpoint of generation {generation} after step {step}; the newest is after step {}", step_or_none(*.newest))]
+    #[error("there is no checkpoint of generation {generation} after step {step}; step of the newest checkpoint: {}", step_or_none(*.newest))]
     UnknownCheckpoint {
         generation: Generation,
         step: StepIndex,

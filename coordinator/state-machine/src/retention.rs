@@ -61,7 +61,8 @@ pub fn expired_checkpoints<'c>(
     complete
 }
 
-/// `None` until a checkpoint has been evaluated.
+/// The step of the checkpoint with the best evaluation; `None` until a checkpoint has been
+/// evaluated.
 #[must_use]
 pub fn best_checkpoint(
     checkpoints: &[Checkpoint],

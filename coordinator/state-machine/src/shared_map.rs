@@ -16,7 +16,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// With ten thousand entries, the chunk list and one chunk are of similar length.
+/// Chosen so that, with ten thousand entries, the chunk list and one chunk are of similar length.
 const MAX_CHUNK_ENTRIES: usize = 64;
 
 type Chunk<K, V> = Vec<(K, Arc<V>)>;

@@ -32,10 +32,10 @@ pub struct StoredSpec {
     same_hardware: bool,
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     uploads: Pins,
-    /// Present for a fork.
+    /// Present for a fork, a job that begins with the state of another job's checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inherited_epochs: Option<u32>,
-    /// Present if it is more than one.
+    /// Present only if a worker takes more than one slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     slots_per_worker: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -44,12 +44,13 @@ pub struct StoredSpec {
     has_bucket: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     command: Option<RestartPolicy>,
-    /// The job to continue. Only a submission has this: the new job takes it over.
+    /// The history of an earlier job that this job continues from a bucket. It is set only in the
+    /// submission; the new job then takes the history over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<Box<JobRecord>>,
 }
 
-/// When a command is started again.
+/// When a job that runs an arbitrary command may be started again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     pub max_restarts: u32,
@@ -112,7 +113,8 @@ impl StoredSpec {
         self.retention
     }
 
-    /// How long a worker may stall while others wait for it. `None` leaves that to the workers.
+    /// How long a worker may stall while others wait for it. With `None`, only the workers detect
+    /// stalls.
     #[must_use]
     pub fn step_timeout_ms(&self) -> Option<u64> {
         self.step_timeout_s
@@ -156,7 +158,8 @@ impl StoredSpec {
         self.has_bucket
     }
 
-    /// `None` unless the job is a command.
+    /// The restart policy; `None` unless the job runs an arbitrary command instead of training
+    /// steps.
     #[must_use]
     pub fn command(&self) -> Option<RestartPolicy> {
         self.command

@@ -1,9 +1,11 @@
-//! Counts the incarnations of a worker that end before they join a generation.
+//! Counts how often a worker's processes (*incarnations*) end before they join a *generation*, the
+//! group of workers that trains the job.
 //!
-//! A start has *failed* if the worker exited or was evicted while its node worked. It was
-//! *interrupted* if the node or its agent was lost, which says little about the job: spot machines
-//! do that. Only a job that takes its nodes down reaches the much higher limit on those. A start
-//! that ends by a pause, drain or resize counts as neither.
+//! A start has *failed* if the worker exited or was evicted while its node was healthy. It was
+//! *interrupted* if the node or its agent was lost. That says little about the job, since spot
+//! machines disappear routinely, so the limit on interrupted starts is much higher and only catches
+//! a job that takes its nodes down. A start that is ended by a pause, drain or resize counts as
+//! neither.
 
 use convoy_common::ids::WorkerId;
 
@@ -15,7 +17,8 @@ use crate::member_losses::hint_suffix;
 /// training.
 pub const MAX_FAILED_STARTS: u32 = 3;
 
-/// A job tolerates the loss of as many starting workers as of members.
+/// How often a starting worker may lose its node. This equals the limit on losses of workers that
+/// were already training.
 pub const MAX_INTERRUPTED_STARTS: u32 = MAX_MEMBER_LOSSES;
 
 impl Job {

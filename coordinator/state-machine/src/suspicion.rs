@@ -1,5 +1,5 @@
-//! Finds the worker to blame when a generation can't be formed although all workers are connected
-//! to the leader.
+//! Finds the worker to blame when a job's workers can't form a generation (a group that trains
+//! together) although all of them are connected to the leader.
 
 use std::collections::BTreeMap;
 

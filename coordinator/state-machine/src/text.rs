@@ -27,7 +27,7 @@ pub fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// "1 node", "2 nodes".
+/// Formats a count with its noun, such as "1 node" or "2 nodes".
 pub(crate) fn pluralize(number: u32, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,6 @@
-//! The slot time and GPU utilization of users and jobs, by UTC day. It outlives the jobs' records.
+//! The slot time and GPU utilization of users and jobs, by UTC day. This history outlives the jobs'
+//! records. Each running job has a *meter*, and *settling* it moves the slot time used so far into
+//! the daily totals.
 //!
 //! **Invariant:** merging the entries of jobs never changes a user's sum.
 
@@ -12,18 +14,19 @@ use crate::job::Job;
 use crate::shared_map::SharedMap;
 
 pub const DAY_MS: u64 = 86_400_000;
-/// A year and a month, for an annual report.
+/// The number of days that are kept: a year and a month, enough for an annual report.
 pub const MAX_DAYS: usize = 400;
-/// Keeps the history below about 10 MB.
+/// Jobs that are listed separately per day. This keeps the history below about 10 MB.
 pub const MAX_JOBS_PER_DAY: usize = 200;
-/// Keeps a report within one message.
+/// Jobs that are listed in a report. This keeps a report within one message.
 const MAX_REPORTED_JOBS: usize = 10_000;
-/// The leader settles all meters far more often, so a longer time comes from a wrong clock.
+/// The longest time that is charged at once. The leader settles all meters far more often, so a
+/// longer time must come from a wrong clock.
 const MAX_UNSETTLED_MS: u64 = 7 * DAY_MS;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UsageHistory {
-    /// By days since 1970.
+    /// The daily totals, keyed by days since 1970.
     days: SharedMap<u64, Vec<UsageEntry>>,
     /// The jobs that hold slots.
     meters: SharedMap<JobId, Meter>,
@@ -46,7 +49,7 @@ pub struct GpuSamples {
     pub percent_sum: u64,
 }
 
-/// Both lists begin with the largest use.
+/// The usage since some day, by user and by job. Both lists begin with the largest use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageReport {
     pub since_unix_ms: u64,
@@ -54,7 +57,7 @@ pub struct UsageReport {
     pub jobs: Vec<UsageEntry>,
 }
 
-/// Use that is not in the days yet.
+/// A running job's use that has not been added to the daily totals yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Meter {
     user: Option<UserName>,
@@ -62,7 +65,8 @@ struct Meter {
     since_unix_ms: u64,
 }
 
-/// A sum that loses a tenth at each midnight, and so half in about a week.
+/// A user's decaying sum of slot time. It loses a tenth at each midnight, and so halves in about a
+/// week.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct RecentUse {
     slot_ms: u64,
@@ -75,7 +79,7 @@ impl GpuSamples {
         self.percent_sum = self.percent_sum.saturating_add(other.percent_sum);
     }
 
-    /// From 0 to 1.
+    /// The mean utilization, from 0 to 1; `None` without samples.
     #[must_use]
     pub fn mean(self) -> Option<f64> {
         (self.count > 0).then(|| self.percent_sum as f64 / self.count as f64 / 100.0)
@@ -165,7 +169,7 @@ impl UsageHistory {
         self.meters = SharedMap::default();
     }
 
-    /// Moves a job's use from its meter into the days.
+    /// Moves a job's use from its meter into the daily totals, splitting it at each midnight.
     fn settle(&mut self, job: &JobId, unix_ms: u64) {
         let Some(meter) = self.meters.get_mut(job) else {
             return;
@@ -215,7 +219,7 @@ fn add_to_day(entries: &mut Vec<UsageEntry>, entry: UsageEntry) {
     entries.push(entry);
     let jobs = entries.iter().filter(|entry| entry.job.is_some()).count();
     if jobs > MAX_JOBS_PER_DAY {
-        // Merging half of them at once makes this rare.
+        // Merge half of the jobs at once, so that this is rarely needed.
         *entries = with_largest_jobs(std::mem::take(entries), MAX_JOBS_PER_DAY / 2);
     }
 }

@@ -3,7 +3,8 @@
 //! Replicas of different builds apply the same log. All of them reject a new or changed command
 //! until its cluster version is committed, which requires that every replica supports that version.
 //!
-//! Each feature has one constant, which all its gates use: search for it to find them.
+//! Each feature has one constant, and every check for that feature uses it. Search for the constant
+//! to find them.
 //!
 //! **Invariant:** versions 1 to 6 are released and frozen. A new command, field or event, or a new
 //! effect of a command, is a feature of version 7: add its constant. `tests/golden/released.rs`
@@ -114,7 +115,7 @@ impl ClusterVersion {
     pub const SHARED_COPIES: Self = Self(5);
 }
 
-/// The features of version 6, which is frozen. Commit f4179da released it.
+/// The features of version 6, which is frozen. It was released in commit f4179da.
 impl ClusterVersion {
     /// Copies of checkpoints are verified, and their loss is recorded.
     pub const COPY_VERIFICATION: Self = Self(6);
@@ -193,7 +194,8 @@ impl fmt::Display for ClusterVersion {
 /// The committed version is newer than this build. The replica would diverge if it continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at version {committed}, but this build only supports versions up to {known}: start this replica with a newer build"
+    "the cluster is at version {committed}, but this build only supports versions up to {known}: \
+     start this coordinator with a newer build"
 )]
 pub struct BuildTooOld {
     pub committed: ClusterVersion,

@@ -1,5 +1,5 @@
-//! Classifies a job's workers, to decide whether its generation can continue and which workers
-//! would be in the next one.
+//! Classifies a job's workers, to decide whether its *generation* (the fixed set of *members* that
+//! train together) can continue, and which workers would be in the next one.
 
 use std::collections::BTreeSet;
 
@@ -59,8 +59,9 @@ impl WorkerSet {
     }
 }
 
-/// The job's failure reason if a worker exceeded its node's limit on processes or disk space. It is
-/// not replaced, because the next one would take from the neighbours again.
+/// The job's failure reason if a worker exceeded its node's limit on processes or disk space. The
+/// worker is not replaced, because its replacement would again use up what other jobs on the node
+/// need.
 #[must_use]
 pub fn limit_failure(job: &Job) -> Option<String> {
     job.current_workers().find_map(|(id, worker)| {

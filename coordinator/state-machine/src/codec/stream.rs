@@ -8,7 +8,8 @@ use super::CodecError;
 /// MessagePack reads and writes a few bytes at a time, so it needs buffering.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Lets at most `max_bytes` through.
+/// A stream that fails once more than `max_bytes` are read or written. `subject` names the data in
+/// error messages.
 pub(super) struct Limited<S> {
     stream: S,
     remaining: u64,
@@ -18,7 +19,7 @@ pub(super) struct Limited<S> {
     failure: Option<CodecError>,
 }
 
-/// Both wrap a trait object, so that serializers are compiled only once.
+/// This type and the reader below wrap a trait object, so that serializers are compiled only once.
 pub(super) type LimitedWriter<'a> = Limited<BufWriter<&'a mut dyn Write>>;
 pub(super) type LimitedReader<'a> = Limited<BufReader<&'a mut dyn Read>>;
 

@@ -32,8 +32,8 @@ pub struct Envelope {
     /// `None` for the leader's decisions and for reports of agents and workers, which are
     /// idempotent.
     pub origin: Option<Origin>,
-    /// When the command was proposed, by the proposer's clock; `None` from older builds. Never
-    /// causes a rejection.
+    /// When the command was proposed, by the proposer's clock. Older builds send `None`. The
+    /// timestamp never causes a rejection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
     pub command: Command,
@@ -48,8 +48,8 @@ pub struct Origin {
     pub client_id: String,
     /// Increases with each new command.
     pub sequence: u64,
-    /// The client's user. Users exist only from cluster version 5 on, so no older replica drops
-    /// this.
+    /// The user who sent the command. Users exist only from cluster version 5 on, so this is never
+    /// set while an older replica could drop the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<Actor>,
 }

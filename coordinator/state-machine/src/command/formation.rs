@@ -26,11 +26,11 @@ pub struct Formation {
     pub start: StepIndex,
     /// The dataset of all members.
     pub dataset: DatasetFingerprint,
-    /// The members' common build; `None` from older leaders. It never affects the result of
-    /// `apply`, so it needs no cluster version.
+    /// The software build that all members run; `None` from older leaders. It never affects the
+    /// result of `apply`, so it needs no cluster version.
     #[serde(default)]
     pub build: Option<String>,
-    /// The members' common numerics class, if reported.
+    /// The members' common numerics class (what determines their exact results), if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
 }
@@ -43,7 +43,8 @@ impl Formation {
     }
 }
 
-/// A proposed successor of the running generation, whose collective was built in the background.
+/// A proposed successor of the running generation. Its members have already connected to each other
+/// in the background, so training need not pause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedFormation {
     pub job: JobId,

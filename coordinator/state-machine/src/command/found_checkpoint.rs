@@ -1,5 +1,5 @@
-//! After disaster recovery, an agent's report of a checkpoint on its disk that the lost cluster
-//! committed.
+//! An agent's report of a checkpoint that it found on its disk after the cluster was recovered from
+//! a disaster. The lost cluster committed the checkpoint, but the recovered state may not know it.
 
 use convoy_common::ids::{Attempt, JobId};
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,10 @@ pub struct FoundCheckpoint {
     /// The agent that read its manifest.
     pub agent: AgentRef,
     pub job: JobId,
-    /// Fences all earlier attempts if the job continues from this checkpoint.
+    /// If the job continues from this checkpoint, reports from earlier attempts to form its group
+    /// of workers are rejected.
     pub attempt: Attempt,
-    /// Has the folder on that node, and no holders.
+    /// Its folder is the path on the agent's node. Its list of holders (nodes with a copy) is
+    /// empty.
     pub checkpoint: Checkpoint,
 }

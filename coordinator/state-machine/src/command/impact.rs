@@ -7,9 +7,10 @@ use super::Command;
 /// What a command can affect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandImpact {
-    /// At most what users see of the job.
+    /// The command affects at most the status that users see.
     Views,
-    /// Also the scheduler's plan, decisions about jobs, and pending worker actions.
+    /// The command can also affect the scheduler's plan, the leader's decisions about jobs, and the
+    /// pending actions for workers.
     Decisions,
 }
 

@@ -1,4 +1,5 @@
-//! Commands about nodes that have lost files, can't start a job, or are slow.
+//! The payloads of commands about nodes that have lost files, are removed, can't start a job, or
+//! are slow.
 
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,8 @@ pub struct CopyLoss {
     pub job: JobId,
     pub generation: Generation,
     pub step: StepIndex,
-    /// The holder; for a checkpoint in a shared folder, the node that could not read it.
+    /// The node that held the copy or, for a checkpoint in a shared folder, the node that could not
+    /// read it.
     pub node: NodeId,
     pub reason: String,
 }
@@ -39,10 +41,10 @@ pub struct SlowWorker {
     pub slowness: Option<Slowness>,
 }
 
-/// What was measured of a slow worker, and what follows.
+/// The measurements of a slow worker, and whether it will be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slowness {
-    /// The worker's time per data shard.
+    /// The worker's time per data shard (one fixed part of each batch).
     pub shard_us: u64,
     /// The median of that time in its group.
     pub median_us: u64,

@@ -12,7 +12,8 @@ pub enum Resize {
         workers: Vec<WorkerId>,
         reason: String,
     },
-    /// New workers, with ids that are unused or were released.
+    /// Adds workers. Each gets an id that is unused, or whose previous worker was removed by a
+    /// shrink.
     Grow {
         #[serde(rename = "places")]
         placements: Vec<(WorkerId, NodeId, SlotIndex)>,

@@ -1,10 +1,11 @@
-//! The leader's decisions about the current run of a job without steps.
+//! The leader's decisions about a job that runs an arbitrary command instead of training steps. A
+//! *run* is one start of all of the job's workers.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunChange {
-    /// Worker 0 has started, so the others can.
+    /// Worker 0 has started and reported its `MASTER_PORT`, so the other workers can start.
     SetMasterPort(u16),
     /// A worker has failed, so the others are stopped.
     Stop,
@@ -19,6 +20,6 @@ pub enum RunChange {
 }
 
 impl RunChange {
-    /// Begins the exit description of the workers that [`Self::Stop`] ends.
+    /// The prefix of the exit description of each worker that [`Self::Stop`] ends.
     pub(crate) const STOP_REASON: &str = "stopped, as another worker failed";
 }

@@ -11,11 +11,11 @@ use super::{Curve, Point};
 use crate::limits::{MAX_ENDED_CURVE_POINTS, MAX_ENDED_VALUE_POINTS};
 use crate::records::Progress;
 
-/// Serialized as a tuple to save space.
+/// A step and the value logged at that step. It is serialized as a tuple to save space.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ValuePoint(pub StepIndex, pub f32);
 
-/// By name. Names beyond the first [`MAX_REPORTED_VALUES`] are ignored.
+/// One curve per value name. Names beyond the first [`MAX_REPORTED_VALUES`] are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ValueCurves(BTreeMap<String, Curve<ValuePoint>>);
@@ -56,7 +56,8 @@ impl ValueCurves {
         }
     }
 
-    /// [`Curve::continued_by`] for each name.
+    /// Joins each curve with the curve of the same name in `finer`, as [`Curve::continued_by`]
+    /// does.
     #[must_use]
     pub fn continued_by(&self, finer: &Self) -> Vec<(String, Vec<ValuePoint>)> {
         let empty = Curve::default();

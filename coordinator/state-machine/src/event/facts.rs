@@ -1,4 +1,5 @@
-//! Derives the event, if any, that an applied command adds to the event log.
+//! Derives the event, if any, that an applied command adds to the event log. An event consists of a
+//! `Fact` (what happened) and an `EventSubject` (to which job, node or worker).
 
 mod jobs;
 
@@ -46,7 +47,7 @@ pub(crate) fn is_event(command: &Command) -> bool {
     !matches!(command, no_event!())
 }
 
-/// `cluster` is the state after `command` was applied.
+/// Returns the event for an applied command. `cluster` is the state after `command` was applied.
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn from_command(
     cluster: &Cluster,
@@ -215,7 +216,8 @@ pub(crate) fn from_command(
         }
         Command::ManifestWritten { by: fence, step } => checkpoint_saved(cluster, fence, *step)?,
         Command::RegisterNode { agent, offer } => {
-            // Read from the state, because older cluster versions drop this field.
+            // Read `withheld` from the state, not from the command, because older cluster versions
+            // don't store this field.
             let entry = cluster.node(&agent.node);
             let withheld = entry.and_then(|entry| entry.offer.withheld.clone());
             let fact = Fact::NodeJoined {

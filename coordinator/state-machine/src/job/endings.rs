@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::JobPhase;
 
-/// A job that is resumed and ends again is counted again.
+/// How many jobs have ended in each way. A job that is resumed and ends again is counted again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedJobCounts {
     pub finished: u64,

@@ -18,10 +18,11 @@ pub struct ExitReport {
     pub last_lines: Vec<String>,
     /// A path on the worker's node.
     pub log_path: String,
-    /// `None` in Raft logs and from agents older than cluster version 5; use [`Self::cause`].
+    /// `None` in Raft logs and reports from before cluster version 5; use [`Self::cause`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<ExitCause>,
-    /// Present if a rank of a command failed by itself.
+    /// Present if the job runs an arbitrary command, and one of this worker's local processes
+    /// (ranks) failed by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rank_failure: Option<RankFailure>,
 }

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 pub enum JobPhase {
     /// The job has no slots yet; see [`crate::scheduler`].
     Waiting,
-    /// The workers have slots, but have not formed a generation yet. A command never forms one, so
-    /// it stays in this phase while it runs.
+    /// The workers have slots, but have not formed a generation (a group that trains together) yet.
+    /// A job that runs an arbitrary command never forms one, so it stays in this phase while it
+    /// runs.
     Forming,
     /// A generation is committed.
     Training,
@@ -68,7 +69,7 @@ pub enum PhaseName {
     Failed,
     Cancelled,
     Paused,
-    /// All workers of a command have started.
+    /// The job runs an arbitrary command, and all of its workers have started.
     Running,
 }
 

@@ -1,5 +1,5 @@
-//! A job's *record*: the part of its state that is stored beside its checkpoints in a bucket. A new
-//! job, in any cluster, can take it over and so continue the old one.
+//! A job's *record*: the part of its state that is stored next to its checkpoints in an object
+//! storage bucket. A new job, in any cluster, can inherit the record and so continue the old job.
 
 use convoy_common::bucket::DATA_ANNOTATION;
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
@@ -15,10 +15,12 @@ use crate::records::{
     Checkpoint, DatasetFingerprint, Evaluation, GenerationRecord, Holder, Progress,
 };
 
-/// Stands for the bucket as the holder of an inherited checkpoint, until a node has downloaded it.
+/// A placeholder node name. It is listed as the location of an inherited checkpoint until a real
+/// node has downloaded the checkpoint from the bucket.
 const BUCKET_NODE: &str = "convoy-bucket";
 
-/// Far above the counters of any real job, and far from an overflow.
+/// The limit on step and generation numbers in a record. It is far above those of any real job, and
+/// far below an overflow.
 const MAX_COUNT: u64 = 1 << 48;
 
 /// The fields are those of [`Job`], without nodes, workers and secrets.
@@ -32,10 +34,11 @@ pub struct JobRecord {
     pub dataset: Option<DatasetFingerprint>,
     /// See [`DATA_ANNOTATION`].
     pub data_digest: Option<String>,
-    /// Includes those that are not uploaded.
+    /// Includes checkpoints that have not been uploaded to the bucket.
     pub checkpoints: Vec<Checkpoint>,
-    /// The inputs that the continuing job takes over. Only a submission has them: the format in
-    /// buckets is released, and the names of the folder's objects say which it has.
+    /// The inputs that the continuing job inherits. This is set only in a record that is submitted
+    /// with a new job. In a bucket it is empty, because that format is frozen; there, the object
+    /// names in the job's folder show which inputs exist.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     pub inputs: Pins,
     generations: Vec<GenerationRecord>,
@@ -54,9 +57,11 @@ impl JobRecord {
         crate::retention::best_checkpoint(&self.checkpoints, &self.evaluations)
     }
 
-    /// Whether a job can rely on this record, which comes from outside.
+    /// Whether the record is well-formed and within limits. It comes from outside the cluster, so
+    /// it is not trusted.
     pub(crate) fn is_valid(&self) -> bool {
         let (generations, checkpoints) = (&self.generations, &self.checkpoints);
+        // Gather every epoch and step number, to check below that none can overflow.
         let sums = self.evaluations.iter().filter_map(|entry| entry.epoch);
         let epochs = sums.map(|sums| sums.epoch.0).chain([self.forgotten_epochs]);
         let epochs = epochs.chain(checkpoints.iter().map(|entry| entry.key.epoch.0));
@@ -87,7 +92,8 @@ impl JobRecord {
 }
 
 impl Job {
-    /// The checkpoints that belong in the bucket, by step, including those that nodes have lost.
+    /// The checkpoints that belong in the bucket, ordered by step, including those that nodes have
+    /// lost.
     #[must_use]
     pub fn bucket_checkpoints(&self) -> Vec<&Checkpoint> {
         let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
@@ -98,16 +104,18 @@ impl Job {
         all.split_off(all.len().saturating_sub(MAX_CHECKPOINTS))
     }
 
-    /// When the first of the jobs was submitted that this one continues, or else this one.
+    /// When training first began: the submission time of the earliest job that this job continues,
+    /// or else its own.
     #[must_use]
     pub fn training_began_unix_ms(&self) -> Option<u64> {
         self.began_unix_ms.or(self.times.submitted)
     }
 
-    /// `spec_json` is the spec without its secrets.
+    /// Builds the job's record. `spec_json` is the spec without its secrets.
     #[must_use]
     pub fn record(&self, spec_json: String) -> JobRecord {
-        // Attempts of this cluster would fence those of the next.
+        // Reset the attempt numbers. Otherwise the next cluster would reject its own,
+        // lower-numbered attempts to form a generation as stale.
         let generations = self.generations.iter().map(|entry| GenerationRecord {
             attempt: Attempt::default(),
             members: Members::default(),
@@ -130,7 +138,7 @@ impl Job {
             forgotten_epochs: self.forgotten_epochs,
             numerics: self.numerics.clone(),
             hardware_moves: self.hardware.moves.clone(),
-            // The format of records is released, and has no logged values.
+            // The record format is frozen, and has no room for values that a script logs.
             progress: self.progress.clone().map(without_values),
             curve: self.curve.points().to_vec(),
         }

@@ -1,4 +1,5 @@
-//! The replicated state of a *command*: a job without steps. See [`convoy_common::command`].
+//! The replicated state of a *command*: a job that runs an arbitrary program instead of training
+//! steps. A *run* is one start of all of its workers. See [`convoy_common::command`].
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ pub struct CommandRuns {
     pub master_port: Option<u16>,
     /// The restarts after failures since the submission or the last `convoy resume`.
     pub restarts: u32,
-    /// One line on the failure that caused the last restart.
+    /// A one-line description of the failure that caused the last restart.
     pub restart_reason: Option<String>,
-    /// Set when the job ends, unless no process was the cause.
+    /// The job's exit code. It is set when the job ends, unless no process caused the end.
     pub exit_code: Option<u8>,
     /// The newest process of each worker in an earlier run.
     pub past_workers: BTreeMap<WorkerId, PastWorker>,
-    /// The newest run on each node that may have files of the job.
+    /// For each node that may have files of the job, the number of the newest run there.
     pub nodes: BTreeMap<NodeId, u64>,
 }
 
@@ -66,8 +67,9 @@ impl Job {
             })
     }
 
-    /// Whether the job is a command that can continue on other nodes: they have its files, and its
-    /// old nodes stop it when their lease ends.
+    /// Whether the job is a command that can continue on other nodes. That requires a shared
+    /// folder, through which the new nodes get its files. The old nodes stop the command when their
+    /// lease expires.
     pub(crate) fn may_change_nodes(&self) -> bool {
         self.spec.command().is_some_and(|policy| {
             policy.names_shared_folder && (policy.is_resumable || policy.max_restarts > 0)
@@ -85,7 +87,8 @@ impl Job {
         self.is_command() && self.has_processes()
     }
 
-    /// Call before the workers of a new run are assigned to `nodes`.
+    /// Starts the bookkeeping of a new run. Call it before the run's workers are assigned to
+    /// `nodes`.
     pub(crate) fn begin_run<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeId>) {
         let runs = &mut self.runs;
         runs.number += 1;

@@ -1,4 +1,7 @@
 //! The scheduler's per-job state: size, queue timestamps and measured training rate.
+//!
+//! A worker is *released* when the scheduler takes its slot away; it then leaves and is not
+//! replaced. A *data shard* is one of the fixed parts of each batch that the workers share.
 
 use convoy_common::ids::WorkerId;
 use convoy_common::scheduling::WorkerRange;
@@ -23,8 +26,8 @@ pub struct SchedulingState {
     pub turn_unix_ms: Option<u64>,
     /// The latest measured time of a worker per data shard, including evaluations.
     pub shard_us: Option<u64>,
-    /// The lowest `shard_us` so far. Used for ranking, because it does not change with the job's
-    /// size.
+    /// The lowest `shard_us` so far. Jobs are ranked by it, because it does not change with the
+    /// job's size.
     pub best_shard_us: Option<u64>,
     /// The job shrank below its requested minimum, and was not scaled or preempted since. Recorded
     /// from cluster version 6 on.
@@ -41,7 +44,8 @@ impl AssignedWorker {
 }
 
 impl Job {
-    /// [`Self::requested_range`] without the sizes that lack memory.
+    /// [`Self::requested_range`], with the minimum raised to the fewest workers that have enough
+    /// memory for the job.
     #[must_use]
     pub fn worker_range(&self) -> WorkerRange {
         let requested = self.requested_range();
@@ -77,7 +81,8 @@ impl Job {
         }
     }
 
-    /// Call after changing which workers are released.
+    /// Refreshes the cached count of released workers. Call it after changing which workers are
+    /// released.
     pub(crate) fn recount_released(&mut self) {
         self.released_workers = self.workers.len() - self.current_workers().count();
     }
@@ -123,6 +128,7 @@ impl Job {
         )
     }
 
+    /// The time for the remaining steps, if each step takes `shards` times `shard_us`.
     fn time_left_ms(&self, shard_us: u64, shards: u32) -> Option<u64> {
         let progress = self.progress.as_ref()?;
         let steps = progress.steps.saturating_sub(progress.position.step.0);
@@ -133,6 +139,7 @@ impl Job {
     /// generation.
     pub(crate) fn measure_rate(&mut self, next: &Progress) {
         let totals = |progress: &Progress| (progress.position.step.0, progress.step_seconds);
+        // Both reports hold running totals, so the rate follows from their difference.
         let ((from_step, from_seconds), (to_step, to_seconds)) = match &self.progress {
             Some(last) if last.position.generation == next.position.generation => {
                 (totals(last), totals(next))

@@ -1,7 +1,8 @@
 //! How many of a job's workers compute, and how many are spares.
 //!
-//! A *spare* is a member that owns no data shard. It takes part in every reduction and applies
-//! every update, so it can take over shards without receiving the state first.
+//! Each batch is split into a fixed number of *data shards*, which the workers share. A *spare* is
+//! a worker that owns no data shard. It takes part in every all-reduce and applies every update, so
+//! it can take over shards without receiving the state first.
 
 use convoy_common::ids::WorkerId;
 
@@ -22,8 +23,8 @@ impl Job {
         self.members().filter(|member| !member.is_spare())
     }
 
-    /// The smallest size whose steps are as fast as with `size` workers. It is not below the
-    /// requested minimum, unless `size` is.
+    /// The smallest number of workers whose steps are as fast as with `size` workers. The result is
+    /// below the requested minimum only if `size` is too.
     #[must_use]
     pub fn useful_size(&self, size: u32) -> u32 {
         let size = size.min(self.max_workers);
@@ -56,7 +57,7 @@ impl Job {
         slow.map(|(id, _)| *id)
     }
 
-    /// The spares of the spec, and one to take over from each slow worker.
+    /// The spares that the spec asks for, plus one to take over from each slow worker.
     pub(crate) fn wanted_spares(&self) -> u32 {
         self.spec.spares() + saturating_u32(self.slow_workers().count())
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Job;
 
-/// Counts from the submission, or from the last `convoy resume`.
+/// How long a job has held slots since its submission, or since the last `convoy resume`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningTime {
     /// The time before the job's last preemption.
@@ -29,7 +29,8 @@ impl Job {
         Some(limit_ms.saturating_sub(self.running_time.total_ms(now_unix_ms)))
     }
 
-    /// Call when the job's size has changed. `size` is `None` if it is paused or has ended.
+    /// Updates the running time after the job's size has changed. `size` is `None` if the job is
+    /// paused or has ended, which resets the time.
     pub(crate) fn measure_running_time(&mut self, size: Option<u32>, unix_ms: u64) {
         if self.request.time_limit_s.is_none() {
             return;

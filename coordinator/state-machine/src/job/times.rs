@@ -9,10 +9,10 @@ use crate::codec::is_default;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTimes {
     pub submitted: Option<u64>,
-    /// When the first generation was formed.
+    /// When the job's workers first formed a group and could train.
     pub started: Option<u64>,
     pub ended: Option<u64>,
-    /// When the current pause started. `None` for a job that has had no generation.
+    /// When the current pause started. `None` for a job whose workers have never formed a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<u64>,
     /// The total length of earlier pauses, and of the times between an end and a resume.

@@ -1,4 +1,5 @@
-//! The replicated state of a job's workers. Each restart of a worker is a new *incarnation*.
+//! The replicated state of a job's workers. Each restart of a worker is a new *incarnation*, and a
+//! *generation* is a fixed set of workers that train together.
 
 use convoy_common::ids::{Incarnation, NodeId, SlotIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ pub struct AssignedWorker {
     /// Held until the process exits.
     pub slot: SlotIndex,
     pub process: WorkerProcess,
-    /// How many earlier incarnations failed since one last joined a generation.
+    /// How many earlier incarnations have failed since this worker last joined a generation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failed_starts: u32,
     /// An evicted worker's reports are rejected. Stays set after its process exits.
@@ -35,8 +36,8 @@ pub struct AssignedWorker {
     /// The worker's node or agent was lost while the worker held its slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_lost_node: bool,
-    /// How many earlier incarnations lost their node since one last joined a generation. They are
-    /// not among the `failed_starts`.
+    /// How many earlier incarnations have lost their node since this worker last joined a
+    /// generation. They are not counted in `failed_starts`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub interrupted_starts: u32,
     /// Why its agent wants the worker replaced, if it does. The worker leaves gracefully.

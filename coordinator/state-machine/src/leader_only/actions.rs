@@ -1,6 +1,6 @@
 //! Derives from the replicated state what agents and workers must do. `apply` never emits actions:
 //! the current leader computes and sends them, and resends them when in doubt. Every action carries
-//! the generation that justifies it.
+//! the generation (a numbered, fixed set of workers that train together) that justifies it.
 
 use convoy_common::command::Rendezvous;
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
@@ -24,7 +24,7 @@ pub struct Assignment<'a> {
     pub owner: JobOwner,
     /// See [`Job::is_confined`].
     pub is_confined: bool,
-    /// Present for the worker of a command.
+    /// Where the workers find each other, if the job runs an arbitrary command.
     pub rendezvous: Option<Rendezvous>,
 }
 

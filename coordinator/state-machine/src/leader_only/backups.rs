@@ -33,8 +33,9 @@ pub struct Shortfall<'a> {
     pub is_lost: bool,
 }
 
-/// Orders the candidates for a copy; the greatest is the best. All fields but the first say how
-/// soon the job could resume on the node.
+/// Orders the candidate nodes for a copy; the greatest is the best. The first field prefers a
+/// *stable* (not ephemeral) node if no such node has a copy yet. The other fields say how soon the
+/// job could resume on the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CopyRank {
     is_first_stable_holder: bool,
@@ -83,7 +84,8 @@ pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> 
     });
     let mut all = Vec::from_iter(all.filter(Shortfall::needs_copy));
     if job.spec.has_bucket() && !job.lost_copies.is_empty() {
-        // Newest first, since the job restores the first one that returns.
+        // List the newest first, since the job restores the first checkpoint that becomes available
+        // again.
         let lost = job.bucket_checkpoints().into_iter().rev();
         let lost = lost.filter(|checkpoint| !job.checkpoints.contains(checkpoint));
         all.extend(lost.map(|checkpoint| Shortfall {
@@ -132,7 +134,8 @@ impl<'a> Shortfall<'a> {
                 && self.candidates().next().is_some())
     }
 
-    /// Spot machines are often reclaimed together, so such copies count for little.
+    /// Whether all healthy copies are on ephemeral nodes. Spot machines are often reclaimed
+    /// together, so such copies count for little.
     fn is_only_on_ephemeral_nodes(&self) -> bool {
         self.holders()
             .all(|holder| self.cluster.is_ephemeral_node(&holder.node))
@@ -156,7 +159,8 @@ impl<'a> Shortfall<'a> {
     /// The nodes that could make the copy.
     pub fn candidates(&self) -> impl Iterator<Item = (&'a NodeId, CopyRank)> {
         let Self { cluster, job, .. } = *self;
-        // A job that waits for the copy needs it where it can run.
+        // Prefer a stable node, unless the job waits for the copy: it then needs the copy on a node
+        // where it can run.
         let prefers_stable = !self.blocks_job && !self.is_lost && self.is_only_on_ephemeral_nodes();
         let may_be_ephemeral = !prefers_stable || self.copies < COPIES;
         let (node_filter, busy) = (NodeFilter::new(cluster, job), job.busy_nodes());
@@ -183,7 +187,8 @@ impl<'a> Shortfall<'a> {
         // If there are enough copies and the job only needs one that it can restore from, the node
         // must be able to run a worker.
         let must_fit_worker = self.blocks_job && self.copies >= COPIES;
-        // Without a source, the nodes can only look for the checkpoint in a shared folder.
+        // If no holder can be read, the nodes can only look for the checkpoint in a shared folder,
+        // so a few of them are enough.
         let is_search = is_idle(job) && self.sources().next().is_none();
         ranked
             .filter(move |(_, rank)| !must_fit_worker || rank.runs_job || rank.fitting_workers > 0)

@@ -331,7 +331,8 @@ fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Strin
         rank_failure: _,
     } = exit_report;
     let label = worker_label(job, worker);
-    // No verb for a process that never started (pid 0), or if the description has its own.
+    // Omit the verb if the process never started (pid 0), or if the description already begins with
+    // one.
     let verb = if *pid == 0 || description.starts_with("ended") {
         ""
     } else {

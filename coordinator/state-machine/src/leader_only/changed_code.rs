@@ -1,5 +1,9 @@
-//! Tells changed code from other hardware, by the fingerprints of a script's workers, and names the
-//! files.
+//! Finds out whether a worker's results differ from the job's because the user's script changed or
+//! because the hardware did, and names the changed files.
+//!
+//! Each worker reports a *numerics class*: the result of a small test computation (the *canary*),
+//! and a fingerprint of its files, package versions and CPU. Nodes with the same class are of one
+//! *kind*.
 
 use convoy_common::ids::NodeId;
 use convoy_common::script::{CHANGED_CODE, CHANGED_CODE_ANNOTATION, ScriptFingerprint};
@@ -8,15 +12,16 @@ use convoy_common::units::short_list;
 use crate::job::Job;
 use crate::numerics::NumericsClass;
 
-/// Names the files that both have with different contents. Workers of one job may import different
-/// modules, as when only the first on a node downloads something.
+/// Names the files that are in both classes but have different contents. Files that only one class
+/// has are ignored, because workers of one job may import different modules, for example when only
+/// the first worker on a node downloads something.
 #[must_use]
 pub fn edited_files(before: &NumericsClass, now: &NumericsClass) -> Option<String> {
     list_names(&edited(before.script.as_ref()?, now.script.as_ref()?))
 }
 
-/// Like [`edited_files`], with the files that only one has, if it uses them. Others, such as the
-/// results of earlier runs, are no change of the code.
+/// Like [`edited_files`], but also names the files that only one class has, if its script uses
+/// them. Unused files, such as the results of earlier runs, don't count as a change of the code.
 #[must_use]
 pub fn changed_files(before: &NumericsClass, now: &NumericsClass) -> Option<String> {
     list_names(&changed(before.script.as_ref()?, now.script.as_ref()?))
@@ -24,7 +29,7 @@ pub fn changed_files(before: &NumericsClass, now: &NumericsClass) -> Option<Stri
 
 struct ChangedFile<'a> {
     name: &'a str,
-    /// Only such a file can have changed the canary.
+    /// Whether the script uses the file. Only such a file can have changed the canary's result.
     is_used: bool,
 }
 
@@ -54,7 +59,7 @@ fn used_only_by<'a>(
     })
 }
 
-/// Those that the script uses come first.
+/// Formats a short list of the file names, starting with the files that the script uses.
 fn list_names(files: &[ChangedFile<'_>]) -> Option<String> {
     let used = files.iter().filter(|file| file.is_used);
     let unused = files.iter().filter(|file| !file.is_used);
@@ -62,8 +67,8 @@ fn list_names(files: &[ChangedFile<'_>]) -> Option<String> {
     (!files.is_empty()).then(|| short_list(names))
 }
 
-/// Whether nothing suggests that the same code would give different results. Many models of CPU
-/// compute the same bits, so their names count only if the code is unchanged.
+/// Whether nothing suggests that the same code would give different results. Many CPU models give
+/// identical results, so the model names are compared only if the code is unchanged.
 fn is_same_platform(before: &NumericsClass, now: &NumericsClass) -> bool {
     let Some((before, now)) = before.script.as_ref().zip(now.script.as_ref()) else {
         return false;
@@ -74,7 +79,7 @@ fn is_same_platform(before: &NumericsClass, now: &NumericsClass) -> bool {
     if !changed(before, now).iter().any(|file| file.is_used) {
         return before.cpu_model == now.cpu_model && before.versions == now.versions;
     }
-    // The edit may add or remove an import.
+    // The edit may add or remove an import, so compare only the packages that both have.
     let mut versions = before.versions.iter();
     versions.all(|(name, version)| now.versions.get(name).is_none_or(|other| other == version))
 }
@@ -117,8 +122,9 @@ pub fn explain_results(
 /// Why the job must not move to the kind of `node`, if the difference is not in the hardware.
 pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass) -> Option<String> {
     let own = job.numerics.as_ref()?;
-    // A job without a fingerprint has only its description, which misses some differences of CPUs.
-    // It is trusted only if the job has pinned its code anew.
+    // A job without a fingerprint has only a text description of its platform, which misses some
+    // differences between CPUs. The description is trusted only if the job continues an earlier job
+    // from a bucket, and so has recorded its code again.
     let seems_alike = own.script.is_none()
         && own.is_script()
         && job.is_untrained_continuation()
@@ -136,7 +142,8 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
     )))
 }
 
-/// `kind` with the files with which the job began, so that a move does not hide an edit.
+/// Returns `kind` with the file list that the job began with, so that a move to other hardware does
+/// not hide an edit.
 #[must_use]
 pub fn with_original_files(job: &Job, kind: &NumericsClass) -> NumericsClass {
     let mut kind = kind.clone();
@@ -147,7 +154,8 @@ pub fn with_original_files(job: &Job, kind: &NumericsClass) -> NumericsClass {
     kind
 }
 
-/// The changed code with which the job has continued, and the first node rejected for its code.
+/// The job's warnings about changed code: why the first node was rejected for its code, and which
+/// changes the job has accepted.
 pub(crate) fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let reasons = job.excluded_nodes.iter().map(|excluded| &excluded.reason);
     let mut reasons = reasons.filter(|_| !job.phase.is_over());

@@ -2,8 +2,9 @@
 //! are no longer retained). A checkpoint's *holders* are the nodes with a local copy; it has none
 //! if it is in a folder that all nodes share.
 //!
-//! For a shared folder it is the live worker of lowest rank among [`Job::last_members`]. For
-//! node-local folders the same rule applies on each node that has a copy.
+//! For a shared folder, that work falls to the live worker of lowest rank among
+//! [`Job::last_members`]. For node-local folders, the same rule applies on each node that has a
+//! copy.
 
 use convoy_common::ids::{NodeId, WorkerRef};
 
@@ -77,8 +78,8 @@ impl Job {
             && self.first_member_on(node).is_none()
     }
 
-    /// Whether this is the live member of lowest rank. The search runs backwards from it, so that
-    /// asking for all workers takes linear time however many are lost.
+    /// Whether `worker` is the live member of lowest rank. The search runs backwards from `worker`,
+    /// so that calling this for all workers takes linear time, however many of them are lost.
     fn is_first_member(&self, worker: &WorkerRef) -> bool {
         self.is_live(worker)
             && self.last_member(worker).is_some_and(|member| {

@@ -1,5 +1,5 @@
-//! Compares digests that should be equal for all members of a job, and finds the members that
-//! differ from the majority.
+//! Compares digests (hashes of state or results) that should be equal on all workers of a job, and
+//! finds the workers that differ from the majority.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,8 @@ pub struct DigestMismatch {
     job: JobId,
     /// What was compared, e.g. "the digest of their state after step 100".
     subject: String,
-    /// At least two, in the order of their first report.
+    /// Each distinct digest with the workers that reported it, in the order of first report. There
+    /// are at least two.
     groups: Vec<(Digest, Vec<WorkerLocation>)>,
 }
 

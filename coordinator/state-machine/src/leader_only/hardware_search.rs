@@ -26,7 +26,7 @@ pub struct HardwareSearch<'a> {
     own_kind: &'a NumericsClass,
     /// The best other kind that has enough slots, with one of its nodes.
     other_kind: Option<(&'a NodeId, &'a NumericsClass)>,
-    /// Even if all nodes that were not tried yet are of its own kind, they are too few.
+    /// Whether the job would have too few nodes even if all untried nodes were of its own kind.
     is_exhausted: bool,
     /// A node is being tried, or is about to be.
     is_trying_a_node: bool,
@@ -63,6 +63,8 @@ impl<'a> HardwareSearch<'a> {
         let mut kinds: BTreeMap<&NodeId, &NumericsClass> = BTreeMap::new();
         kinds.extend(known.chain(reported.iter().copied()).chain(excluded));
         kinds.retain(|id, _| !job.is_faulty_node(id) && slots_on(id) > 0);
+        // The slots of each kind. A kind is identified by its canary, the digest of a test
+        // computation.
         let mut totals = BTreeMap::new();
         for (id, kind) in &kinds {
             let total = totals.entry(&kind.canary).or_insert(0);
@@ -105,8 +107,8 @@ impl<'a> HardwareSearch<'a> {
         })
     }
 
-    /// The kind to move to now, if any. `has_waited`: the job has lacked its own kind for long
-    /// enough.
+    /// The kind to move to now, if any. `has_waited` says whether the job has lacked its own kind
+    /// for long enough.
     ///
     /// A job moves once it has waited and the search for its own kind is over, but never from GPUs
     /// to CPUs. If a user requested the move, it may go to CPUs, and it doesn't wait if the untried
@@ -126,15 +128,16 @@ impl<'a> HardwareSearch<'a> {
         is_due.then_some(other_kind)
     }
 
-    /// Whether the other kind is only the job's own with other imports, so that taking it is no
-    /// move.
+    /// Whether the other kind differs from the job's own only in the packages that the script
+    /// imports, so that switching to it is not a move to other hardware.
     #[must_use]
     pub fn is_same_hardware(&self) -> bool {
         self.other_kind
             .is_some_and(|(_, kind)| changed_code::differs_only_in_imports(self.own_kind, kind))
     }
 
-    /// Why the job must not move to the other kind, if its results don't differ for its hardware.
+    /// Why the job must not move to the other kind, if something other than the hardware makes its
+    /// results differ.
     #[must_use]
     pub fn reason_not_to_move(&self) -> Option<String> {
         let (node, other_kind) = self.other_kind?;

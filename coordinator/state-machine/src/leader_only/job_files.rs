@@ -1,5 +1,8 @@
-//! Derives which nodes have a job's loss files and output files, and whether a drain has copied
-//! them.
+//! Derives which nodes have a job's loss files (per-sample losses) and output files. Draining a
+//! node copies these files to another node, and this module also tells whether that has happened.
+//!
+//! The nodes that a job ran on are known from its *generations*, the successive fixed sets of
+//! workers that trained it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +56,9 @@ impl Job {
     /// Whether its checkpoints show that the job's folder is on a file server.
     #[must_use]
     pub fn has_shared_folder(&self) -> bool {
-        // Workers that share the folder record no holder. Otherwise the first holder is the writer.
+        // A checkpoint that is written to a folder shared by all workers lists no holders (nodes
+        // with a local copy). Otherwise the first holder wrote it, and the folder is shared if
+        // there are more holders and all of them found it there.
         let is_shared = |checkpoint: &Checkpoint| {
             let separate = checkpoint.holders.iter().filter(|holder| !holder.is_shared);
             checkpoint.holders.len() != 1 && separate.count() <= 1
@@ -82,7 +87,8 @@ impl Job {
         copied.cloned().collect()
     }
 
-    /// The newest generation that may have written files. For a command, its runs count as such.
+    /// The newest generation that may have written files. For a job that runs an arbitrary command,
+    /// each run counts as a generation.
     #[must_use]
     pub fn file_generation(&self) -> Generation {
         self.current_generation().max(Generation(self.runs.number))

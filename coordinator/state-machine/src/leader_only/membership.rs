@@ -1,5 +1,6 @@
-//! The leader's side of forming a generation. It sends `Stop` and collects the workers' positions,
-//! sends `Prepare` and collects their `Ready`, and then proposes `FormGeneration`.
+//! The leader's side of forming a *generation*, a fixed set of workers that train a job together.
+//! The leader sends `Stop` and collects the workers' positions, sends `Prepare` and collects their
+//! `Ready`, and then proposes `FormGeneration`.
 //!
 //! The leader holds one [`FormationAttempt`] for each job without a running generation. It is not
 //! replicated: a new leader starts a new attempt. Nothing is proposed until *all* candidates are

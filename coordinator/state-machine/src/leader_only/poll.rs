@@ -1,5 +1,5 @@
-//! Collects one value per member for a given step, so that the leader can compare them. Not
-//! replicated: a new leader starts with the reports for a later step.
+//! Collects one value from each of a job's workers for a given step, so that the leader can compare
+//! them. The values are not replicated: a new leader starts with the reports for a later step.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! Decides what follows from the exits of a command's workers, and from any job's time limit.
+//! Decides when a job that runs an arbitrary command finishes, restarts, is requeued or fails,
+//! based on the exits of its workers. A *run* is one start of all of its workers. This module also
+//! enforces the time limit of any job.
 
 use std::time::Duration;
 
@@ -13,10 +15,12 @@ use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
 use crate::node::Node;
 use crate::text::first_line;
 
-/// From this run on an interruption counts as a failure, since the command may be its cause.
+/// From this run number on, an interruption counts as a failure instead of requeueing the job,
+/// since the command itself may be causing the interruptions.
 const MAX_REQUEUED_RUNS: u64 = 100;
 
-/// The next step for a command that has its slots; `None` while it runs or its workers exit.
+/// The next change for a command job that has its slots; `None` while it runs or its workers are
+/// exiting.
 #[must_use]
 pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
     if !job.has_failed_run() {
@@ -52,7 +56,7 @@ pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
     let limit = units::duration(Duration::from_secs(job.request.time_limit_s?));
     let reason = format!("it reached its time limit of {limit}");
     if job.is_command() {
-        // Without a live worker, the run has its own result.
+        // If no worker is live, the run has already ended, and its own result counts.
         job.live_entries().next()?;
         let exit_code = Some(TIME_LIMIT_EXIT_CODE);
         return Some(change_run(job, RunChange::Fail { reason, exit_code }));
@@ -61,7 +65,8 @@ pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
     Some(Command::PauseJob { job, reason })
 }
 
-/// `None` unless the job is a command with slots.
+/// Where the workers of the current run find each other. `None` unless the job is a command that
+/// has slots.
 #[must_use]
 pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
     if !job.has_current_run() {
@@ -69,7 +74,8 @@ pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
     }
     let first = job.workers.get(&WorkerId(0))?;
     let master = cluster.node(&first.node)?;
-    // If worker 0 ended during a change of leader, its port is unknown, and no longer of use.
+    // If worker 0 ended during a change of leader, its port was never recorded. Nobody can connect
+    // to it any more, so the others start with port 0.
     let unused_port = (!first.holds_slot() && !job.has_failed_run()).then_some(0);
     Some(Rendezvous {
         workers: job.max_workers,
@@ -97,7 +103,8 @@ fn change_run(job: &Job, change: RunChange) -> Command {
     }
 }
 
-/// Stops a resumable command if its agent is about to, or if it can continue on another node.
+/// Requeues a resumable command that runs on a draining node, if that node's agent is about to shut
+/// down or the command can continue on another node.
 fn leave_draining_node(cluster: &Cluster, job: &Job) -> Option<Command> {
     if !job.is_preemptible() {
         return None;
@@ -109,7 +116,7 @@ fn leave_draining_node(cluster: &Cluster, job: &Job) -> Option<Command> {
     Some(requeue(job, format!("node {node} is draining")))
 }
 
-/// This counts as no restart.
+/// Returns the job to the queue. This does not count as a restart.
 fn requeue(job: &Job, reason: String) -> Command {
     let workers = job.workers.keys().copied().collect();
     Command::ResizeJob {
@@ -124,10 +131,11 @@ struct Failure<'a> {
     report: &'a ExitReport,
 }
 
-/// Why a worker ended without success. A lower value is more likely the cause of the others.
+/// Why a worker ended without success. The earlier the variant, the more likely it is to have
+/// caused the other failures.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum FailureKind {
-    /// It could not start, or was killed as a whole.
+    /// The worker could not start, or was killed together with all of its ranks.
     Worker,
     Rank {
         unix_ms: u64,
@@ -135,6 +143,7 @@ enum FailureKind {
     StoppedByLeader,
 }
 
+/// The failure that most likely caused the others.
 fn first_failure(job: &Job) -> Option<Failure<'_>> {
     let failures = job.workers.iter().filter_map(|(id, worker)| {
         let WorkerProcess::Ended(report) = &worker.process else {

@@ -47,14 +47,14 @@ pub struct SchedulerContext<'a> {
     pub now_unix_ms: u64,
     /// The minimum time between two resizes of a job, unless a more urgent job needs its slots.
     pub resize_ms: u64,
-    /// The nodes that hold each input.
+    /// For each input (such as a dataset), the nodes that have a copy of it.
     pub holders: &'a BTreeMap<Digest, BTreeSet<NodeId>>,
 }
 
 /// The target size of each job, and the next commands towards it.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// At most one per job. Any subset can be applied, in any order.
+    /// At most one command per job. Any subset can be applied, in any order.
     pub commands: Vec<Command>,
     /// One per open job that no user has paused, ordered by job number.
     jobs: Vec<JobPlan>,
@@ -77,7 +77,7 @@ pub struct JobPlan {
     pub expected_start_unix_ms: Option<u64>,
     /// Whether the job needs more slots than its eligible nodes have, or its owner's cap allows.
     pub never_fits: bool,
-    /// The cap on its owner's slots, if that has denied it any.
+    /// The limit on the owner's slots, if that limit has denied the job any slots.
     reached_cap: Option<u32>,
 }
 

@@ -1,5 +1,6 @@
-//! Collects workers' reports of checkpoint slices (one per rank) on the leader. Not replicated:
-//! after a leader change the checkpoint in flight is not committed, but the next one is.
+//! Collects workers' reports of checkpoint slices on the leader. A *slice* is the part of a
+//! checkpoint that one rank writes. The reports are not replicated, so after a leader change the
+//! checkpoint in progress is never committed, but the next one is.
 
 use std::collections::BTreeMap;
 

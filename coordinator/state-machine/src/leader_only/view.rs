@@ -1,4 +1,5 @@
-//! Builds the views of jobs that users see, from the replicated state and the leader's soft state.
+//! Builds the views of jobs that users see, from the replicated state and from what the leader
+//! knows only in memory. A *generation* is a fixed set of workers that train a job together.
 
 mod capacity;
 mod command;
@@ -57,7 +58,7 @@ pub struct JobView {
     pub max_workers: u32,
     /// Priority and queue position.
     pub scheduling: SchedulingView,
-    /// Present for a job without steps.
+    /// Present for a job that runs an arbitrary command instead of training steps.
     pub command: Option<CommandView>,
     pub capacity: Option<Capacity>,
     pub data_wait: Option<DataWait>,
@@ -77,7 +78,7 @@ pub struct JobView {
     pub evaluations: Vec<Evaluation>,
     /// The per-class results of the newest evaluation.
     pub classes: Vec<ClassResult>,
-    /// As in [`Job`].
+    /// The explanations of steps that were skipped because of NaN or infinite values.
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// The checkpoints with a manifest, newest last.
     pub checkpoints: Vec<Checkpoint>,
@@ -98,11 +99,12 @@ pub struct JobView {
     pub lost_checkpoints: BTreeMap<StepIndex, String>,
     /// See [`LiveState::repeated_breaks`].
     pub repeated_breaks: Option<String>,
-    /// The pinned inputs.
+    /// The job's inputs, such as its code and data, whose contents are fixed.
     pub inputs: Vec<InputView>,
-    /// Set while a node stages the job's inputs.
+    /// Set while a node fetches the job's inputs.
     pub staging: Option<StagingView>,
-    /// The nodes that have files from drained nodes, each with its folder of output files.
+    /// The nodes that received the job's files from drained nodes, each with its folder of output
+    /// files.
     pub file_holders: BTreeMap<NodeId, Option<String>>,
     /// The drained nodes whose files are all on live nodes.
     pub copied_nodes: BTreeSet<NodeId>,
@@ -113,9 +115,9 @@ pub struct JobView {
 pub struct DataWait {
     /// The share of recent steps spent waiting for batches, on the worker where it is largest.
     pub share: f64,
-    /// What would help, if the share matters.
+    /// Advice on reducing the wait, if the share is significant.
     pub advice: Option<&'static str>,
-    /// Set while a worker waits for a store.
+    /// Set while a worker waits for the storage that its data comes from.
     pub reason: Option<String>,
 }
 
@@ -124,7 +126,7 @@ pub struct DataWait {
 pub struct GpuView {
     /// The recent mean, from 0 to 1. `None` without workers.
     pub utilization: Option<f64>,
-    /// The most that one GPU had in use.
+    /// The highest memory use of any one GPU.
     pub peak_memory_bytes: u64,
     /// Why workers on one node can't use NVLink, if they can't.
     pub no_nvlink: Option<String>,
@@ -134,14 +136,14 @@ pub struct GpuView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingView {
     pub is_encrypted: bool,
-    /// What that covers, or why they are not.
+    /// What the encryption covers, or why the links are not encrypted.
     pub reason: String,
 }
 
 /// The leader's soft state about a job, which is not replicated.
 #[derive(Clone, Copy, Debug)]
 pub struct LiveState<'a> {
-    /// Workers that have a session.
+    /// The workers that are connected to the leader.
     pub attached: &'a BTreeSet<WorkerId>,
     /// The attached workers that have loaded the job.
     pub loaded: &'a BTreeSet<WorkerId>,
@@ -153,7 +155,7 @@ pub struct LiveState<'a> {
     pub trained: &'a BTreeSet<WorkerId>,
     /// The attempt to form a generation that is in progress.
     pub forming: Option<&'a FormationAttempt>,
-    /// The planned switch that is being prepared.
+    /// The change of workers that is being prepared while training continues.
     pub planning: Option<&'a SwitchAttempt>,
     /// Each worker's speed, if known.
     pub paces: &'a BTreeMap<WorkerId, Pace>,
@@ -239,7 +241,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
     }
 }
 
-/// The most serious first.
+/// The job's warnings, starting with the most serious.
 fn warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     let mut lost = job.lost_checkpoints().into_values();
     let newest_lost = lost.next_back().map(|newest| match lost.len() {
@@ -272,7 +274,8 @@ fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     warnings.take(1).chain([others]).collect()
 }
 
-/// The last epoch of a job that trains by steps may be shorter, so only its spec has this number.
+/// The length of an epoch. A job that trains by steps may have a shorter last epoch, so the length
+/// is then taken from its spec instead of dividing the total.
 fn steps_per_epoch(job: &Job, progress: &Progress) -> u64 {
     let spec = JobSpec::from_json(job.spec.json()).ok();
     let interval = spec.and_then(|spec| spec.training.evaluate_every_steps);

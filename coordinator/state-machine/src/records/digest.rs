@@ -5,7 +5,8 @@ use std::fmt;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A digest of some bytes, shown in hexadecimal. Compared, never computed here.
+/// A digest of some bytes, shown in hexadecimal. This crate only compares digests, and never
+/// computes them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Digest(pub Vec<u8>);
 

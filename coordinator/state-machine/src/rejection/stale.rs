@@ -10,7 +10,8 @@ impl Rejection {
             return given < formed;
         }
         if let Self::CheckpointOutside { step, end, .. } = self {
-            // The job continued from an earlier step than the checkpoint's.
+            // The report is stale if the job has meanwhile continued from a step before the
+            // checkpoint's.
             return end.is_some_and(|end| *step > end);
         }
         matches!(
@@ -22,7 +23,7 @@ impl Rejection {
                 | Self::StaleGeneration { .. }
                 | Self::StaleAttempt { .. }
                 | Self::EvaluationTooLate { .. }
-                // The checkpoint was released or rolled back.
+                // The checkpoint has meanwhile expired, or was discarded by a rollback.
                 | Self::UnknownCheckpoint { .. }
                 | Self::AgentReplaced { .. }
         )

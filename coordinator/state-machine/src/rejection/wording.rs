@@ -9,7 +9,10 @@ pub(super) fn count_workers(workers: usize) -> String {
 }
 
 pub(super) fn describe_end(end: Option<StepIndex>) -> String {
-    end.map_or_else(|| "on".to_owned(), |end| format!("step {end}"))
+    end.map_or_else(
+        || "has not ended".to_owned(),
+        |end| format!("reaches step {end}"),
+    )
 }
 
 pub(super) fn step_or_none(step: Option<StepIndex>) -> String {

@@ -28,6 +28,7 @@ impl<'a, 'b> Items<'a, 'b> {
         next.is_some()
     }
 
+    /// Leaves the list or map, and fails if the visitor did not read all of its items.
     pub(super) fn end(self) -> Result<(), Error> {
         self.decoder.depth -= 1;
         match self.remaining {

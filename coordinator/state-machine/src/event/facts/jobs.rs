@@ -111,7 +111,8 @@ pub(super) fn worker_evicted(
     Some((fact, EventSubject::worker(worker, &assigned.node)))
 }
 
-/// Splits the job's size. Older cluster versions know no spares.
+/// Splits the job's size into (active workers, standby spares). Older cluster versions have no
+/// spares.
 pub(super) fn workers_and_spares(cluster: &Cluster, job: &Job) -> (u32, u32) {
     match cluster.version() < ClusterVersion::SPARES {
         true => (job.size(), 0),
@@ -119,7 +120,7 @@ pub(super) fn workers_and_spares(cluster: &Cluster, job: &Job) -> (u32, u32) {
     }
 }
 
-/// How many members own data shards, and how many are spares.
+/// Returns (members that own a part of each batch, standby spares).
 pub(super) fn count_members(members: &[Member]) -> (u32, u32) {
     let spares = members.iter().filter(|member| member.is_spare()).count();
     (

@@ -1,4 +1,6 @@
-//! Errors that prevent candidate workers from forming a generation.
+//! Errors that prevent candidate workers from forming a generation, the group that trains a job
+//! together. All members must have the same data, code and state, and the same *numerics class*
+//! (hardware and software that give identical results).
 
 use convoy_common::ids::{Attempt, JobId, NodeId, StepIndex, WorkerId};
 
@@ -8,15 +10,16 @@ use crate::numerics::NumericsClass;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::time::Seconds;
 
-/// The hint for workers whose results are not bit-identical. No setting makes CPUs of two vendors
-/// agree.
+/// The hint for workers whose results are not bit-identical. It suggests no setting, because none
+/// makes CPUs of two vendors agree.
 const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the same numerics version (see \
                              `convoy --version`). Exclude the other nodes with `convoy drain`, or request only as \
                              many workers as fit on one node";
 
 fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
     match first.is_script() {
-        // The nodes are alike, and the contrast has the hint.
+        // Both nodes describe themselves alike. In that case the text from `contrast` already
+        // includes a hint.
         true if first.declared == other.declared => String::new(),
         true => "; the workers of a job need the same versions of Python and its packages, and the same \
                  CPU or GPU model. Install the same versions on all nodes, or exclude the nodes that \

@@ -1,5 +1,6 @@
-//! The input of an attempt to form a generation. Once all candidates have reported their positions,
-//! checks that they are compatible and assigns ranks and data shards.
+//! The input of an attempt to form a generation, the fixed set of workers that train a job
+//! together. Once all candidates have reported their training positions, this module checks that
+//! they are compatible, and assigns ranks and data shards (the fixed parts of each batch).
 
 use std::collections::BTreeMap;
 
@@ -34,12 +35,13 @@ pub struct Candidate {
     pub worker: WorkerRef,
     /// Used in error messages.
     pub node: NodeId,
-    /// `host:port` of its ring listener.
+    /// The `host:port` on which the worker accepts connections for all-reduces.
     pub data_address: String,
     pub build: String,
-    /// `None` if the worker did not report it.
+    /// Identifies the hardware and software that determine the worker's exact results; `None` if
+    /// the worker did not report it.
     pub numerics: Option<NumericsClass>,
-    /// Time per data shard of this or the previous incarnation; 0 if unknown.
+    /// The time per data shard of this worker or of the process that it replaces; 0 if unknown.
     pub shard_us: u64,
     /// False for older builds, whose groups must give every member a data shard.
     pub supports_spares: bool,
@@ -171,8 +173,8 @@ impl FormationInput {
     }
 }
 
-/// All candidates have the same class: [`FormationInput::plan`] or the code that admits joiners has
-/// checked that.
+/// The numerics class of the candidates. They all have the same class, which
+/// [`FormationInput::plan`] or the code that admits joining workers has checked.
 pub(super) fn common_numerics(candidates: &BTreeMap<WorkerId, Candidate>) -> Option<NumericsClass> {
     let mut candidates = candidates.values();
     candidates.find_map(|candidate| candidate.numerics.clone())

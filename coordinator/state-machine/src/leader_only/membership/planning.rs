@@ -1,5 +1,7 @@
 //! The leader's side of a planned switch, which changes a job's workers without stopping training.
-//! It sends `PrepareNext`, collects each `NextReady`, and then proposes `PlanGeneration`.
+//! It sends `PrepareNext`, collects each `NextReady`, and then proposes `PlanGeneration`. A
+//! *generation* is a fixed set of workers, and a *joiner* is a worker that is in the next
+//! generation but not in the current one.
 //!
 //! The leader holds at most one [`SwitchAttempt`] per job, and may lose or drop it at any time
 //! without affecting training.

@@ -1,4 +1,5 @@
-//! Assigns ranks and data shards to the candidates of a generation, and so chooses its spares.
+//! Assigns ranks and *data shards* (the fixed parts of each batch) to the workers that are about to
+//! train together as a generation. Workers that get no data shard become standby *spares*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub struct ShardPlanner {
     data_shards: u32,
     /// Candidates beyond this number become spares.
     active_size: u32,
-    /// The owners in the newest generation, in the order of their shards.
+    /// The workers that own data shards in the newest generation, in the order of their shards.
     owners: Vec<WorkerRef>,
 }
 
@@ -27,7 +28,8 @@ impl ShardPlanner {
         Self {
             data_shards: job.spec.bounds().data_shards,
             active_size: match job.active_size() {
-                // The workers of a preempted job train until they have saved its state.
+                // A preempted job has size 0, but its workers train until they have saved its
+                // state.
                 0 => job.max_workers,
                 size => size,
             },
@@ -55,12 +57,14 @@ impl ShardPlanner {
         members.collect()
     }
 
-    /// The candidates that get data shards, in the order of those. If the number of owners stays
-    /// the same, each new one succeeds one that is gone, and the others keep their shards along
-    /// with the batches that they have prefetched.
+    /// Chooses the candidates that get data shards, and returns them in shard order. If the number
+    /// of owners stays the same, each new owner takes the position of one that is gone. The other
+    /// owners then keep their shards, along with the batches that they have prefetched.
     fn choose_owners<'a>(&self, mut candidates: Vec<&'a Candidate>) -> Vec<&'a Candidate> {
         let previous = BTreeSet::from_iter(&self.owners);
         let is_new = |candidate: &Candidate| !previous.contains(&candidate.worker);
+        // Prefer workers that stay, and among them the previous owners. Among the rest, prefer
+        // those on nodes that are not slow, and then older ones.
         candidates.sort_by_key(|candidate| {
             let spare_order = (candidate.is_on_slow_node, candidate.worker.incarnation);
             (

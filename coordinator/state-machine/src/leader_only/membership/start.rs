@@ -1,5 +1,5 @@
-//! Chooses the state that a new generation starts from: that of the most advanced candidate, or a
-//! committed checkpoint.
+//! Chooses the training state that a new generation (a fixed set of workers that train together)
+//! starts from: the state of the most advanced candidate worker, or a committed checkpoint.
 
 use convoy_common::ids::{Generation, Phase, Position, Rank, StepIndex};
 
@@ -47,7 +47,7 @@ pub struct StartPoint {
 pub struct HandoverSource {
     /// The member that holds or restores the state.
     pub rank: Rank,
-    /// Ascending.
+    /// The ranks that receive the state, in ascending order.
     pub receivers: Vec<Rank>,
     /// The checkpoint that the source reads first.
     pub restore: Option<Checkpoint>,

@@ -1,7 +1,10 @@
-//! Keeps commands that can't be preempted from delaying the jobs ahead of them.
+//! Keeps jobs that can't be preempted (some jobs that run an arbitrary command) from delaying the
+//! jobs ahead of them in the queue.
 //!
-//! Any other job may use the slots that a larger one waits for, since it gives them back. Such a
-//! command may use them only if its time limit ends before the larger job could start.
+//! A preemptible job may use the slots that a larger job waits for, since it gives them back. Any
+//! other job may use them only if its time limit ends before the larger job could start.
+//!
+//! A *claim* is one job's demand for slots, and a *pool* is a set of interchangeable nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +18,10 @@ pub(super) struct Backfill {
     is_needed: bool,
     /// The placement constraints whose first waiting job is known.
     constraints: BTreeSet<usize>,
-    /// Each shape needs one forecast, however long the queue is.
+    /// The job shapes that were already checked. One forecast per shape is enough, however long the
+    /// queue is.
     checked_shapes: BTreeSet<Shape>,
-    /// For each pool that a job waits for, when it could start; `u64::MAX` if that is unknown.
+    /// For each pool that a job waits for, when that job could start; `u64::MAX` if unknown.
     deadlines_unix_ms: BTreeMap<usize, u64>,
     now_unix_ms: u64,
 }
@@ -42,7 +46,8 @@ impl Backfill {
         }
     }
 
-    /// Call when the queued claim `waiting` has found too few slots.
+    /// Records that the queued claim `waiting` has found too few slots, so that later jobs don't
+    /// delay it.
     pub(super) fn add_waiting(
         &mut self,
         waiting: &Claim<'_>,
@@ -64,7 +69,7 @@ impl Backfill {
         let forecast = Forecast::new(claims, &ungranted.unused(), self.now_unix_ms);
         let start = forecast.earliest_start(waiting, pools).unwrap_or(u64::MAX);
         if start <= self.now_unix_ms {
-            // It has enough slots, and only waits for an earlier claim.
+            // The job has enough slots, and only waits for an earlier claim.
             return;
         }
         self.constraints.insert(waiting.constraint);

@@ -29,9 +29,9 @@ const NO_GAIN: &str = "the extra workers would not speed up training";
 struct CommandBuilder<'c, 'a> {
     cluster: &'c Cluster,
     pools: Pools<'a>,
-    /// Free slots of each pool that no earlier claim waits for.
+    /// For each pool, the free slots that no earlier claim waits for.
     free: Vec<u32>,
-    /// The slots that each user with a cap holds now, or gets by this plan.
+    /// For each user with a slot limit, the slots that they hold now or get through this plan.
     held_by_user: BTreeMap<Option<UserName>, u32>,
     context: SchedulerContext<'c>,
 }
@@ -64,8 +64,8 @@ pub(super) fn commands<'a>(
         let stranded = claims
             .iter()
             .filter(|claim| claim.is_queued && claim.needed == 0);
-        // Readmit jobs that can't use any slot. They then wait like jobs that lost their workers,
-        // which search for other hardware.
+        // Readmit queued jobs that can't use any slot. They then wait like jobs that lost their
+        // workers, and so start to search for other hardware.
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
         commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     }
@@ -85,7 +85,7 @@ fn needs_slots(claim: &Claim<'_>) -> bool {
     claim.is_queued || claim.shortfall > 0
 }
 
-/// The level at which the claim was granted the slots that it gains.
+/// The level (quota or priority) at which the claim was granted the slots that it gains.
 fn level(claim: &Claim<'_>) -> Level {
     match claim.grows_within_quota || (claim.is_guaranteed && needs_slots(claim)) {
         true => Level::Quota,
@@ -100,7 +100,8 @@ fn resize(job: &Job, resize: Resize) -> Command {
     }
 }
 
-/// `None` if the job never trained, or its workers are still saving its state.
+/// The command that restarts a preempted job. `None` if the job never trained, or its workers are
+/// still saving its state.
 fn readmit(job: &Job, workers: u32) -> Option<Command> {
     let workers = workers.max(job.worker_range().min_workers());
     (job.phase == JobPhase::Training && !job.has_leaving_workers())
@@ -178,7 +179,7 @@ impl CommandBuilder<'_, '_> {
         )
     }
 
-    /// Whether the job may shrink for one that is not urgent.
+    /// Whether the job may shrink in favour of a job that is not urgent.
     fn may_shrink(&self, claim: &Claim<'_>) -> bool {
         let job = claim.job;
         let last_change = job
@@ -191,8 +192,10 @@ impl CommandBuilder<'_, '_> {
             && (job.phase == JobPhase::Training || claim.target() == 0)
     }
 
+    /// The reason to show for shrinking a job that is larger than its maximum size.
     fn oversize_reason(&self, job: &Job) -> String {
-        // Otherwise the surplus is the successor of a worker that is no longer slow.
+        // If the job was not scaled down, its extra worker was meant to take over from a slow
+        // worker that has since recovered.
         let was_scaled = self.cluster.version() < ClusterVersion::STRAGGLERS
             || job.scheduling.resized_unix_ms.is_none()
             || job.active_members().count() > job.max_workers as usize;
@@ -202,7 +205,7 @@ impl CommandBuilder<'_, '_> {
         NO_GAIN.to_owned()
     }
 
-    /// Releases the workers beyond the grant, those that the job needs least.
+    /// Releases the workers that exceed the grant, choosing those that the job needs least.
     fn release(&self, claim: &Claim<'_>, reason: String) -> Option<Command> {
         let job = claim.job;
         let mut capacity = claim.retained().min(job.max_size());
@@ -267,6 +270,7 @@ impl CommandBuilder<'_, '_> {
         self.grow(claim, count, available)
     }
 
+    /// Adds `count` workers to a running job, if it is stable and may be resized now.
     fn grow(&mut self, claim: &Claim<'_>, count: u32, available: PoolCounts) -> Option<Command> {
         let job = claim.job;
         let all_live = job.current_workers().all(|(_, worker)| worker.is_live());

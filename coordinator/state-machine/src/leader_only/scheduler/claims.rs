@@ -38,22 +38,23 @@ pub(super) struct Claim<'a> {
     pub(super) due_unix_ms: u64,
     /// Orders users that hold equally many slots.
     pub(super) turn_unix_ms: u64,
-    /// Copied from the job, like the next fields, so that loops over all claims stay in the CPU
-    /// cache.
+    /// This field and the next ones are copied from the job, so that loops over all claims stay in
+    /// the CPU cache.
     pub(super) number: u64,
     pub(super) queued_unix_ms: u64,
     is_fixed_size: bool,
-    /// The job was never placed, so it has neither a checkpoint nor a rate.
+    /// The job was never placed, so it has neither a checkpoint nor a measured training rate.
     pub(super) is_new: bool,
     pub(super) is_queued: bool,
     pub(super) is_preemptible: bool,
     /// The most slots that all jobs of its user may hold.
     pub(super) slot_cap: Option<u32>,
-    /// Whether that cap has denied it slots.
+    /// Whether `slot_cap` has denied the job any slots.
     pub(super) is_capped: bool,
     /// The slots of the job's workers, and those reserved for its lost workers.
     pub(super) held: PoolCounts,
-    /// The part of `held` that does not shorten the job's step.
+    /// The part of `held` that belongs to spares: standby workers that don't shorten the job's
+    /// step.
     pub(super) spares: PoolCounts,
     /// Workers that keep running on nodes outside all pools, e.g. because the agent is unreachable.
     pub(super) outside_pools: u32,
@@ -97,9 +98,11 @@ impl Claim<'_> {
         excess(&self.granted, &self.held).next().is_some()
     }
 
-    /// How many more workers would shorten the step of an admitted claim, if it may have them.
+    /// How many more workers it takes to shorten the job's step. `None` if the job was granted
+    /// nothing, or may not grow that far.
     pub(super) fn growth(&self) -> Option<u32> {
         let size = Some(self.target()).filter(|size| *size > 0)?;
+        // A step gets shorter only when the busiest worker has one data shard fewer.
         let shards = self.job.spec.bounds().data_shards;
         let shards_per_worker = shards.div_ceil(size);
         let next = (shards_per_worker > 1).then(|| shards.div_ceil(shards_per_worker - 1))?;
@@ -244,9 +247,9 @@ fn needed_to_start(job: &Job, capacity: u32) -> u32 {
     }
 }
 
-/// The job's current workers, those that it needs most first: the owners of data shards, then
-/// spares, joiners, workers that leave anyway, and lost ones. Among spares and among joiners, those
-/// on slow nodes come last, and older ones first.
+/// The job's current workers, starting with those that it needs most: the owners of data shards,
+/// then spares, workers that are still joining, workers that are leaving anyway, and lost workers.
+/// Among spares and among joining workers, older ones come first, and those on slow nodes last.
 pub(super) fn workers_by_need<'a>(
     cluster: &Cluster,
     job: &'a Job,
@@ -371,7 +374,8 @@ pub(super) fn cannot_save(job: &Job) -> bool {
         && job.live_members().next().is_some()
 }
 
-/// A job with a fixed number of workers is never due before an earlier such job of the same user.
+/// Keeps each user's fixed-size jobs in queue order, by making no such job due before an earlier
+/// one.
 fn keep_fixed_size_jobs_in_order(claims: &mut [Claim<'_>], owners: usize) {
     let fixed_size = claims.iter_mut().filter(|claim| claim.is_fixed_size);
     let mut fixed_size: Vec<&mut Claim<'_>> = fixed_size.collect();

@@ -10,10 +10,11 @@ use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::node::Node;
 
-/// Set by the admin if the nodes have several kinds of CPU.
+/// The node label that an admin sets if the nodes have several kinds of CPU.
 const CPU_LABEL: &str = "cpu";
 
-/// A node's GPU or CPU label. Only a first filter: workers still compare their numerics.
+/// A node's GPU or CPU label. It is only a first filter: workers still check that they compute
+/// identical results.
 pub(super) type HardwareKind<'a> = Option<&'a str>;
 
 pub(super) fn kind(node: &Node) -> HardwareKind<'_> {
@@ -32,7 +33,8 @@ pub(crate) struct NodeFilter<'a> {
     /// The kind that the job's workers run on. `None` (any kind) before it has workers, or if too
     /// few slots of that kind remain to train; see [`crate::hardware`].
     pub(super) kind: Option<HardwareKind<'a>>,
-    /// The job is a queued command that has files on its nodes, so it waits for those.
+    /// Whether the job runs an arbitrary command that has left files on its nodes, and so must wait
+    /// for those same nodes.
     pub(super) keeps_nodes: bool,
 }
 
@@ -68,7 +70,8 @@ impl<'a> NodeFilter<'a> {
         }
     }
 
-    /// `None` unless the job is a command that has run, and must wait for its nodes.
+    /// A filter for the nodes that the job last ran on. `None` unless the job is a command that has
+    /// run, and must wait for those nodes.
     fn on_previous_nodes(self) -> Option<Self> {
         let job = self.job;
         let has_run = || {
@@ -170,7 +173,8 @@ pub fn fits_without(cluster: &Cluster, job: &Job, excluded: &[NodeId]) -> bool {
 pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<SlotIndex> {
     let taken: Vec<SlotIndex> = cluster.holders_on(id).map(|(slot, _)| slot).collect();
     let slots = (0..node.offer.slots).map(SlotIndex);
-    // Withheld slots are only a count: the agent gives a worker whichever device is usable.
+    // The node reports only how many of its slots are unusable, not which, because the agent gives
+    // a worker whichever device is usable.
     let free_count = node.usable_slots().saturating_sub(cluster.slots_held(id)) as usize;
     let free = slots.filter(|slot| taken.binary_search(slot).is_err());
     free.take(free_count).collect()

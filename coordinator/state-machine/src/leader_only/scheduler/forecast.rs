@@ -1,5 +1,7 @@
 //! Estimates when queued jobs will start, assuming that each takes the slots that become free
 //! first. A job without a measured rate or a time limit is assumed never to free its slots.
+//!
+//! A *claim* is one job's demand for slots, and a *pool* is a set of interchangeable nodes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,7 +9,8 @@ use std::collections::BinaryHeap;
 use super::claims::Claim;
 use super::pools::Pools;
 
-/// Times are rounded up to this, so that views don't change with each plan.
+/// Estimates are rounded up to a multiple of this, so that the displayed times don't change with
+/// each plan.
 const PRECISION_MS: u64 = 10_000;
 
 /// For each pool, when its slots become free.
@@ -18,6 +21,8 @@ pub(super) struct Forecast {
 }
 
 impl Forecast {
+    /// Starts from the slots that `claims` were granted, and the number of `unused` slots in each
+    /// pool.
     pub(super) fn new(claims: &[Claim<'_>], unused: &[u32], now_unix_ms: u64) -> Self {
         let idle = unused
             .iter()
@@ -41,7 +46,8 @@ impl Forecast {
         forecast
     }
 
-    /// Must be called for the queued claims in queue order.
+    /// Estimates when a queued job will start, and books its slots. It must be called for the
+    /// queued claims in queue order.
     pub(super) fn estimate_start(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
         let start = match claim.target() {
             0 => self.take_earliest_slots(claim, pools)?,
@@ -50,7 +56,8 @@ impl Forecast {
         start.checked_next_multiple_of(PRECISION_MS)
     }
 
-    /// When the job could start if it came first. Each worker needs all its slots in one pool.
+    /// When the job could start if it were first in the queue. Each worker needs all its slots in
+    /// one pool.
     pub(super) fn earliest_start(&self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
         let start_in = |group: &Vec<usize>| {
             let mut worker_starts = Vec::new();
@@ -122,7 +129,7 @@ impl Forecast {
         let to_end_ms = claim.job.remaining_ms(size);
         let to_limit_ms = claim.job.time_to_limit_ms(self.now_unix_ms);
         if let Some(left_ms) = to_end_ms.into_iter().chain(to_limit_ms).min() {
-            // The slots of a job that is due to end are not free yet.
+            // A job that is due to end still holds its slots, so its end is at least 1 ms away.
             let end = start.saturating_add(left_ms.max(1));
             for pool in pools {
                 self.free_unix_ms[pool].push(Reverse(end));
@@ -131,7 +138,7 @@ impl Forecast {
     }
 }
 
-/// When a pool has `width` free slots. Leaves its times as they are.
+/// When the pool will have `width` free slots, enough for one worker. `times` is left unchanged.
 fn peek_worker(times: &mut BinaryHeap<Reverse<u64>>, width: usize) -> Option<Reverse<u64>> {
     let earlier = Vec::from_iter((1..width).map_while(|_| times.pop()));
     let last = times.peek().copied();

@@ -291,7 +291,8 @@ impl<'a> Constraints<'a> {
             slots_per_worker: job.spec.slots_per_worker(),
             nodes_of: filter.keeps_nodes.then_some(&job.id),
         };
-        // Fast path: consecutive jobs usually have no constraints, or the same ones as in a sweep.
+        // Fast path: consecutive jobs usually have no constraints or, like the jobs of a sweep, the
+        // same ones.
         if let Some((_, index)) = self.last.as_ref().filter(|(last, _)| *last == key) {
             return *index;
         }

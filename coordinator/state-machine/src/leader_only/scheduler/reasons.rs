@@ -179,7 +179,7 @@ impl fmt::Display for WaitReason {
 }
 
 impl Plan {
-    /// Why a queued job has no slots; none while it is being given some.
+    /// Why a queued job has no slots. Returns `None` while the job is being given slots.
     #[must_use]
     pub fn wait_reason(&self, cluster: &Cluster, job: &Job) -> Option<WaitReason> {
         if self.has_command_for(job) {
@@ -225,8 +225,8 @@ impl Plan {
         plan.map(|_| WaitReason::GrantedToOthers)
     }
 
-    /// Why `wanted` lost workers of a running job find no slot now; none while one is free for
-    /// them.
+    /// Why `wanted` lost workers of a running job can't be given a slot now. Returns `None` if a
+    /// slot is free for them.
     #[must_use]
     pub fn shortage(&self, cluster: &Cluster, job: &Job, wanted: u32) -> Option<WaitReason> {
         let free = saturating_u32(replacement_slots(cluster, job, &self.reserved).len());
@@ -234,6 +234,7 @@ impl Plan {
             .then(|| self.shortage_reason(cluster, job, wanted, free))
     }
 
+    /// Explains why only `free` of the `wanted` workers fit.
     fn shortage_reason(&self, cluster: &Cluster, job: &Job, wanted: u32, free: u32) -> WaitReason {
         let (eligible, slots_per_worker) = (
             Vec::from_iter(NodeFilter::new(cluster, job).nodes()),
@@ -278,6 +279,7 @@ impl Plan {
     }
 }
 
+/// Explains why no node can take the job's workers.
 fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
     let alive = || cluster.nodes().filter(|(_, node)| node.is_alive());
     let filter = NodeFilter::new(cluster, job);

@@ -13,8 +13,8 @@ use crate::job::{Job, JobPhase};
 use crate::node::Node;
 
 impl Plan {
-    /// Chooses slots for as many as possible of the workers whose restart `is_due`. Before the
-    /// job's first generation, either all of them go to nodes that were not tried yet, or none is
+    /// Chooses slots for as many as possible of the workers whose restart `is_due`. If the job has
+    /// not trained yet, either all of these workers go to nodes that were not tried yet, or none is
     /// placed.
     ///
     /// The plan must have been computed from `cluster`.
@@ -48,7 +48,7 @@ impl Plan {
         // After a failed start, a slow node may be the only one that works.
         let has_failed = due.iter().any(|id| job.failed_starts_after(*id) > 0);
         if !has_failed && required_nodes(job).is_empty() {
-            // Leave out the slots of slow nodes, as far as others suffice.
+            // Drop the slots of slow nodes, but keep enough slots for all workers that are due.
             let mut surplus = free.len().saturating_sub(due.len());
             free.retain(|(node, _)| {
                 let is_avoided = surplus > 0 && cluster.is_slow_for(node, job);

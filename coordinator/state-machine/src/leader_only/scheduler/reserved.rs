@@ -1,5 +1,7 @@
 //! Reserves free slots for the replacements of lost workers, so that no other job takes them
-//! meanwhile. A worker gets its previous slot if that is usable, otherwise any other.
+//! meanwhile. A worker gets its previous slot if that is usable, otherwise any other. If the job's
+//! checkpoint is only on certain nodes (its *restore nodes*), one worker must be placed on one of
+//! them.
 //!
 //! **Invariant:** every reservation is usable. A job that can't continue with the free slots
 //! reserves and takes none, so that two jobs never deadlock on each other's slots.

@@ -25,8 +25,9 @@ pub(super) fn required_nodes(job: &Job) -> Vec<&NodeId> {
     restore_nodes
 }
 
-/// Whether the job's state is lost, or only on nodes without a worker of the job. Workers elsewhere
-/// could only restart from step 0, so they wait for a worker there or for a copy.
+/// Whether the job's training state is lost, or exists only on nodes that run none of its workers.
+/// Workers on other nodes could only restart from step 0, so they wait until a worker starts on a
+/// restore node or the checkpoint is copied.
 #[must_use]
 pub fn is_state_unreachable(job: &Job) -> bool {
     job.has_lost_state() || !required_nodes(job).is_empty()
@@ -39,8 +40,9 @@ pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
     job.has_lost_state() || (!restore_nodes.is_empty() && !restore_nodes.iter().any(is_alive))
 }
 
-/// The required restore nodes, if none has a free slot or the job has no worker left to start;
-/// otherwise empty. Without them the job would roll back to an older state.
+/// The required restore nodes, if no worker can be started on them now: none has a free slot, or
+/// the job has no lost worker to restart. Otherwise the list is empty. Without these nodes, the job
+/// would roll back to an older state.
 #[must_use]
 pub fn blocked_restore_nodes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j NodeId> {
     let restore_nodes = required_nodes(job);

@@ -1,6 +1,10 @@
 //! Fair-share allocation of slots to jobs: first within quotas, then by priority. At each level,
 //! the user with the fewest slots so far is served next. All of a user's jobs get their minimum
 //! before any of them grows.
+//!
+//! A *claim* is one job's demand for slots, and to *admit* it is to grant its minimum. A user's
+//! *quota* is the number of slots that they are guaranteed, and their *cap* the most that they may
+//! hold.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -25,19 +29,20 @@ pub(super) struct Shares {
     pub(super) ungranted: UngrantedSlots,
 }
 
-/// The highest is served first.
+/// A round of the allocation. The highest level is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Priority(Priority),
     Quota,
 }
 
-/// Jobs without an owner count as those of one user.
+/// A user's state during the allocation. Jobs without an owner count as those of one user.
 #[derive(Debug, Default)]
 struct User {
     quota: u32,
     cap: Option<u32>,
-    /// A job waits for the user's other jobs to free slots, so later ones must not keep them.
+    /// One of the user's jobs is waiting for room under the cap. Later jobs that can't be preempted
+    /// must then not start, since they would not give that room back.
     awaits_cap: bool,
     /// The slots granted so far, plus those of workers outside all pools.
     used: u32,
@@ -188,7 +193,8 @@ impl Allocator<'_, '_> {
                 Level::Priority(priority) => self.claims[*index].priority == priority,
             });
             user.to_grow = at_level.collect();
-            // The priorities go through all claims again, in the same order as the quota.
+            // Serving by priority starts with `High` and visits all claims again, in the same order
+            // as the quota round, so the flag is reset there.
             user.awaits_cap &= level != Level::Priority(Priority::High);
             user.to_admit.clone_from(&user.to_grow);
             user.to_admit

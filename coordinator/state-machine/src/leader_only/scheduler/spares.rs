@@ -1,6 +1,7 @@
-//! Shares out the slots that are left once every job is served: first to lost workers that found no
-//! free slot, then to the successors of slow workers, then to the spare workers that run, then to
-//! new spares. So a spare gives way to any job that would train faster, and never to another spare.
+//! Shares out the slots that are left once every job is served. They go first to lost workers that
+//! found no free slot, then to *successors* (workers that take over from slow ones), then to
+//! running *spares* (standby workers), and last to new spares. So a spare gives way to any job that
+//! would train faster, and never to another spare.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +25,14 @@ pub(super) fn allocate(
     let trains = |claim: &Claim<'_>| {
         !claim.is_queued && claim.target() > 0 && claim.job.phase == JobPhase::Training
     };
-    // The leftovers would exceed the cap of a user who has one.
+    // Skip jobs whose owner has a slot limit, because the leftover slots could exceed it.
     let is_eligible = |claim: &Claim<'_>| trains(claim) && claim.slot_cap.is_none();
     let training = Vec::from_iter(order.iter().filter(|index| is_eligible(&claims[**index])));
     for index in &training {
         grant_to_lost_workers(&mut claims[**index], ungranted, pools);
     }
+    // Every job first keeps up to `kept` extra workers in slots that it already holds. Then each
+    // gets new slots that cost at most `max_cost`, until it has `wanted` extra workers.
     let mut grant = |kept: fn(&Job) -> u32, wanted: fn(&Job) -> u32, max_cost| {
         for index in &training {
             let claim = &mut claims[**index];
@@ -48,7 +51,8 @@ pub(super) fn allocate(
     grant(kept_spares, Job::wanted_spares, Cost::Idle);
 }
 
-/// How many successors of slow workers could get a slot: a free one, or another job's spare's.
+/// How many successors of slow workers could get a slot, either a free one or one that another job
+/// uses for a spare.
 #[must_use]
 pub fn successor_slot_count(cluster: &Cluster, job: &Job) -> usize {
     if cluster.limits(job.owner_name()).slot_cap().is_some() {
@@ -78,8 +82,8 @@ fn successors(job: &Job) -> u32 {
     saturating_u32(job.slow_workers().count())
 }
 
-/// A job that fell below its requested size keeps one spare unasked, since its next loss would slow
-/// it down again.
+/// How many of its running spares the job may keep. A job that fell below its requested size keeps
+/// one even if its spec asks for none, since losing another worker would slow it down again.
 fn kept_spares(job: &Job) -> u32 {
     let has_fallen = job.size() < job.worker_range().min_workers();
     job.wanted_spares().max(has_fallen.into())

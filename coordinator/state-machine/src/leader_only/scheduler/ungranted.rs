@@ -1,5 +1,7 @@
 //! Tracks the slots that a scheduler pass has not granted yet, grouped by the cost of taking them:
 //! idle, ending a spare worker, shrinking a running job, or pausing one.
+//!
+//! A *claim* is one job's demand for slots, and a *pool* is a set of interchangeable nodes.
 
 use convoy_common::scheduling::Priority;
 
@@ -47,7 +49,8 @@ impl Entitlement {
 
     /// Whether a job of this `priority` may take a slot of this `cost`. It may shrink or pause jobs
     /// of the same or a lower priority, but growth never pauses a job of lower priority. Growth may
-    /// pause an equal one: that job is still unserved only if its user holds more slots.
+    /// pause a job of equal priority, because such a job is still unserved only if its user holds
+    /// more slots.
     fn allows(self, cost: Cost, priority: Priority) -> bool {
         match cost {
             _ if self.overrides_priority => true,
@@ -95,8 +98,8 @@ impl UngrantedSlots {
         Self(ungranted)
     }
 
-    /// Call after serving this priority: any job may then take the slots that its jobs were not
-    /// granted.
+    /// Opens to all jobs the slots that jobs of this priority hold but were not granted. Call it
+    /// after serving that priority.
     pub(super) fn finish_priority(&mut self, priority: Priority) {
         for costs in &mut self.0 {
             let ungranted = [Cost::Shrink(priority), Cost::Pause(priority)]

@@ -1,4 +1,5 @@
-//! What users see of a job without steps.
+//! The status and warnings that users see for a job that runs an arbitrary command instead of
+//! training steps.
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
 use convoy_common::units::{duration, short_list};
@@ -28,7 +29,8 @@ impl CommandView {
     }
 }
 
-/// The status of an open command; `None` for other jobs, and while it only waits for slots.
+/// The status message of a command job that has not ended. Returns `None` for other jobs, and while
+/// the job only waits for slots.
 pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
     if job.phase.is_over() || !(job.has_current_run() || job.awaits_end_of_run()) {
         return None;
@@ -71,6 +73,7 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
     Some(format!("{verb} with {slots} on {}", short_list(nodes)))
 }
 
+/// Warns about the last restart, and about a worker that moved to another node.
 pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let runs = &job.runs;
     let restart = runs

@@ -1,5 +1,5 @@
-//! The view of a job's inputs (network, starting weights, data): which nodes have them, and their
-//! staging status.
+//! The view of a job's inputs (model, starting weights, data): which nodes have them, and the
+//! progress of *staging*, in which a node fetches them before it starts a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use convoy_common::limits::MAX_INPUT_SOURCES;
 
 use crate::job::Job;
 
-/// A pinned input of a job.
+/// An input of a job, whose contents are fixed by a list of file hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InputView {
     pub kind: InputKind,
@@ -19,7 +19,7 @@ pub struct InputView {
     pub nodes: Vec<NodeId>,
 }
 
-/// The leader's soft state about inputs.
+/// What the leader knows about inputs only in memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LiveInputs<'a> {
     /// The nodes that have each input, for all jobs.

@@ -61,7 +61,7 @@ pub struct JobSummary {
     pub loss: Option<f64>,
     /// The newest evaluation.
     pub evaluation: Option<Evaluation>,
-    /// Set while a node stages the job's inputs.
+    /// Set while a node fetches the job's inputs.
     pub staging: Option<StagingView>,
     pub times: JobTimes,
 }
@@ -72,12 +72,12 @@ pub struct NodeView {
     pub id: NodeId,
     /// Why the node is lost; `None` while it is alive.
     pub lost: Option<String>,
-    /// Whether it is lost because its certificate was revoked.
+    /// Whether the node is lost because its certificate was revoked.
     pub is_revoked: bool,
     /// `None` unless the node is draining.
     pub drain_reason: Option<String>,
-    /// Whether the node is draining and has no workers left. The leader also waits for its files to
-    /// be copied.
+    /// Whether the node is draining and has no workers left. The leader also waits for the node's
+    /// files to be copied before it reports the node as drained.
     pub is_drained: bool,
     /// The number of workers that can run at once.
     pub slots: u32,
@@ -130,7 +130,8 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let (progress, staging) = (progress.as_ref(), live.inputs.active_staging(job));
     let scheduling = SchedulingView::new(cluster, job, live.plan);
     let reason = reason(cluster, job, live);
-    // The view of one job has these steps in a field of their own.
+    // A summary reports the first step with NaN or infinite values as a warning. The full view of a
+    // job has a separate field for such steps.
     let not_finite = job.not_finite_steps.first();
     let not_finite =
         not_finite.map(|first| format!("step {} is not finite: {}", first.step, first.summary));

@@ -1,4 +1,5 @@
-//! Builds a job's one-sentence status message, which explains what it is doing or waiting for.
+//! Builds a job's one-sentence status message, which explains what it is doing or waiting for. A
+//! *generation* is a fixed set of workers that train the job together.
 
 use convoy_common::ids::WorkerId;
 
@@ -319,7 +320,7 @@ fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String 
     }
 }
 
-/// " and 1 spare, at 50% capacity"; empty at full speed without spares.
+/// A suffix such as " and 1 spare, at 50% capacity"; empty at full speed without spares.
 fn capacity_suffix(capacity: Capacity) -> String {
     let spares = match capacity.spares_ready {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! How far a job would fall back after a total loss.
+//! Computes the step that a job would roll back to if all of its workers were lost now.
 
 use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_step};
 use convoy_common::ids::{Generation, StepIndex};
@@ -6,7 +6,8 @@ use convoy_common::ids::{Generation, StepIndex};
 use crate::job::Job;
 use crate::records::GenerationRecord;
 
-/// Where a job would continue if it lost all its workers now or, with a bucket, all its machines.
+/// The step from which a job would continue if it lost all its workers now. For a job that uploads
+/// its checkpoints to a bucket, it assumes that all machines are lost too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveryPoint {
     pub step: StepIndex,
@@ -25,7 +26,8 @@ impl RecoveryPoint {
         } else {
             job.restorable_checkpoint(None).map(|entry| entry.key.step)
         };
-        // A fork begins after step 0.
+        // Without a checkpoint, use the job's first step. That is not 0 if the job was forked from
+        // another job's checkpoint.
         let start = job.generation(Generation(1)).map(|first| first.start);
         Some(Self {
             step: saved.or(start).unwrap_or_default(),
@@ -34,8 +36,8 @@ impl RecoveryPoint {
     }
 }
 
-/// The newest step that the replicated state shows in the bucket. An inherited checkpoint is in the
-/// folder of the job that this one continues.
+/// The newest step that the replicated state shows to be in the bucket. This includes checkpoints
+/// inherited from an earlier job that this one continues, which are in that job's folder.
 fn known_in_bucket(job: &Job) -> Option<StepIndex> {
     let annotation = job.annotations.get(UPLOADED_ANNOTATION);
     let uploaded = annotation.and_then(|text| uploaded_step(text));

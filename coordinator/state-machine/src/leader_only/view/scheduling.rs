@@ -6,14 +6,14 @@ use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::scheduler::Plan;
 
-/// Part of both the job view and the job list.
+/// A job's scheduling status. It is part of both the job view and the job list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchedulingView {
-    /// As submitted or last changed.
+    /// The request as submitted or last changed.
     pub request: JobRequest,
-    /// See [`Job::active_size`].
+    /// The number of workers, without standby spares; see [`Job::active_size`].
     pub size: u32,
-    /// See [`crate::scheduler::JobPlan::position`].
+    /// The position in the queue, from 1; see [`crate::scheduler::JobPlan::position`].
     pub position: Option<u32>,
     /// See [`crate::scheduler::JobPlan::expected_start_unix_ms`].
     pub expected_start_unix_ms: Option<u64>,

@@ -1,4 +1,5 @@
-//! What views show of a job that makes no progress, instead of its workers' last figures.
+//! Adjusts the status of a stalled job (one that makes no progress), so that it doesn't show the
+//! outdated figures that its workers last reported.
 
 use convoy_common::goodput::Goodput;
 
@@ -8,14 +9,15 @@ use crate::job::Job;
 /// A job that makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StallView {
-    /// One sentence: for how long, and at which line.
+    /// One sentence that says for how long the job has been stalled, and at which line of code.
     pub reason: String,
-    /// The grouped stacks from when the stall was noticed. May be empty.
+    /// The workers' stack traces from when the stall was noticed, grouped. May be empty.
     pub stacks: String,
     pub seconds: u64,
 }
 
-/// The leader no longer updates the stall of a job that has ended or is queued again.
+/// The job's current stall, if any. A job that has ended or is queued again has none, since the
+/// leader no longer updates its stall.
 pub(super) fn current<'a>(job: &Job, live: LiveState<'a>) -> Option<&'a StallView> {
     live.stall
         .filter(|_| !job.phase.is_over() && job.live_entries().next().is_some())
@@ -35,7 +37,8 @@ pub(super) fn capacity(job: &Job, live: LiveState<'_>) -> Option<Capacity> {
     Some(capacity)
 }
 
-/// Workers report their time only after a step, so a stall is added here, as waiting.
+/// The job's time breakdown. Workers report their time only after a step, so the duration of a
+/// stall is added here, as waiting time.
 pub(super) fn goodput(job: &Job, live: LiveState<'_>) -> Option<Goodput> {
     let mut goodput = job.goodput(live.progress)?;
     let seconds = current(job, live).map_or(0.0, |stall| stall.seconds as f64);

@@ -9,7 +9,8 @@ use crate::membership::SwitchAttempt;
 use crate::records::Member;
 use crate::text::truncate_text;
 
-/// The exit reasons of all workers share this, so that the largest job's view fits in a message.
+/// The total size of all workers' exit reasons, so that even the largest job's view fits in a
+/// message.
 const MAX_EXIT_REASONS_BYTES: usize = 1 << 20;
 
 /// A worker as a user sees it.
@@ -32,9 +33,9 @@ pub struct WorkerView {
     pub is_lost: bool,
     /// Whether it is live and marked as slow.
     pub is_slow: bool,
-    /// See [`AssignedWorker::released`].
+    /// Why the scheduler took the worker's slot away, if it did; see [`AssignedWorker::released`].
     pub released: Option<String>,
-    /// The data shards that it owns in the current generation, ascending.
+    /// The data shards (fixed parts of each batch) that the worker currently computes, ascending.
     pub shards: Vec<ShardIndex>,
     /// Set only while the worker trains.
     pub pace: Pace,

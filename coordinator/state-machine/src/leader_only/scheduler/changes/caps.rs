@@ -1,4 +1,6 @@
-//! Keeps the slots that a user really holds within their cap, while jobs move towards their grants.
+//! Keeps the slots that a user actually holds within their *cap* (slot limit), while jobs grow and
+//! shrink towards the sizes that the scheduler granted them. A *claim* is one job's demand and
+//! grant.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,8 @@ use crate::cluster::Cluster;
 use crate::job::AssignedWorker;
 use crate::text::saturating_u32;
 
-/// Includes the slots of workers that are leaving, and of lost ones that will be replaced.
+/// The slots held by each user who has a cap. This includes the slots of workers that are leaving,
+/// and of lost workers that will be replaced.
 pub(super) fn held_by_capped_users(cluster: &Cluster) -> BTreeMap<Option<UserName>, u32> {
     let mut held = BTreeMap::new();
     for job in cluster.started_jobs() {
@@ -50,7 +53,8 @@ impl CommandBuilder<'_, '_> {
         true
     }
 
-    /// Whether a job gives up the slots beyond its grant now, even if they then stay idle.
+    /// Whether the job must give up the slots beyond its grant now, even if they then stay idle. It
+    /// must if its owner is over the cap, or needs the room for another job in `gaining`.
     pub(super) fn must_yield_to_cap(
         &self,
         claim: &Claim<'_>,

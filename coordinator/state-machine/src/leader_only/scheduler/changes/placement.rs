@@ -1,4 +1,5 @@
-//! Chooses the nodes for a job's new workers, among the pools that it was granted.
+//! Chooses the nodes for a job's new workers. The scheduler has already granted the job a number of
+//! workers (`limits`) in each *pool* of interchangeable nodes.
 
 use convoy_common::ids::{NodeId, SlotIndex};
 
@@ -8,8 +9,8 @@ use crate::job::Job;
 use crate::text::saturating_u32;
 
 impl CommandBuilder<'_, '_> {
-    /// Picks the slots of a job without workers. Each worker of a command returns to the node that
-    /// has its files, if that has room.
+    /// Picks the slots of a job that is starting. If the job runs an arbitrary command and has run
+    /// before, each worker returns to the node that has its files, if that node has room.
     pub(super) fn take_first_slots(
         &mut self,
         job: &Job,
