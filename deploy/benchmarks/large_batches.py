@@ -3,7 +3,7 @@
     convoy run deploy/benchmarks/large_batches.toml
 
 It also prints the time from `after_step` to the next `loss`, which includes all of Convoy's work
-between two steps. A pause stands in for the time in which a GPU computes.
+between two steps. A sleep simulates the time in which a GPU computes.
 """
 
 import statistics
@@ -33,6 +33,7 @@ def timed_fetch(self: ReadAhead, source: BatchSource) -> Any:
     return batch
 
 
+# Replace the worker's own method, so that every fetch is timed.
 ReadAhead.fetch = timed_fetch
 
 

@@ -1,5 +1,5 @@
-"""Measures what ten logged values cost: half of the steps return them, and the last step prints the
-ratio of the times.
+"""Measures the cost of logging ten values per step. Only half of the steps return the values, and
+the last step prints the ratio of the step times with and without them.
 """
 
 import itertools
@@ -30,7 +30,7 @@ def optimizer(model: nn.Module, steps: int) -> Any:
 
 
 def has_values(step: int) -> bool:
-    """True for one step of each pair, as often for the first as for the second."""
+    """True for exactly one step of each pair, and equally often for the first and the second."""
     return step.bit_count() % 2 == 1
 
 
@@ -45,7 +45,8 @@ def after_step(model: nn.Module, progress: Any) -> None:
     if len(ends) < progress.steps:
         return
     seconds = [later - earlier for earlier, later in itertools.pairwise(ends[UNTIMED_STEPS - 1 :])]
-    # Even and odd steps differ in their time, so each order of a pair gets its own median.
+    # Even and odd steps take different times, so compute separate medians for the pairs whose first
+    # step logs and for those whose second step does.
     ratios: dict[bool, list[float]] = {False: [], True: []}
     for index in range(0, len(seconds), 2):
         first, second = seconds[index : index + 2]

@@ -1,4 +1,4 @@
-"""Times the start of a command with installed packages, in turns with one in the node's Python.
+"""Times how long `convoy exec` takes to start with and without `--packages`, alternating the two.
 
     python3 packages.py requirements.txt
 
@@ -12,7 +12,7 @@ import time
 
 
 def seconds_to_start(flags: list[str], module: str) -> float:
-    """From the call of `convoy exec` until the job's first line arrives."""
+    """The time from the call of `convoy exec` until the job's first line of output arrives."""
     command = ["convoy", "exec", *flags, "--", "python", "-c", f"import {module}; print('started')"]
     began = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -25,7 +25,7 @@ def seconds_to_start(flags: list[str], module: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("file")
-    parser.add_argument("--module", default="torch", help="both Pythons must have it")
+    parser.add_argument("--module", default="torch", help="module to import; needed with and without the packages")
     parser.add_argument("--rounds", type=int, default=5)
     arguments = parser.parse_args()
     flags = ["--packages", arguments.file]

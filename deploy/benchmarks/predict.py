@@ -1,8 +1,9 @@
-"""Times `convoy predict` beside a PyTorch script with a DataLoader, on all cores, in rotated rounds.
+"""Compares `convoy predict` with a PyTorch script that uses a DataLoader. Both use all cores.
 
     python3 predict.py MODEL.safetensors IMAGES     # a built-in ResNet-18 classifier, and a folder of JPEG files
 
-Convoy's time is that of the whole command. PyTorch's begins after its imports, with the loading of the model.
+Convoy's time is that of the whole command. PyTorch's time begins after its imports, when it loads
+the model. The order of the contenders rotates from round to round.
 """
 import argparse
 import functools

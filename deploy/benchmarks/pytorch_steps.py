@@ -1,6 +1,7 @@
-"""Training steps of eager PyTorch on the GPU stand-in, which counts their calls as it counts Convoy's.
+"""Runs training steps of eager PyTorch on a fake GPU (`gpu_stand_in`) that counts their calls.
 
-tests/gpu/counts.rs runs it, with the same networks, optimizers and micro-batches as its own jobs.
+tests/gpu/counts.rs runs this script and compares the counts with those of Convoy jobs that use the
+same networks, optimizers and micro-batches.
 """
 
 import argparse
@@ -33,7 +34,7 @@ def build(case: str) -> tuple[nn.Module, torch.optim.Optimizer]:
 
 
 def step(network: nn.Module, optimizer: torch.optim.Optimizer, micro_batches: int, has_masks: bool) -> None:
-    """Images come normalised from the host, and the loss is read once."""
+    """Runs one step. Images are copied from the host already normalised; the loss is read once."""
     optimizer.zero_grad(set_to_none=True)
     samples, losses = BATCH // micro_batches, []
     for _ in range(micro_batches):
@@ -55,7 +56,7 @@ def main() -> None:
     arguments = parser.parse_args()
     torch.manual_seed(0)
     network, optimizer = build(arguments.case)
-    # The first step makes the optimizer's state, and is not counted.
+    # The first step creates the optimizer's state, and is not counted.
     for micro_batches in [1, *arguments.micro_batches]:
         step(network, optimizer, micro_batches, has_masks=arguments.case == "U-Net")
         gpu_stand_in.end_step()

@@ -17,7 +17,7 @@ from pathlib import Path
 
 EXAMPLES = Path(__file__).parent.parent / "examples" / "python"
 UNTIMED_STEPS = 3
-# Appended to the example: rank 0 notes when each of its steps begins.
+# This code is appended to the example, so that rank 0 records when each of its steps begins.
 TIMER = """
 import time
 untimed_step = step
@@ -49,7 +49,7 @@ def torchrun_command(arguments: argparse.Namespace, steps: int) -> list[str]:
 
 
 def step_seconds(command: list[str], example: str, steps: int) -> float:
-    """The median of the last `steps`."""
+    """Runs the command, and returns the median time of its last `steps` steps."""
     with tempfile.TemporaryDirectory() as folder:
         project = shutil.copytree(EXAMPLES, Path(folder, "project"))
         times = Path(folder, "times")
@@ -68,10 +68,10 @@ def main() -> None:
     parser.add_argument("example", choices=["gan", "simclr"])
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--batch-size", type=int, default=32, help="of each data shard")
+    parser.add_argument("--batch-size", type=int, default=32, help="samples per data shard")
     parser.add_argument("--steps", type=int, default=9)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--sync-batch-norm", action="store_true", help="for Convoy alone, since torch's refuses CPUs")
+    parser.add_argument("--sync-batch-norm", action="store_true", help="only for Convoy; torch's SyncBatchNorm needs GPUs")
     arguments = parser.parse_args()
     steps = UNTIMED_STEPS + arguments.steps
     commands = {"Convoy": convoy_command(arguments, steps), "DDP": torchrun_command(arguments, steps)}
@@ -79,7 +79,8 @@ def main() -> None:
     for number in range(arguments.rounds):
         order = sorted(commands, reverse=number % 2 == 1)
         seconds = {name: step_seconds(commands[name], arguments.example, arguments.steps) for name in order}
-        # DDP needs this many steps for the same samples.
+        # Scale DDP's time to the same number of samples: its step has one batch per worker, and
+        # Convoy's has one per data shard.
         seconds["DDP"] *= arguments.shards / arguments.workers
         ratios.append(seconds["Convoy"] / seconds["DDP"])
         print(f"round {number + 1}: Convoy {1000 * seconds['Convoy']:.0f} ms, DDP {1000 * seconds['DDP']:.0f} ms", flush=True)

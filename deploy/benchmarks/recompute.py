@@ -1,9 +1,10 @@
-"""Measures `training.recompute` beside torch.utils.checkpoint around each block, on one thread, in rotated rounds.
+"""Compares `training.recompute` with torch.utils.checkpoint around each block, on one thread.
 
     python3 recompute.py resnet50|unet
 
-Activation memory is a process's peak resident size, less that of the same training on tiny images. Each side is
-compared with its own plain run.
+Activation memory is a process's peak resident size, minus that of the same training on tiny images.
+Convoy and PyTorch are each compared with their own run without recomputation. The order of the runs
+rotates from round to round.
 """
 import argparse
 import functools
@@ -43,7 +44,7 @@ CASES = {
 
 
 def measured(command: list[str], folder: Path) -> tuple[str, float]:
-    """What it prints, and the peak of the largest of its processes in MB."""
+    """Runs the command, and returns its output and the peak memory of its largest process in MB."""
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout
         printed = process.stdout.read()
@@ -54,6 +55,7 @@ def measured(command: list[str], folder: Path) -> tuple[str, float]:
     return printed, usage.ru_maxrss * 1024 / 1e6
 
 
+# Writes noise images of `side` pixels, a job spec and the exported network into `folder`.
 def prepare(case: Case, side: int, folder: Path) -> None:
     for split, count in (("train", STEPS * case.batch), ("test", CLASSES)):
         for index in range(count):
@@ -77,7 +79,7 @@ def setting(recompute: bool) -> str:
 
 
 def with_convoy(folder: Path, recompute: bool) -> tuple[float, float]:
-    """Images a second, and MB."""
+    """Returns images per second and peak memory in MB."""
     _, peak = measured(["convoy", "run", "job.toml", "--workers=1", "--summary=summary.json", setting(recompute)], folder)
     summary = json.loads((folder / "summary.json").read_text())
     with (folder / "weights").open("a") as file:
@@ -90,6 +92,7 @@ def with_pytorch(name: str, side: int, folder: Path, recompute: bool) -> tuple[f
     return float(printed.split()[-1]), peak
 
 
+# Trains with plain PyTorch, and returns images per second. The first step is not timed.
 def train(case: Case, side: int, recompute: bool) -> float:
     torch.set_num_threads(1)
     net = (unet.model(CLASSES) if case.has_masks else resnet.resnet50(num_classes=CLASSES)).to(memory_format=torch.channels_last)
@@ -111,6 +114,7 @@ def compare(name: str, rounds: int, folder: Path) -> None:
     case, large, tiny = CASES[name], folder / "large", folder / "tiny"
     prepare(case, case.side, large)
     prepare(case, TINY_SIDE, tiny)
+    # The peak memory on tiny images stands for everything except activations.
     base = {"Convoy": with_convoy(tiny, False)[1], "PyTorch": with_pytorch(name, TINY_SIDE, tiny, False)[1]}
     sides = {"Convoy": functools.partial(with_convoy, large), "PyTorch": functools.partial(with_pytorch, name, case.side, large)}
     turns = [(side, recompute) for side in sides for recompute in (False, True)]

@@ -21,6 +21,8 @@ def thread_seconds(run: "subprocess.Popen[bytes]") -> dict[str, float]:
         time.sleep(0.25)
         for thread in Path("/proc").glob("[0-9]*/task/*"):
             with contextlib.suppress(OSError):
+                # The thread "losses" records the losses, and "replica" trains. The first field of
+                # schedstat is a thread's CPU time in nanoseconds.
                 if (name := (thread / "comm").read_text().strip()) in ("losses", "replica"):
                     seconds[name] = max(seconds.get(name, 0.0), int((thread / "schedstat").read_text().split()[0]) / 1e9)
     return seconds

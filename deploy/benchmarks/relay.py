@@ -1,4 +1,7 @@
-"""A TCP relay on loopback in front of a store: it delays requests, counts and paces bytes, and can cut the store off."""
+"""A TCP relay on loopback that simulates a slow network in front of an object store.
+
+It delays requests, counts bytes, limits their rate, and can simulate an outage of the store.
+"""
 
 import contextlib
 import math
@@ -12,7 +15,7 @@ CHUNK_BYTES = 1 << 16
 
 
 class Pacer:
-    """Holds one direction of a connection to a rate. An idle connection saves up almost nothing."""
+    """Limits the rate of one direction of a connection. Idle time allows only a very short burst."""
 
     MAX_BURST_S = 0.02
 
@@ -67,7 +70,7 @@ class Relay:
             responses.join()
 
     def forward_responses(self, store: socket.socket, client: socket.socket) -> None:
-        """Moves the bytes within the kernel, so that the relay takes little CPU time from the contenders."""
+        """Moves the bytes within the kernel, to take little CPU time from the programs being measured."""
         reader, writer = os.pipe()
         pacer = Pacer(self.bytes_per_second)
         with contextlib.suppress(OSError):

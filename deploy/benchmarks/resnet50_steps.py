@@ -1,7 +1,7 @@
-"""ResNet-50 as a script for Convoy and as a plain loop, whose steps the GPU stand-in counts.
+"""ResNet-50 as a Convoy script and as a plain PyTorch loop, for a fake GPU that counts their calls.
 
 tests/gpu/counts.rs runs both. The loop also prints the bytes that DDP reduces and broadcasts in a
-step, which it measures on the CPU, since the stand-in can't run PyTorch's NCCL backend.
+step. It measures them on the CPU, since the fake GPU (`gpu_stand_in`) can't run PyTorch's NCCL backend.
 """
 
 import argparse
@@ -46,7 +46,7 @@ def after_step(model: nn.Module, progress: Any) -> None:
 def count_plain_step(is_frozen: bool) -> None:
     network = model(is_frozen).cuda()
     sgd = optimizer(network, 2)
-    # The first step makes the optimizer's state, and is not counted.
+    # The first step creates the optimizer's state, and is not counted.
     for _ in range(2):
         sgd.zero_grad()
         batch = [tensor.to("cuda", non_blocking=True) for tensor in dataset(SHARD_SAMPLES).tensors]

@@ -1,9 +1,11 @@
-"""Checkpoints and shards over slow connections to the S3 server in AWS_ENDPOINT_URL. Convoy's programs must be on the PATH.
+"""Measures what matters on spot machines, over slow connections to the S3 server in AWS_ENDPOINT_URL.
 
-checkpoint: the time that a checkpoint of 1 GB takes up and down.
+Convoy's programs must be on the PATH.
+
+checkpoint: the time to upload and to download a checkpoint of 1 GB.
 pause: how long training pauses for a checkpoint of 1 GB.
-shard: the time that a shard of 600 MB takes down.
-losses: a job loses its only machine five times with a notice, and five times without.
+shard: the time to download a tar shard of 600 MB.
+losses: the work lost when a job's only machine is preempted, five times with notice and five without.
 """
 
 import argparse
@@ -32,7 +34,8 @@ from relay import Relay
 
 BUCKET = "spot"
 CONNECTION_BYTES_PER_SECOND = 10e6
-# Requests for listings and records move less than this.
+# A transfer counts as started after this many bytes. Requests for listings and job records move
+# less.
 FIRST_BYTES = 1e6
 NOTICE_S = 30
 INTERVAL_S = 6
@@ -56,7 +59,7 @@ class Metadata(http.server.BaseHTTPRequestHandler):
 
 
 class Machine:
-    """A folder with nothing but the job's spec and script."""
+    """Simulates a fresh machine: a folder with nothing but the job's spec and script."""
 
     def __init__(self, parent: Path, relay: Relay, spec: str) -> None:
         self.folder = Path(tempfile.mkdtemp(dir=parent))
@@ -148,7 +151,7 @@ def make_shard(images: int, padding_bytes: int) -> bytes:
 
 
 def measure_shard(folder: Path, relay: Relay) -> None:
-    """The first shard is small, since a job scans it."""
+    """The first shard is kept small, because the job scans it before it starts."""
     small = make_shard(32, 0)
     large = make_shard(600, 1_000_000)
     info = {"splits": {"train": {"filenames": ["train-0.tar", "train-1.tar"], "shard_lengths": [32, 600]}}}
@@ -173,7 +176,8 @@ def lose_machine(machine: Machine, has_notice: bool, after_s: float) -> None:
     Metadata.is_preempted = has_notice
     with contextlib.suppress(subprocess.TimeoutExpired):
         process.wait(NOTICE_S if has_notice else 0)
-    # Its agent and worker would save if they outlived it, so all are stopped before any is killed.
+    # The agent and worker would save a checkpoint if they outlived `convoy run`, so all processes
+    # are stopped before any is killed.
     pids = [int(cwd.parent.name) for cwd in Path("/proc").glob("[0-9]*/cwd") if Path(os.path.realpath(cwd)).is_relative_to(machine.folder)]
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for pid in pids:
@@ -194,7 +198,8 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     machines = [Machine(folder, relay, spec) for _ in range(len(notices) + 1)]
     for machine, has_notice in zip(machines, notices, strict=False):
         lose_machine(machine, has_notice, after_s=generator.uniform(INTERVAL_S, 3 * INTERVAL_S))
-    # Before this, it would slow down the checkpoints whose delay is measured.
+    # Start the reference run only now. Earlier, it would slow down the checkpoints whose delay is
+    # measured.
     undisturbed_run = undisturbed.start(RUN)
     machines[-1].finish(machines[-1].start(RUN))
     for machine, successor, has_notice in zip(machines, machines[1:], notices, strict=False):

@@ -1,6 +1,7 @@
-"""Images a second from a cold cache: Convoy, LitData and WebDataset, from the S3 server in AWS_ENDPOINT_URL.
+"""Compares the images per second of Convoy, LitData and WebDataset when streaming with a cold cache.
 
-Each decodes JPEG files, crops them randomly to 224 x 224, mirrors and normalises them, with all cores.
+The data comes from the S3 server in AWS_ENDPOINT_URL. Each loader uses all cores to decode JPEG files,
+crop them randomly to 224 x 224, mirror and normalise them.
 """
 
 import argparse
@@ -84,14 +85,14 @@ def upload(arguments: argparse.Namespace) -> None:
 
 
 def run_peer(arguments: argparse.Namespace) -> None:
-    """Prints the images and seconds of one epoch. Imports are not timed."""
+    """Reads one epoch with LitData or WebDataset, and prints its images and seconds, without imports."""
     torch.set_num_threads(1)
     store = boto3.client("s3")
     keys = [entry["Key"] for entry in store.list_objects_v2(Bucket=BUCKET, Prefix=f"{arguments.folder}/train-")["Contents"] if entry["Key"].endswith(".tar")]
     shards = [store.generate_presigned_url("get_object", {"Bucket": BUCKET, "Key": key}) for key in keys]
     start = time.perf_counter()
     if arguments.name == "litdata":
-        # Its fast downloader has no setting for a server without TLS.
+        # LitData's fast downloader has no public setting for a server without TLS.
         litdata.streaming.downloader._OBSTORE_CLIENT_OPTIONS["allow_http"] = True
         dataset = litdata.StreamingDataset(f"s3://{BUCKET}/litdata", cache_dir=os.environ["CONVOY_CACHE"], shuffle=True, transform=prepared_sample)
         loader = litdata.StreamingDataLoader(dataset, batch_size=BATCH, num_workers=arguments.processes)

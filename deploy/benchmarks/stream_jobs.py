@@ -1,11 +1,11 @@
 """Whole jobs that stream Fashion-MNIST from the S3 server in AWS_ENDPOINT_URL. Convoy's programs must be on the PATH.
 
-upload: writes tar shards that are sorted by class, and packed ones, also with ten times the samples or bytes.
-faults: three nodes with small caches go through an outage and a kill.
-first_epoch: the bytes that it fetches, without an index and with each kind.
-disks: a cluster loses all its disks in mid-epoch, and a new one continues from the bucket.
-start: the time to the first step and the memory, for each of the packed sets.
-accuracy: the sorted shards, streamed and fully shuffled.
+upload: writes tar shards sorted by class, and packed ones, also with ten times the samples or bytes.
+faults: runs three nodes with small caches through an outage of the store and the kill of a node.
+first_epoch: the bytes fetched in the first epoch, without an index and with each kind of index.
+disks: a cluster loses all its disks in mid-epoch, and a new cluster continues from the bucket.
+start: the time to the first step and the peak memory, for each of the packed datasets.
+accuracy: the accuracy on the sorted shards, when streamed and when fully shuffled.
 """
 
 import argparse
@@ -108,9 +108,10 @@ def disk_bytes(file: Path) -> int:
 
 @contextlib.contextmanager
 def running_cluster(nodes: int, delay_s: float = 0) -> Iterator[Cluster]:
-    """Ends by killing every process and deleting every disk. After an error, the folder stays."""
+    """On exit, kills every process and deletes the nodes' folders. After an error, the folders stay."""
     cluster = Cluster(Path(tempfile.mkdtemp(prefix="stream-jobs-")), nodes, delay_s)
     try:
+        # A connected node with one free slot is listed as "0/1".
         while cluster.convoy("nodes").count("0/1") < nodes:
             time.sleep(0.1)
         yield cluster
@@ -122,6 +123,7 @@ def running_cluster(nodes: int, delay_s: float = 0) -> Iterator[Cluster]:
 
 
 def write_sorted_shards(source: Path, prefix: str, target: Path, padding: int) -> None:
+    # Skip the IDX headers, of 16 bytes for images and 8 bytes for labels.
     pixels = gzip.decompress((source / f"{prefix}-images-idx3-ubyte.gz").read_bytes())[16:]
     labels = gzip.decompress((source / f"{prefix}-labels-idx1-ubyte.gz").read_bytes())[8:]
     order = sorted(range(len(labels)), key=labels.__getitem__)
@@ -140,6 +142,8 @@ def upload() -> None:
     store = boto3.client("s3")
     with contextlib.suppress(store.exceptions.BucketAlreadyOwnedByYou, store.exceptions.BucketAlreadyExists):
         store.create_bucket(Bucket=BUCKET)
+    # "packed" gets ten copies of each training shard. "padded" has the same samples once, but each
+    # image is padded to make the shards larger.
     for folder, padding, copies, shard_mb in (("packed", 0, 10, "8"), ("padded", 21_000, 1, "330")):
         with tempfile.TemporaryDirectory() as shards, tempfile.TemporaryDirectory() as packed:
             for prefix, split in (("train", "train"), ("t10k", "test")):

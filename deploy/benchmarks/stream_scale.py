@@ -1,7 +1,10 @@
-"""Very many samples in SeaweedFS, the S3 server in AWS_ENDPOINT_URL. Convoy's programs and `weed` must be on the PATH.
+"""Measures the start of jobs that stream up to a billion samples from SeaweedFS.
 
-upload: writes counted and indexed tar shards, and Parquet files. Their objects share the content of a few real ones.
-start: the time to the first step and the memory, for each set.
+SeaweedFS is the S3 server in AWS_ENDPOINT_URL. Convoy's programs and `weed` must be on the PATH.
+
+upload: writes tar shards with only sample counts, tar shards with index files, and Parquet files.
+    To save space, all objects are links to the contents of a few real ones.
+start: the time to the first step and the peak memory, for each dataset.
 """
 
 import argparse
@@ -62,6 +65,7 @@ def weed_shell(master: str, command: str) -> None:
     subprocess.run(["weed", "shell", f"-master={master}"], input=command, text=True, check=True, stdout=subprocess.DEVNULL)
 
 
+# Encodes a length-delimited protobuf field: its tag, its length as a varint, and its content.
 def protobuf_field(number: int, content: bytes) -> bytes:
     length, header = len(content), bytes([number << 3 | 2])
     while length >= 0x80:
@@ -74,6 +78,8 @@ def link_objects(master: str, originals: str, links: dict[str, str]) -> None:
     """Gives each key of `links` the content of the object in the folder `originals` whose name is its value."""
     with tempfile.TemporaryDirectory() as scratch:
         file = Path(scratch, "entries.meta")
+        # Export SeaweedFS's metadata of the originals, write a renamed copy for each link, and
+        # import those. Each entry is a protobuf message after a 4-byte length.
         weed_shell(master, f"fs.meta.save -o {file} /buckets/{BUCKET}/{originals}")
         saved, entries = file.read_bytes(), []
         while saved:

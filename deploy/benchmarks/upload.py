@@ -1,4 +1,4 @@
-"""Times `convoy submit` of many small files to one node, in turns with `rsync --fsync` to a daemon.
+"""Compares `convoy submit` of many small files to one node with `rsync --fsync` to a daemon.
 
     python3 deploy/benchmarks/upload.py PROGRAMS SCRATCH
 
@@ -20,7 +20,8 @@ from pathlib import Path
 
 CLASSES = 100
 START_TIMEOUT_S = 60
-# Two workers on a node with one slot: the job waits, so the files need not be images.
+# The job is submitted with two workers to a node with one slot. It therefore never starts, so the
+# files need not be real images.
 SPEC = """name = "upload"
 [model]
 name = "small_cnn"
@@ -71,7 +72,7 @@ def wait_for(command: list[str], word: bytes) -> None:
 
 
 def timed(command: list[str], folder: Path) -> tuple[float, float]:
-    """Seconds and peak megabytes of a command that starts with nothing left to write."""
+    """Flushes pending disk writes, runs the command, and returns its seconds and peak megabytes."""
     os.sync()
     report = folder / "time.txt"
     environment = {**os.environ, "CONVOY_CACHE": str(folder / "cache")}
@@ -87,7 +88,7 @@ def peak_megabytes(pid: int) -> float:
 
 
 def convoy_round(programs: Path, folder: Path) -> dict[str, float]:
-    """With an empty store, and no digests cached by the submitter."""
+    """Submits twice. The first submit finds an empty node, and no file digests in its own cache."""
     node = folder / "node"
     node.mkdir()
     listen = f"127.0.0.1:{free_port()}"

@@ -1,4 +1,4 @@
-"""Swaps 5 % of Fashion-MNIST's labels, and finds them with `convoy samples` and with cleanlab.
+"""Swaps 5% of Fashion-MNIST's labels, and finds them with `convoy samples` and with cleanlab.
 
     python3 wrong_labels.py .data/fashion-mnist SCRATCH
 
@@ -84,7 +84,7 @@ def rank_with_convoy(data: Path, scratch: Path, epochs: int, seed: int) -> Integ
 
 
 def train_small_cnn(images: torch.Tensor, labels: torch.Tensor, epochs: int) -> nn.Module:
-    """The network and the recipe of the spec."""
+    """Trains the same network with the same recipe as SPEC, in plain PyTorch."""
     def block(inputs: int, outputs: int) -> list[nn.Module]:
         return [nn.Conv2d(inputs, outputs, 3, padding=1, bias=False), nn.BatchNorm2d(outputs), nn.MaxPool2d(2), nn.ReLU()]
 

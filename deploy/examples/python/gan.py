@@ -1,4 +1,4 @@
-"""A DCGAN in the form "step". `torchrun_twin.py` runs the same functions under torchrun.
+"""A DCGAN that writes its own training `step`. `torchrun_twin.py` runs it under torchrun.
 
 convoy run gan.toml --workers 2
 """
@@ -45,7 +45,7 @@ def setup(device: torch.device, width: int = 64, learning_rate: float = 2e-4) ->
 
 
 def step(state: dict[str, Any], batch: tuple[Tensor, Target], progress: Any) -> dict[str, Tensor]:
-    """The body of the loop. Convoy shows the first loss that it returns."""
+    """The body of the training loop. Convoy shows the first loss that this function returns."""
     G = state["G"]
     D = state["D"]
     real = batch[0]
@@ -58,7 +58,8 @@ def step(state: dict[str, Any], batch: tuple[Tensor, Target], progress: Any) -> 
     state["adam_for_D"].step()
 
     G.zero_grad()
-    # The gradients that this pass leaves in D are not used, so they need no average.
+    # The gradients that this pass leaves in D are not used, so they need not be averaged across
+    # ranks.
     with D.no_sync():
         loss = softplus(-D(fake)).mean()
     loss.backward()

@@ -1,4 +1,4 @@
-"""SimCLR with ResNet-18 in the form "step": the negatives are the views of all ranks.
+"""SimCLR with ResNet-18 and its own training `step`. The negatives are the views of all ranks.
 `torchrun_twin.py` runs the same functions under torchrun.
 
 convoy run simclr.toml --workers 2

@@ -28,7 +28,7 @@ def batches(dataset: Any, batch_size: int) -> Iterator[Any]:
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("example", choices=["gan", "simclr"])
-    parser.add_argument("--batch-size", type=int, default=16, help="of each process")
+    parser.add_argument("--batch-size", type=int, default=16, help="samples per process")
     parser.add_argument("--steps", type=int, default=100)
     arguments = parser.parse_args()
     example = importlib.import_module(arguments.example)
@@ -38,7 +38,7 @@ def main() -> None:
     if on_gpu:
         torch.cuda.set_device(device)
     dist.init_process_group("nccl" if on_gpu else "gloo")
-    # Torch's own SyncBatchNorm refuses CPUs.
+    # PyTorch's own SyncBatchNorm does not run on CPUs.
     options = {"sync_batch_norm": on_gpu} if "sync_batch_norm" in inspect.signature(example.setup).parameters else {}
     state = example.setup(device, **options)
     torch.manual_seed(dist.get_rank())

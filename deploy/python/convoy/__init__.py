@@ -3,8 +3,8 @@
     job = convoy.submit("photos.toml", workers=(2, 8), set={"optimizer.learning_rate": 0.01})
     job.wait().download("model.safetensors")
 
-Every call runs the `convoy` command, and so finds the cluster and the login as it does. `cluster` is
-a name in the configuration file, or addresses such as "https://host:7700".
+Every call runs the `convoy` command, and so uses the same cluster and login as that command. The
+`cluster` argument is a name in the configuration file, or addresses such as "https://host:7700".
 """
 
 import json
@@ -75,21 +75,24 @@ def run(
     work_dir: StrPath = ".convoy",
     options: Sequence[str] = (),
 ) -> Job:
-    """Like `submit`, on this machine. The run goes on in the background, even after Python exits."""
+    """Like `submit`, but trains on this machine. The run continues in the background, even after Python exits."""
     named = flags(workers=workers, gpus=gpus, track=track, work_dir=os.path.expanduser(work_dir))
     process = RunProcess([*named, *set_flags(set), *checked(options, "--work-dir"), "--", os.path.expanduser(spec)])
     return Job(process.job, work_dir=work_dir, process=process)
 
 
 def job(id: str, *, cluster: str | None = None, work_dir: StrPath | None = None) -> Job:
-    """A job of the cluster, or with `work_dir` a run of this machine. Raises if there is none."""
+    """Returns a job of the cluster or, with `work_dir`, a run on this machine. Raises if it doesn't exist."""
     found = Job(id, cluster, work_dir)
     found.id = found.status["job"]
     return found
 
 
 def jobs(*, all: bool = False, cluster: str | None = None, work_dir: StrPath | None = None) -> list[JobSummary]:
-    """The cluster's open jobs, or `all`; with `work_dir`, the runs of this machine that have ended."""
+    """Lists the cluster's unfinished jobs, or all jobs with `all=True`.
+
+    With `work_dir`, lists the runs on this machine that have ended.
+    """
     command = ["ps", *flags(all=all)] if work_dir is None else ["runs", *flags(work_dir=os.path.expanduser(work_dir))]
     listed: list[JobSummary] = json.loads(output([*command, *cluster_flags(cluster), "--output=json"]))["jobs"]
     return listed

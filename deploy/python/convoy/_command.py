@@ -14,12 +14,12 @@ from typing import IO
 
 
 class ConvoyError(Exception):
-    """The command failed; the message is its own."""
+    """The `convoy` command failed. The message is the command's own error message."""
 
 
 @functools.cache
 def program() -> str:
-    """The wheel's own command comes first: a notebook's kernel may have another PATH."""
+    """The path of `convoy`. Prefers the wheel's own, since a notebook's kernel may have another PATH."""
     try:
         files = metadata.files("convoy-train") or []
     except metadata.PackageNotFoundError:
@@ -78,7 +78,8 @@ def running(arguments: Sequence[str], stdout: int = subprocess.PIPE) -> Iterator
             process.terminate()
             reader.join()
 
-        # An unfinished generator is closed only when Python has frozen the reader, and would abort it.
+        # Stop the command at exit. Python closes an unfinished generator only after it has frozen
+        # daemon threads such as the reader, and cleaning up that late would abort the interpreter.
         atexit.register(stop)
         try:
             yield process
@@ -103,7 +104,7 @@ def output(arguments: Sequence[str]) -> str:
 
 
 def partial_output(arguments: Sequence[str]) -> str:
-    """For commands that go on after one of several files fails: raises only if nothing came."""
+    """Like `output`, for commands that continue after one file fails. Raises only if there was no output."""
     received = []
     try:
         for line in lines(arguments):

@@ -26,12 +26,12 @@ def cluster_flags(cluster: str | None) -> list[str]:
 
 
 def checked(options: Sequence[str], *location_flags: str) -> Sequence[str]:
-    """More flags for a command that starts a job. None may place it where its `Job` would not look."""
+    """Validates extra flags. They must not start the job somewhere its `Job` would not look for it."""
     if isinstance(options, str):
         raise TypeError(f"options must be a list of flags, such as [{options!r}]")
     for option in options:
         if option.partition("=")[0] in location_flags:
-            raise ValueError(f"options can't have {option}: pass cluster= or work_dir=, or set CONVOY_CLUSTER_KEY")
+            raise ValueError(f"options can't have {option}: use the cluster= or work_dir= argument instead, or set CONVOY_CLUSTER_KEY")
     return options
 
 
@@ -40,7 +40,7 @@ def worker_range(workers: Workers) -> str:
 
 
 class Job:
-    """Made by `submit`, `run` and `job`. It holds no state of the job: each call asks again."""
+    """A handle to a job, returned by `submit`, `run` and `job`. Nothing is cached: each call asks again."""
 
     def __init__(self, id: str, cluster: str | None = None, work_dir: StrPath | None = None, process: RunProcess | None = None) -> None:
         self.id = id
@@ -60,15 +60,15 @@ class Job:
         return status
 
     def events(self, *, follow: bool = True) -> Generator[Event, None, None]:
-        """Yields the job's events from its first one, until it has ended or, without `follow`, until now."""
+        """Yields all of the job's events until it ends. With `follow=False`, yields only those so far."""
         for line in lines(self._event_arguments(since_event=0, follow=follow, until_end=follow)):
             yield json.loads(line)
 
     def wait(self, timeout: float | None = None) -> "Job":
         """Waits for the job's end, also through a pause, and returns the job.
 
-        Raises `JobFailed` with the cause unless it finished, and `TimeoutError` after `timeout`
-        seconds. Neither that nor Ctrl-C affects the job.
+        Raises `JobFailed` with the cause unless the job finished, and `TimeoutError` after `timeout`
+        seconds. Neither a timeout nor Ctrl-C affects the job.
         """
         cause = ""
         try:
@@ -78,7 +78,7 @@ class Job:
                     process.wait(timeout)
                 status = self.status
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"job {self.id} has not ended within {timeout} s; it goes on") from None
+            raise TimeoutError(f"job {self.id} has not ended within {timeout} s; it was not cancelled") from None
         except ConvoyError as error:
             if not cause:
                 raise
@@ -87,13 +87,14 @@ class Job:
         # A run can fail after its job has finished, as when the final model does not reach its bucket.
         if cause or status["state"] != "finished":
             raise JobFailed(f"job {self.id} did not finish: {cause or status['reason']}")
-        # A run's process has printed these already.
+        # Warn about skipped steps, unless this is a local run, whose process has already printed
+        # them.
         for step in [] if self._process else status["not_finite_steps"][:1]:
             print(f"warning: job {self.id} skipped steps; {step['text']}", file=sys.stderr)
         return self
 
     def metrics(self) -> list[dict[str, float | None]]:
-        """A row for each step so far, as `pandas.DataFrame` takes them. None stands for a value that is not finite."""
+        """Returns one row per step so far, suitable for `pandas.DataFrame`. NaN and infinity are returned as None."""
         return [json.loads(line) for line in lines(self._arguments("metrics", output="json"))]
 
     def results(self) -> dict[str, float]:
@@ -108,7 +109,10 @@ class Job:
         return {name: math.nan if value is None else value for name, value in results.items()}
 
     def download(self, path: StrPath, *, best: bool = False, step: int | None = None, force: bool = False) -> Path:
-        """Saves the model of the newest checkpoint, or another, as safetensors. `force` overwrites the file."""
+        """Saves the model of the newest checkpoint as safetensors, and returns the file's path.
+
+        `best` or `step` selects another checkpoint. `force` overwrites an existing file.
+        """
         if self.status.get("command"):
             raise ConvoyError(f"job {self.id} is a command and has no model: use download_files()")
         path = Path(path).expanduser()
@@ -123,24 +127,24 @@ class Job:
         return folder
 
     def predict(self, *images: StrPath, best: bool = False, step: int | None = None, trust: bool = False) -> list[Prediction]:
-        """Runs the model here on image files or folders. An image that can't be read gets an `error`.
+        """Runs the model on this machine, on image files or folders. An image that can't be read gets an `error`.
 
-        Another user's model needs `trust` if it calls operators that members may use only in a sandbox.
+        Another user's model needs `trust` if it calls operators that non-admin users may run only in a sandbox.
         """
         arguments = self._arguments("predict", *(os.path.expanduser(image) for image in images), output="json", best=best, step=step, trust=trust)
         predictions: list[Prediction] = json.loads(partial_output(arguments))["predictions"]
         return predictions
 
     def logs(self, *, worker: int | None = None, tail: int | None = None) -> str:
-        """The logs of all workers or of one; with `tail`, only that many last lines of each."""
+        """Returns the logs of all workers or of one. With `tail`, returns only the last `tail` lines of each."""
         return partial_output(self._arguments("logs", worker=worker, tail=tail))
 
     def pause(self) -> None:
-        """Asks the workers to save the job's state and leave; does not wait for that."""
+        """Asks the workers to save the job's state and stop. Returns without waiting for them."""
         output(self._arguments("pause"))
 
     def resume(self) -> None:
-        """Continues a paused job; in a cluster also one that failed or was cancelled."""
+        """Continues a paused job. In a cluster, also continues a job that failed or was cancelled."""
         output(self._arguments("resume"))
 
     def cancel(self) -> None:

@@ -16,7 +16,7 @@ POLL_INTERVAL_S = 0.02
 
 
 class RunProcess:
-    """Starts the run, and returns once other commands can reach its job."""
+    """Starts `convoy run`. The constructor returns once other commands can reach the run's job."""
 
     def __init__(self, arguments: Sequence[str]) -> None:
         # Unlike a pipe, a file never blocks the run, and stays writable after Python has exited.
@@ -26,13 +26,14 @@ class RunProcess:
         with tempfile.TemporaryDirectory() as folder:
             id_file = Path(folder, "id")
             self._process = spawn(["run", "--plain", f"--id-file={id_file}", *arguments], subprocess.DEVNULL, self._log)
+            # Reap the process when it exits, even if nobody calls `wait`.
             threading.Thread(target=self._process.wait, daemon=True).start()
             try:
                 while self._process.poll() is None and not id_file.exists():
                     with suppress(subprocess.TimeoutExpired):
                         self._process.wait(POLL_INTERVAL_S)
             except BaseException:
-                # Nobody would have a handle on the job.
+                # Stop the run, because the caller will get no handle with which to control it.
                 self._process.terminate()
                 raise
             if not id_file.exists():
@@ -40,7 +41,10 @@ class RunProcess:
             self.job = id_file.read_text().strip()
 
     def wait(self, timeout: float | None) -> str:
-        """Waits for the exit, and shows the run's warnings once. Returns the error that the job's state may lack."""
+        """Waits for the exit, and prints the run's warnings once.
+
+        Returns the run's error message, or "" if there is none. The job's state may lack this error.
+        """
         code = self._process.wait(timeout)
         log = os.pread(self._log.fileno(), os.fstat(self._log.fileno()).st_size, 0)
         progress, _, error = ("\n" + log.decode(errors="replace")).partition("\nerror: ")

@@ -16,7 +16,8 @@ def _toml(key: str, value: object) -> str:
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
     if isinstance(value, str):
-        # TOML takes JSON's escapes except surrogate pairs, and also needs one for DEL.
+        # TOML accepts JSON's string escapes, except surrogate pairs. It also requires DEL to be
+        # escaped.
         return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     if isinstance(value, int):
         if not -(2**63) <= value < 2**63:

@@ -1,4 +1,4 @@
-"""The most used fields of the command's JSON. The status API's /openapi.json describes all."""
+"""Types for the most used fields of `convoy`'s JSON output. The status API's /openapi.json has all fields."""
 
 from typing import Any, Literal, TypedDict
 

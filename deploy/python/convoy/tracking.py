@@ -1,8 +1,8 @@
-"""Sends a job to MLflow or W&B. `convoy track` embeds this file, so it imports nothing of the package.
+"""Exports a job to MLflow or W&B. `convoy track` embeds this file, so it imports nothing from this package.
 
-The input is lines of JSON: a `Job`; then any number of {"rows", "tags"}, with the rows of
-`convoy metrics` from the first step on; and {"state", "model"} once there is no more to follow.
-Each {"image"} comes after the rows of earlier steps, and before the row of its own step.
+Standard input has one JSON value per line: first a `Job`; then any number of {"rows", "tags"}, with
+the rows of `convoy metrics` from the first step on; and last {"state", "model"}, when the job is over
+or no longer followed. An {"image"} comes after the rows of earlier steps, and before its own step's row.
 """
 
 import base64
@@ -22,11 +22,14 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 MAX_RETRY_SECONDS = 30
-# About 13 minutes. The libraries report wrong addresses, certificates and deleted runs as they report outages.
+# Attempts to open the run; they take about 13 minutes. The limit is needed because the libraries
+# report a wrong address, a bad certificate or a deleted run in the same way as an outage.
 MAX_ATTEMPTS_BEFORE_SUCCESS = 30
-# About 5 minutes. Each follows a request that succeeded, so only the artifact store can be away.
+# Attempts to upload a file; they take about 5 minutes. Each follows a successful request to the
+# server, so only its artifact store can be unreachable.
 MAX_UPLOAD_ATTEMPTS = 15
-# About 13 minutes. Each follows a request that succeeded, so the server has no outage.
+# Attempts to send one message; they take about 13 minutes. Each follows a successful request, so
+# the server is up and is rejecting this message.
 MAX_REJECTIONS = 30
 
 
@@ -62,7 +65,7 @@ def parameters(table: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, A
 
 
 def points(row: dict[str, Any]) -> dict[str, float]:
-    """`epoch` comes last, so that it marks a row as complete."""
+    """The metrics of one row. `epoch` comes last, so that its arrival marks the row as complete."""
     values = {name: math.nan if value is None else value for name, value in row.items() if name not in ("step", "epoch")}
     return values | {"epoch": row["epoch"]}
 
@@ -71,14 +74,15 @@ def as_path(name: str) -> str:
     """Both trackers use names as paths, so these must be relative and have only one spelling."""
     if not name.startswith("..") and {"", ".", ".."}.isdisjoint(name.split("/")):
         return name
-    # Only the group stays a folder: in MLflow's file store, a name can't also be a folder of others.
+    # Keep only the first part as a folder: in MLflow's file store, one name can't also be the
+    # folder of other names.
     group = re.match(r"\w+/(?=.)", name)
     start = group.end() if group else 0
     return name[:start] + re.sub("[./]", "_", name[start:])
 
 
 def image_key(name: str) -> str:
-    """A name that has to be changed gets a checksum, which keeps it apart from similar ones."""
+    """A valid key for the image. If the name must be changed, a checksum keeps it distinct from similar names."""
     key = as_path(re.sub(r"[^A-Za-z0-9_./ -]", "_", name))
     return key if key == name else f"{key}-{zlib.crc32(name.encode()):08x}"
 
@@ -90,12 +94,13 @@ def decode(image: Image) -> Any:
 
 
 class Mlflow:
-    # On a run that has ended without its model.
+    # This tag is set on a run that has ended without its model.
     MODEL_ERROR_TAG = "convoy.model_error"
     OPEN_HINT = "check MLFLOW_TRACKING_URI, the login and the server's certificate"
 
     def __init__(self) -> None:
-        # `main` does the retries, since it first asks what has arrived.
+        # Turn off MLflow's own retries. `export` retries instead, after asking the server what has
+        # already arrived.
         os.environ.setdefault("MLFLOW_HTTP_REQUEST_MAX_RETRIES", "0")
         import mlflow
 
@@ -107,7 +112,7 @@ class Mlflow:
         self.images: set[tuple[str, int]] | None = None
 
     def open(self, job: Job) -> int | None:
-        """Finds or creates the run. Returns its last step, or None if it has all of a finished job."""
+        """Finds or creates the run. Returns its last step, or None if the job has finished and is fully exported."""
         client, name = self.client, os.environ.get("MLFLOW_EXPERIMENT_NAME") or job["spec"]["name"]
         experiment = os.environ.get("MLFLOW_EXPERIMENT_ID")
         if not experiment:
@@ -131,7 +136,8 @@ class Mlflow:
         return max((point.step for point in client.get_metric_history(self.run, "epoch")), default=0)
 
     def log(self, rows: list[dict[str, Any]], tags: dict[str, str]) -> None:
-        # With a fixed time, the server drops a point that arrives twice, as from two hosts.
+        # The timestamp is fixed, so that the server drops a point that arrives twice, for example
+        # from two hosts.
         metrics = [self.entities.Metric(key, value, self.timestamp, row["step"]) for row in rows for key, value in self.keyed_points(row)]
         self.client.log_batch(self.run, metrics, tags=[self.entities.RunTag(*tag) for tag in tags.items()], synchronous=True)
 
@@ -144,8 +150,8 @@ class Mlflow:
             self.images.add((key, image["step"]))
 
     def list_images(self) -> set[tuple[str, int]]:
-        """Each upload gets a random file name, so a repeated one would not replace the first."""
-        # The separators, and what stands for a slash, depend on the version of MLflow.
+        """The (key, step) of the run's images. Uploads get random file names, so repeating one would add a duplicate."""
+        # The separators, and the character that replaces a slash, depend on the version of MLflow.
         pattern = re.compile(r"images/(.+)[+%]step[+%](\d+)[+%]timestamp[+%].*\.png")
         matches = [pattern.fullmatch(file.path) for file in self.client.list_artifacts(self.run, "images")]
         return {(re.sub("[~#]", "/", match[1]), int(match[2])) for match in matches if match}
@@ -153,7 +159,8 @@ class Mlflow:
     def close(self, state: str, model: str | None) -> None:
         problem = self.upload_model(model) if model else None
         if problem:
-            # All users of the server see tags, and the error may quote the artifact store's keys.
+            # Keep the error out of the tag: all users of the server can see tags, and the error may
+            # quote the artifact store's credentials.
             self.client.set_tag(self.run, self.MODEL_ERROR_TAG, "the upload failed; the exporter's log says why", synchronous=True)
         elif model and self.lacks_model:
             self.client.delete_tag(self.run, self.MODEL_ERROR_TAG)
@@ -162,7 +169,7 @@ class Mlflow:
             raise ExportError(f"the run has ended without its model: {problem}")
 
     def upload_model(self, model: str) -> str | None:
-        """Returns why the upload failed, unless another attempt may succeed."""
+        """Returns None on success, or why the upload failed for good. Raises if another attempt may succeed."""
         self.model_attempts += 1
         try:
             self.client.log_artifact(self.run, model)
@@ -179,12 +186,13 @@ class Mlflow:
         return as_path(re.sub(r"[^\w./ -]", "_", name))
 
     def keyed_points(self, row: dict[str, Any]) -> Iterator[tuple[str, float]]:
-        """The file store can't have both "test/iou" and "test/iou/car", so the latter gets a dot."""
+        """Yields (key, value). MLflow's file store can't have both "test/iou" and "test/iou/car", so the latter becomes "test/iou.car"."""
         keys = {self.key(name) for name in row}
         for name, value in points(row).items():
             key = self.key(name)
             group, _, rest = key.partition("/")
-            # A script may log other values in each step, so one row does not show their conflicts.
+            # A script may log different names in each step, so one row can't show whether its
+            # "train/" names conflict. Assume that they do.
             may_conflict = group == "train" or any(str(folder) in keys for folder in Path(key).parents)
             if may_conflict and key not in self.existing_keys:
                 key = f"{group}/{rest.replace('/', '.')}"
@@ -202,7 +210,7 @@ class Mlflow:
 
 
 class Wandb:
-    # In the folder of an offline run that has all of a finished job.
+    # This file marks the folder of an offline run that holds a complete, finished job.
     COMPLETE = "convoy-finished"
     OPEN_HINT = "check the login and the project; W&B never accepts the id of a deleted run again, so add --new-run 2"
 
@@ -220,7 +228,7 @@ class Wandb:
         self.earlier = list(Path(self.settings.wandb_dir).glob(f"offline-run-*-{job['identity']}*")) if is_written else []
         if any((folder / self.COMPLETE).exists() for folder in self.earlier):
             return None
-        # This machine and its load say nothing about the job's.
+        # Don't record this machine's details and load, since the job runs elsewhere.
         settings = self.wandb.Settings(x_disable_stats=True, x_disable_meta=True, x_disable_machine_info=True, console="off")
         self.run = self.wandb.init(
             id=job["identity"],
@@ -241,7 +249,7 @@ class Wandb:
     def log_image(self, image: Image) -> None:
         if image["step"] >= self.first_step:
             media = self.wandb.Image(decode(image), caption=image["name"])
-            # The row of the step commits it.
+            # Logging the row of this step commits the image.
             self.run.log({f"images/{image_key(image['name'])}": media}, step=image["step"], commit=False)
 
     def close(self, state: str, model: str | None) -> None:
@@ -249,7 +257,8 @@ class Wandb:
         if model:
             self.run.log_artifact(model, name=f"model-{self.run.id}", type="model")
         self.run.finish(exit_code=int(state != "finished"))
-        # The job's loss files may be gone, so the new folder need not have all points.
+        # Delete earlier offline copies, unless they are larger: the job's loss files may be gone,
+        # so the new folder may lack some points.
         for earlier in self.earlier:
             if earlier.name != folder.name and history_bytes(earlier) <= history_bytes(folder):
                 shutil.rmtree(earlier)
@@ -262,11 +271,11 @@ class Wandb:
 
 
 class ImageSender:
-    """Leaves out the images that a tracker does not take, so that they don't hold up the curves."""
+    """Skips the images that a tracker rejects, so that they don't hold up the metrics."""
 
     def __init__(self, tracker: Mlflow | Wandb) -> None:
         self.tracker = tracker
-        # Since the last image that arrived.
+        # The failures since the last image that arrived.
         self.failures = 0
         self.lacks_package = False
 
@@ -278,12 +287,12 @@ class ImageSender:
             self.failures = 0
         except ImportError as error:
             self.lacks_package = True
-            print(f"warning: images are left out: {error}; they need Pillow and NumPy for {sys.executable}", file=sys.stderr)
+            print(f"warning: images are not exported: {error}; install Pillow and NumPy for {sys.executable}", file=sys.stderr)
         except Exception as error:
             self.failures += 1
             if self.tracker.is_transient(error) and self.failures < MAX_UPLOAD_ATTEMPTS:
                 raise
-            print(f"warning: image {image['name']!r} of step {image['step']} is left out: {describe(error)}", file=sys.stderr)
+            print(f"warning: image {image['name']!r} of step {image['step']} was not exported: {describe(error)}", file=sys.stderr)
 
 
 def history_bytes(folder: Path) -> int:
@@ -292,7 +301,7 @@ def history_bytes(folder: Path) -> int:
 
 
 def lock(name: str) -> socket.socket:
-    """An abstract address belongs to one process of the host, and is free as soon as that ends."""
+    """Takes a host-wide lock by binding an abstract Unix socket, which is released when the process ends."""
     holder = socket.socket(socket.AF_UNIX)
     try:
         holder.bind(f"\0convoy-track-{name}")
@@ -301,6 +310,9 @@ def lock(name: str) -> socket.socket:
     return holder
 
 
+# Sends each message, and retries it after transient errors. After an error, `last_step` is reset so
+# that the run is opened again, which tells what has already arrived. Stops if the parent process
+# dies.
 def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]) -> None:
     parent = os.getppid()
     holder = None
@@ -350,14 +362,15 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
 
 
 def describe(error: Exception) -> str:
-    """The message, without the passwords and signatures of addresses, and without a store's response, which may quote them."""
+    """The error's message without secrets: no passwords or signatures in URLs, and no response body that may quote them."""
     message, _, _ = str(error).partition("Response text:")
     return re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", message)
 
 
 def main(name: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    # The working directory may have a folder `wandb` of runs.
+    # Don't import from the working directory, where a `wandb` folder of runs could shadow the
+    # package.
     sys.path[:] = [folder for folder in sys.path if folder]
     # A line is incomplete only if `convoy track` was killed.
     messages = (json.loads(line) for line in sys.stdin if line.endswith("\n"))

@@ -1,5 +1,5 @@
-//! Installs Debian packages, and waits while another process holds one of apt's locks. Fresh cloud
-//! machines do for minutes, since they install updates after their first boot.
+//! Installs Debian packages, and waits while another process holds one of apt's locks. On a fresh
+//! cloud machine that can last for minutes, since it installs updates after its first boot.
 
 use std::process::Command;
 use std::thread;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use convoy_output::eprint_line;
 use convoy_setup::commands;
 
-/// How apt reports each of its locks. Its own option to wait covers only that of dpkg.
+/// How apt reports that any of its locks is held. Its own option to wait covers only dpkg's lock.
 const LOCK_MESSAGE: &str = "Could not get lock";
 const LOCK_TIMEOUT: Duration = Duration::from_mins(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
     }
     result.with_context(|| {
         format!(
-            "{} could not be installed; run the command again once apt-get can",
+            "{} could not be installed; fix apt-get's error, then run the command again",
             packages.join(", ")
         )
     })
@@ -44,12 +44,13 @@ fn apt_get(arguments: &[&str]) -> Command {
     let mut command = Command::new("apt-get");
     command.args(arguments);
     command.env("DEBIAN_FRONTEND", "noninteractive");
-    // Messages in English, which are parsed.
+    // Force English messages, because they are parsed.
     command.env("LC_ALL", "C");
     command
 }
 
-/// Repeats `command` while it fails for a lock. Calls `on_wait` once, with apt's message.
+/// Repeats `command` while it fails because a lock is held. Calls `on_wait` once, with apt's
+/// message.
 fn run_when_unlocked(
     command: &mut Command,
     timeout: Duration,

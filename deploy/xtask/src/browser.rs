@@ -31,7 +31,7 @@ pub(crate) fn test(workspace: &Workspace, name: Option<&str>, cores: usize) -> R
         let file = format!("{}.test.js", name.trim_end_matches(".test.js"));
         ensure!(
             folder.join(&file).exists(),
-            "there is no {FOLDER}/{file}; the tests of the dashboard are chosen by their file, \
+            "there is no {FOLDER}/{file}; select dashboard tests by file name, \
              as in dashboard::keyboard"
         );
         test.arg(file);

@@ -55,7 +55,7 @@ pub(crate) fn run(workspace: &Workspace, options: &FuzzOptions, steps: &mut Step
     let is_unknown = |name: &&String| !all_targets.contains(name);
     if let Some(name) = options.targets.iter().find(is_unknown) {
         bail!(
-            "there is no target {name:?}; there are {}",
+            "there is no target {name:?}; the targets are {}",
             all_targets.join(", ")
         );
     }
@@ -78,7 +78,8 @@ pub(crate) fn run_all_within(
     fuzz_step(workspace, &targets, seconds, steps)
 }
 
-/// At least one, since libFuzzer takes zero for no limit.
+/// Divides `budget` among the targets. The result is at least 1, since libFuzzer treats 0 as no
+/// limit.
 fn seconds_per_target(budget: Duration, targets: usize, cores: usize) -> u32 {
     let rounds = targets.div_ceil(cores).max(1) as u64;
     let seconds = (budget.as_secs() / rounds).max(1);
@@ -190,9 +191,9 @@ fn fuzz(workspace: &Workspace, target: &str, seconds: u32) -> Result<()> {
         .env("CONVOY_FUZZ_SEEDS", &corpus);
     commands::capture(&mut fuzzer, target).with_context(|| {
         format!(
-            "an input breaks the promise of {target}. To parse it again:\n  \
+            "fuzz target {target} failed on an input. To reproduce:\n  \
              cargo run --package {PACKAGE} -- run {target} {}/FILE\n\
-             Once that is mended, keep the file below tests/fuzz/findings/{target}",
+             Once the bug is fixed, add the file to tests/fuzz/findings/{target}",
             findings.display()
         )
     })?;

@@ -19,7 +19,7 @@ const SCRIPT: &str = "deploy/gpu/run";
 /// The tests export and train these examples.
 const EXAMPLES_FOLDER: &str = "deploy/examples/tasks";
 const BUNDLE_NAME: &str = "convoy-gpu";
-/// GPU machines are often reached over a slow connection.
+/// The size limit of the archive, since GPU machines are often reached over a slow connection.
 const MAX_BYTES: u64 = 80 << 20;
 
 /// Builds everything and packs it into `target/convoy-gpu.tar.gz`.
@@ -41,20 +41,20 @@ pub(crate) fn run(
     // Run the build again (a no-op): only cargo's JSON messages give the test executable's path.
     build.args(["--message-format", "json"]);
     let messages = commands::capture(&mut build, "the build")?;
-    let tests =
-        find_test_executable(&messages).context("cargo does not say where it put tests/gpu")?;
+    let tests = find_test_executable(&messages)
+        .context("cargo did not report the path of the tests/gpu executable")?;
     let build_folder = workspace.target.join(profile);
     let archive = workspace.target.join(format!("{BUNDLE_NAME}.tar.gz"));
     let display_path = workspace.display_path(&archive);
     steps.run(
         "bundle",
-        &format!("{display_path}; unpack it there and start {BUNDLE_NAME}/run"),
+        &format!("{display_path}; unpack it on the GPU machine and start {BUNDLE_NAME}/run"),
         || {
             pack(workspace, &build_folder, &tests, &archive)?;
             let bytes = fs::metadata(&archive)?.len();
             ensure!(
                 bytes <= MAX_BYTES,
-                "{display_path} has {bytes} bytes, more than the {MAX_BYTES} that it may have"
+                "{display_path} has {bytes} bytes, more than the limit of {MAX_BYTES}"
             );
             Ok(StepOutcome::Done)
         },

@@ -36,7 +36,7 @@ const KUBERNETES_TOOLS: [&str; 5] = [
     "coredns",
 ];
 
-/// Fails early, before the step `name` installs or builds anything.
+/// Fails unless this process is root. Call it before the step `name` installs or builds anything.
 pub(crate) fn require_root(name: &str) -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
@@ -75,7 +75,7 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
         python::TORCHVISION.ensure(workspace, steps)?,
     );
     let portable_python = workspace.tools().join("portable-python");
-    steps.run("Python", "one that pods can download", || {
+    steps.run("Python", "a portable build that pods can download", || {
         let mut query = Command::new("python3");
         query.args([
             "-c",

@@ -53,7 +53,8 @@ pub(crate) fn plan(workspace: &Workspace, custom_libtorch: Option<&Path>) -> Res
     if let Some(path) = custom_libtorch {
         if is_real_folder(&link) {
             bail!(
-                "{} is a folder, so no link to {} can stand there: move it away, then run the command again",
+                "{} is a folder, so it can't be replaced by a link to {}: move it away, then run \
+                 the command again",
                 link.display(),
                 path.display()
             );

@@ -43,7 +43,7 @@ pub(crate) fn check_scripts(workspace: &Workspace, steps: &mut Steps) -> Result<
 pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut fmt = workspace.cargo(&["fmt", "--all", "--", "--check"]);
     steps.run("format", "rustfmt, as `cargo fmt` does it", || {
-        commands::run(&mut fmt, "the format check (`cargo fmt --all` mends it)")
+        commands::run(&mut fmt, "the format check (`cargo fmt --all` fixes it)")
             .map(|()| StepOutcome::Done)
     })
 }

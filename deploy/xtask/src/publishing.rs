@@ -1,4 +1,5 @@
-//! Checks what only a public repository uses: the workflows, and the manual as a website.
+//! Checks the files that are used only to publish the project: the GitHub workflows, and the manual
+//! as a website.
 
 use std::process::Command;
 
@@ -22,7 +23,7 @@ pub(crate) fn check_workflows(workspace: &Workspace, steps: &mut Steps) -> Resul
     })
 }
 
-/// Fails if a link within the manual is broken.
+/// Builds the manual as a website. Fails if a link within the manual is broken.
 pub(crate) fn build_site(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     setup::install_pip(steps)?;
     let site = workspace.target.join("site");

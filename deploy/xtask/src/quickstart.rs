@@ -99,7 +99,7 @@ fn check_exit_status(status: ExitStatus, command_line: &str) -> Result<StepOutco
     let code = commands::shell_exit_code(status);
     let reason = if INTERRUPTED_EXIT_CODES.contains(&code) {
         format!(
-            "the training was interrupted ({status_text}); to go on with it:\n  {command_line} --resume"
+            "the training was interrupted ({status_text}); to resume it:\n  {command_line} --resume"
         )
     } else {
         format!("the training failed ({status_text}); to repeat only this:\n  {command_line}")

@@ -94,7 +94,7 @@ impl<'a> Linters<'a> {
     fn run(&self, linter: Linter, scripts: &Scripts) -> Result<StepOutcome> {
         let files = linter.files(scripts);
         if files.is_empty() {
-            return Ok(StepOutcome::UpToDate("no such file is new".to_owned()));
+            return Ok(StepOutcome::UpToDate("no files to check".to_owned()));
         }
         let findings = match linter {
             Linter::Ruff => findings(self.ruff().args(files))?,
@@ -104,7 +104,7 @@ impl<'a> Linters<'a> {
         };
         ensure!(
             findings.is_empty(),
-            "{} found:\n{}\nmend it, and check with `cargo xtask lint --scripts`",
+            "{} found:\n{}\nfix this, and check with `cargo xtask lint --scripts`",
             linter.name_and_description().0,
             findings.trim_end()
         );

@@ -70,7 +70,7 @@ fn prepare(
 ) -> Result<()> {
     let plan = libtorch::plan(workspace, custom_libtorch)?;
     let (pip, description) = match &plan {
-        LibtorchPlan::Use { .. } => (false, "linking the one that is there".to_owned()),
+        LibtorchPlan::Use { .. } => (false, "using the existing installation".to_owned()),
         LibtorchPlan::Fetch(reason) => (
             true,
             format!("{reason}, so 544 MB are downloaded into .libtorch"),

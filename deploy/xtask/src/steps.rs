@@ -41,7 +41,7 @@ pub(crate) struct Steps {
     started: Instant,
 }
 
-/// A sequence of steps that runs beside others, on a thread of its own.
+/// A sequence of steps that runs concurrently with others, on its own thread.
 pub(crate) type Sequence<'a> = Box<dyn FnOnce(&mut Steps) -> Result<()> + Send + 'a>;
 
 impl Default for Steps {

@@ -91,13 +91,15 @@ fn install_missing(programs: &[Program]) -> Result<StepOutcome> {
     let packages: Vec<&str> = missing.iter().map(|program| program.package).collect();
     if !commands::succeeds("apt-get", &["--version"]) {
         bail!(
-            "missing here: {}; install them with your package manager, then run the command again",
+            "missing on this machine: {}; install them with your package manager, then run the \
+             command again",
             names.join(", ")
         );
     }
     if !rustix::process::geteuid().is_root() {
         bail!(
-            "missing here: {}; run this line, then the command again:\n  sudo apt-get update && sudo apt-get install -y {}",
+            "missing on this machine: {}; run this line, then the command again:\n  sudo apt-get \
+             update && sudo apt-get install -y {}",
             names.join(", "),
             packages.join(" ")
         );

@@ -23,25 +23,25 @@ use crate::workspace::Workspace;
 /// What to test.
 #[derive(clap::Args)]
 pub(crate) struct TestOptions {
-    /// Run only these suites, crates or tests. Not together with --long.
+    /// Run only these suites, crates or tests. Can't be combined with --long.
     ///
-    /// The suites are tidy, unit-tests, compat, simulation, processes, gpu and dashboard. A crate
-    /// is named by its package or its folder. Anything else is a part of test names, and
-    /// SUITE::PART or CRATE::PART looks only there. A part that begins with `long_` selects slow
-    /// tests.
+    /// The suites are tidy, unit-tests, compat, simulation, processes, gpu and dashboard. Name a
+    /// crate by its package or its folder. Any other NAME selects the tests whose name contains it,
+    /// and SUITE::NAME or CRATE::NAME searches only that suite or crate. A NAME that begins with
+    /// `long_` selects slow tests.
     #[arg(value_name = "NAME", conflicts_with = "long")]
     names: Vec<String>,
     /// Add the slow steps. If steps are given, run only those.
     #[arg(long, value_name = "STEP", num_args = 0.., value_delimiter = ',')]
     long: Option<Vec<LongStep>>,
-    /// Run only the slow steps that the changes since this commit touch, uncommitted ones included.
+    /// Run only the slow steps affected by changes since this commit, including uncommitted ones.
     #[arg(long, value_name = "COMMIT", requires = "long")]
     since: Option<String>,
-    /// The time budget of the slow simulation, and that of the fuzzer, without their builds.
+    /// Minutes for the slow simulation, and again for the fuzzer, not counting their builds.
     #[arg(long, value_name = "N", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     minutes: u32,
-    /// Pass even if tests are skipped that this machine should be able to run.
+    /// Don't fail when tests that this machine should be able to run are skipped.
     #[arg(long)]
     allow_skips: bool,
 }
@@ -92,9 +92,9 @@ fn argument_name(value: &impl ValueEnum) -> String {
 }
 
 impl TestRun<'_> {
-    /// Runs every suite, and the linters, which are installed for this crate's own tests.
+    /// Runs every suite. It also runs the linters, which this crate's own tests install anyway.
     fn test_everything(&self, steps: &mut Steps) -> Result<()> {
-        // This fails most often, and should not wait for the build.
+        // The format check fails most often, so run it before the build.
         lint::check_format(self.workspace, steps)?;
         self.test_after(&Selection::all_suites(), steps, |steps| {
             lint::check_scripts_and_dependencies(self.workspace, steps)

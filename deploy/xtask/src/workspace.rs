@@ -20,7 +20,7 @@ pub(crate) const PROGRAMS: [&str; 5] = [
     "convoy-worker",
 ];
 
-/// Builds the worker for Python scripts, which is a library.
+/// The package that builds the worker for Python scripts, which is a shared library.
 pub(crate) const EXTENSION_PACKAGE: &str = "convoy-python";
 
 /// The files that are installed in one folder: the programs, and the worker for Python scripts.

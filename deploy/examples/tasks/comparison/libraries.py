@@ -4,8 +4,9 @@
     python3 libraries.py fcos BCCD --cpu-seconds 1800      # in the layout of Pascal VOC
     python3 libraries.py unet CAMVID --cpu-seconds 1800    # train, val and test, each with images and masks
 
-Both get the backbone, image size, batch and augmentation of the spec that `convoy new` writes, and AdamW. The time is that
-of one thread, and all of it goes into training: images are decoded before it, and evaluated after it.
+These are baselines for Convoy. Both use AdamW, and the backbone, image size, batch size and
+augmentation of the spec that `convoy new` writes. The time is the CPU time of one thread, and covers
+only training: images are decoded before it starts, and evaluated after it ends.
 """
 import argparse
 import math
@@ -36,7 +37,7 @@ STREET_CLASSES = 11
 CELL_SIZE, STREET_SIZE = (320, 240), (240, 180)
 BATCH, BACKBONE_RATE = 8, 0.001
 JITTER = ColorJitter(0.2, 0.2, 0.2)
-# An image, and its mask or its rows of left, top, right, bottom and class.
+# An image with its target: either a mask, or one row per box (left, top, right, bottom, class).
 Sample = tuple[Image.Image, Any]
 
 
@@ -56,7 +57,7 @@ def read_streets(data: Path, split: str) -> list[Sample]:
 
 
 def placed(sample: Sample, size: tuple[int, int], window: tuple[int, int], scale: float) -> Sample:
-    """A random window of the sample at `scale` times `size`."""
+    """Resizes the sample to `scale` times `size`, and returns a random crop of size `window`."""
     (image, target), scaled = sample, (round(size[0] * scale), round(size[1] * scale))
     left, top = (round(random.random() * (own - seen)) for own, seen in zip(scaled, window, strict=True))
     canvas = Image.new("RGB", window)
@@ -65,12 +66,15 @@ def placed(sample: Sample, size: tuple[int, int], window: tuple[int, int], scale
         mask = Image.new("L", window, STREET_CLASSES)
         mask.paste(target.resize(scaled, Image.Resampling.NEAREST), (-left, -top))
         return canvas, mask
+    # Move the boxes into the crop, and keep those of which more than 20% is still visible.
     edges = target[:, :4] * scaled[0] / image.width - torch.tensor([left, top] * 2)
     seen = edges.clamp(min=0).minimum(torch.tensor(window * 2))
     stays = torchvision.ops.box_area(seen) > 0.2 * torchvision.ops.box_area(edges)
     return canvas, torch.cat([seen, target[:, 4:]], 1)[stays]
 
 
+# Applies a random scale, crop, flip and colour jitter. With probability `mosaic`, the result is
+# tiled from this sample and three others.
 def augmented(sample: Sample, others: list[Sample], size: tuple[int, int], scales: tuple[float, float], mosaic: float) -> Sample:
     scale = math.exp(random.uniform(math.log(scales[0]), math.log(scales[1])))
     if random.random() < mosaic:
@@ -110,6 +114,7 @@ def train(net: Any, backbone: Any, samples: list[Sample], loss: Callable[[list[S
     began, order, seen = time.process_time(), list[Sample](), 0
     while (progress := (time.process_time() - began) / seconds) < 1:
         for group, rate in zip(optimizer.param_groups, (BACKBONE_RATE, head_rate), strict=True):
+            # Warm up linearly over the first 5% of the time, then decay along a cosine.
             group["lr"] = rate * min(0.01 + progress / 0.05, (1 + math.cos(math.pi * progress)) / 2)
         if len(order) < BATCH:
             order += random.sample(samples, len(samples))
@@ -125,7 +130,7 @@ def train(net: Any, backbone: Any, samples: list[Sample], loss: Callable[[list[S
 def fcos(data: Path, seconds: float) -> None:
     resnet = torchvision.models.resnet18()
     resnet.load_state_dict(timm.create_model(WEIGHTS, pretrained=True).state_dict())
-    # As torchvision's own detectors, and as Convoy's.
+    # Freeze the first layers, as torchvision's own detectors and Convoy's do.
     for layer in (resnet.conv1, resnet.bn1, resnet.layer1):
         layer.requires_grad_(False)
     coarsest = torchvision.ops.feature_pyramid_network.LastLevelP6P7(256, 256)

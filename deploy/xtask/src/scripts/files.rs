@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use convoy_setup::commands;
 
-/// One path on each line; `#` begins a comment.
+/// The list of exempt files, with one path per line. `#` begins a comment.
 pub(super) const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -49,14 +49,15 @@ impl Scripts {
         let missing: Vec<_> = exempt.difference(&paths).collect();
         ensure!(
             missing.is_empty(),
-            "{missing:?} are gone: remove them from {EXEMPT_LIST}"
+            "{missing:?} no longer exist: remove them from {EXEMPT_LIST}"
         );
         for earlier_list in committed_lists(root) {
             let is_new = |path: &&String| earlier_list.is_disjoint(&former_paths(root, path));
             let added: Vec<_> = exempt.difference(&earlier_list).filter(is_new).collect();
             ensure!(
                 added.is_empty(),
-                "{EXEMPT_LIST} may only shrink: remove {added:?} from it, and mend what the linters find"
+                "{EXEMPT_LIST} may only shrink: remove {added:?} from it, and fix what the \
+                 linters find"
             );
         }
         Ok(Self { paths, exempt })

@@ -173,5 +173,9 @@ fn list_of_exempt_files_may_only_shrink() {
     for grown in ["a/copy.py\n", "a/moved.py\na/old.js\n", "a/new.py\n"] {
         assert!(commit(grown).unwrap_err().contains("may only shrink"));
     }
-    assert!(commit("a/gone.py\n").unwrap_err().contains("are gone"));
+    assert!(
+        commit("a/gone.py\n")
+            .unwrap_err()
+            .contains("no longer exist")
+    );
 }

@@ -1,5 +1,5 @@
-//! Builds the test programs of some scopes. However few they are, all share one build: no crate is
-//! compiled a second time with other features.
+//! Builds the test programs of the selected *scopes* (suites or crates). Every selection uses the
+//! same features as a build of the whole workspace, so that no crate is compiled a second time.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -34,7 +34,8 @@ const HUGE_PAGES: [(&str, &str); 2] = [
 /// An executable with tests.
 #[derive(Debug, PartialEq)]
 pub(super) struct TestProgram {
-    /// The suite, or the crate followed by the name of its integration test or program.
+    /// The name of the suite, or of the crate, followed by `/` and the target for an integration
+    /// test.
     pub(super) name: String,
     pub(super) executable: PathBuf,
     /// The folder of its package, in which it runs.
@@ -100,8 +101,8 @@ pub(super) fn build(
     Ok(programs)
 }
 
-/// Cargo's choice of targets applies to all chosen packages, so crates and suites need a command
-/// each.
+/// The cargo commands that build `scopes`. Cargo applies target options to all chosen packages, so
+/// crates and suites need separate commands.
 fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
     if scopes.contains(&Scope::Suite(Suite::UnitTests)) {
         let mut cargo = build_command(workspace);

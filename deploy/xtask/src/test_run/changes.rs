@@ -1,4 +1,4 @@
-//! `cargo xtask test --long --since COMMIT`: which slow steps a change touches.
+//! `cargo xtask test --long --since COMMIT`: finds the slow steps that a change affects.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -10,8 +10,8 @@ use super::long::LongStep::{
 };
 use crate::workspace::Workspace;
 
-/// The steps that a change of a path touches. The first row that the path begins with counts. A
-/// path without a row, such as `Cargo.toml`, touches all steps.
+/// The steps that a change affects, by path prefix. The first matching row wins. A path without a
+/// row, such as `Cargo.toml`, affects all steps.
 #[rustfmt::skip]
 const TOUCHED_STEPS: &[(&str, &[LongStep])] = &[
     (".github/", &[Publishing]),
@@ -69,7 +69,7 @@ const TOUCHED_STEPS: &[(&str, &[LongStep])] = &[
     ("worker/", &[UnitTests, ProcessTests, Accuracy, Upgrade, Fuzz]),
 ];
 
-/// Those of `candidates` that the changes since `commit` touch. Prints why each is chosen.
+/// Returns the `candidates` that the changes since `commit` affect, and prints why each is chosen.
 pub(super) fn touched_steps(
     workspace: &Workspace,
     commit: &str,
@@ -94,7 +94,8 @@ pub(super) fn touched_steps(
     Ok(touched)
 }
 
-/// Includes uncommitted and untracked files, and both paths of a moved one.
+/// The files that changed since `commit`, including uncommitted and untracked ones, and both paths
+/// of a moved file.
 fn changed_paths(workspace: &Workspace, commit: &str) -> Result<Vec<String>> {
     let diff = ["diff", "-z", "--name-only", "--no-renames"];
     let diff = [&diff[..], &["--end-of-options", commit, "--"]].concat();

@@ -49,7 +49,7 @@ pub(crate) enum LongStep {
     Dist,
 }
 
-/// The slow steps take long, so one that fails does not keep the others from running.
+/// Runs all `long_steps`. They take a long time, so a failure in one does not stop the others.
 pub(super) fn run(run: &TestRun<'_>, long_steps: &[LongStep], steps: &mut Steps) -> Result<()> {
     let run_step = |step: &LongStep| {
         let name = step.name();
@@ -130,7 +130,7 @@ fn test_dist(run: &TestRun<'_>, steps: &mut Steps) -> Result<()> {
     launchers::test_packages(run.workspace, &arguments.out_folder(run.workspace), steps)
 }
 
-/// Runs it in a process of its own, since it takes over the handling of Ctrl-C.
+/// Runs the quickstart in a separate process, since it takes over the handling of Ctrl-C.
 fn test_quickstart(run: &TestRun<'_>) -> Result<()> {
     let mut xtask = Command::new(env::current_exe().context("cannot find this program")?);
     xtask.arg("quickstart");
@@ -140,7 +140,7 @@ fn test_quickstart(run: &TestRun<'_>) -> Result<()> {
     commands::run(&mut xtask, "the quick start")
 }
 
-/// Installs `needs`, and builds the programs and the stand-in for GPUs.
+/// Installs `needs`, and builds the programs and the fake GPU library that tests use.
 fn prepare_launcher(run: &TestRun<'_>, needs: &[Need], steps: &mut Steps) -> Result<()> {
     let needs = [&[Need::Libtorch, Need::Namespaces], needs].concat();
     Need::install_for_build(run.workspace, run.custom_libtorch, &needs, steps)?;

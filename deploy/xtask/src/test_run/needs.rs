@@ -44,7 +44,7 @@ impl Need {
         }
     }
 
-    /// Installs the others, each once.
+    /// Installs the `needs` that only the tests need, each once.
     pub(super) fn install_for_tests(
         workspace: &Workspace,
         needs: &[Self],
@@ -77,8 +77,8 @@ impl Need {
         }
     }
 
-    /// Sets the variables through which the tests of `command` find this. They look for other
-    /// Python packages in `.tools`.
+    /// Sets the environment variables through which the tests run by `command` find this
+    /// dependency. The other Python packages need none, because tests look for them in `.tools`.
     pub(super) fn configure(self, workspace: &Workspace, command: &mut Command) {
         if matches!(self, Self::Browser | Self::Linters) {
             command.env("CONVOY_NODE", node::path(workspace));

@@ -1,4 +1,5 @@
-//! Runs the selected tests, one step for each selection, and several queues of them at once.
+//! Runs the selected tests. A *selection* is a set of tests that runs as one step. Selections are
+//! divided among a few queues, which run at the same time.
 
 use std::process::{Command, Stdio};
 
@@ -16,7 +17,8 @@ use crate::workspace::cores;
 /// Makes a test program report each test's duration. Needs `RUSTC_BOOTSTRAP`.
 const REPORT_TIME_FLAGS: [&str; 2] = ["-Zunstable-options", "--report-time"];
 
-/// A test that starts PyTorch several times takes some gigabytes, however many cores there are.
+/// Limits memory use on machines with many cores: a test that starts PyTorch several times takes
+/// some gigabytes.
 const MAX_TEST_THREADS: usize = 16;
 
 /// Runs all `selections`, even if some fail.
@@ -36,7 +38,7 @@ pub(super) fn run(
     steps.run_concurrently(Queue::ALL.map(sequence).into())
 }
 
-/// The queue of all its scopes, or the main one if they differ.
+/// The queue that the selection's suites share, or the main queue if they differ.
 fn queue_of(selection: &Selection) -> Queue {
     let mut queues = selection.scopes.iter().map(|scope| scope.suite().queue());
     let first = queues.next().unwrap_or(Queue::Main);
@@ -86,7 +88,8 @@ fn test_threads(selection: &Selection, suite: Suite) -> usize {
 fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram) -> Command {
     let suite = program.scope.suite();
     let mut command = Command::new(&program.executable);
-    // The slow simulation has a time budget, so it needs its share of the cores.
+    // Background tests run at the lowest priority. The slow simulation is exempt, because it has a
+    // time budget and so needs its share of the cores.
     if suite.queue() == Queue::Background && !selection.is_slow() {
         command = Command::new("nice");
         command.arg("--adjustment=19").arg(&program.executable);
@@ -155,7 +158,7 @@ fn selecting_name(test: &TimedTest) -> String {
 fn check_completeness(selection: &Selection, tests: &[TimedTest], allow_skips: bool) -> Result<()> {
     ensure!(
         !tests.is_empty(),
-        "{} has no tests; for a slow one, the name must begin with {SLOW_PREFIX}",
+        "{} has no tests; to select a slow test, the name must begin with {SLOW_PREFIX}",
         selection.name
     );
     let unexpected = tests.iter().filter_map(|test| match &test.outcome {

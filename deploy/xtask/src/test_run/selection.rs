@@ -10,7 +10,7 @@ use super::needs::Need;
 use super::suites::{self, SUITES_PACKAGE, Suite};
 use crate::workspace::Workspace;
 
-/// Begins the name of every slow test. They are `#[ignore]`d.
+/// The prefix of the name of every slow test. Slow tests are `#[ignore]`d.
 pub(super) const SLOW_PREFIX: &str = "long_";
 
 /// A set of test programs.
@@ -37,7 +37,7 @@ pub(super) struct Selection {
 }
 
 impl Scope {
-    /// Finds the suite or crate called `name`. A crate is also called by its folder.
+    /// Finds the suite or crate called `name`. A crate can also be named by its folder.
     fn parse_all(workspace: &Workspace, name: &str) -> Vec<Self> {
         if let Ok(suite) = Suite::from_str(name, false) {
             return vec![Self::Suite(suite)];
@@ -80,7 +80,8 @@ impl Scope {
     fn search(workspace: &Workspace, filter: &str) -> Result<Vec<Self>> {
         let list = ["ls-files", "-z", "-co", "--exclude-standard", "*.rs"];
         let mut parts = filter.split("::").filter(|part| !part.is_empty());
-        // The first part may be the end of a module's name, and the last one the start of any name.
+        // Search the sources for one part of the filter, avoiding `tests`, which is everywhere. The
+        // part may be only a piece of a name, so it is matched as a substring.
         let Some(part) = parts.clone().find(|part| *part != "tests").or(parts.next()) else {
             return Ok(Vec::new());
         };
@@ -88,6 +89,8 @@ impl Scope {
         for file in workspace.git_paths(&list)? {
             // Git also lists files that were deleted since the last commit.
             let source = fs::read_to_string(workspace.root.join(&file)).unwrap_or_default();
+            // The names of tests that a macro generates can't be parsed, so any mention counts
+            // there.
             let generates_tests = source.contains("#[test]")
                 && source.lines().any(|line| line.starts_with("macro_rules!"));
             let is_declared = || test_and_module_names(&source).any(|name| name.contains(part));
@@ -113,6 +116,7 @@ impl Scope {
 
 /// The names of the modules and tests that Rust source declares.
 fn test_and_module_names(source: &str) -> impl Iterator<Item = &str> {
+    // `]` stays part of a word, so that `#[test]` yields the word `test]`.
     let words = source.split(|letter: char| !letter.is_alphanumeric() && !"_]".contains(letter));
     let mut previous = "";
     let mut follows_test_attribute = false;

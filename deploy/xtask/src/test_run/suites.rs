@@ -25,7 +25,7 @@ pub(super) enum Suite {
 /// Suites in different queues run at the same time, so that some compute while others wait.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Queue {
-    /// The largest suites. They never run beside each other, or tests would miss their deadlines.
+    /// The largest suites. They never run at the same time, or tests would miss their deadlines.
     Main,
     /// The small suites, which end at about the same time as the unit tests.
     Side,
@@ -112,7 +112,7 @@ impl Suite {
         matches!(self, Self::Compat | Self::Processes | Self::Gpu)
     }
 
-    /// What its slow tests need, or else its other tests.
+    /// What the suite's slow tests need if `is_slow`, and otherwise what its other tests need.
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
