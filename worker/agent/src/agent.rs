@@ -79,9 +79,10 @@ struct Agent {
     chaos: Option<Arc<Chaos>>,
     /// The processes of the running workers.
     processes: Processes,
-    /// Their pids. The process of a sandboxed worker is only its launcher.
+    /// The pids of the running workers. They are stored separately, because the child process of a
+    /// sandboxed worker is only its launcher.
     pids: BTreeMap<WorkerRef, u32>,
-    /// The workers of commands, until they have exited.
+    /// The workers of jobs that run an arbitrary command, until they have exited.
     supervisors: BTreeSet<WorkerRef>,
     /// Dropping a worker's sender stops that worker.
     stop_senders: BTreeMap<WorkerRef, oneshot::Sender<()>>,
@@ -99,10 +100,11 @@ struct Agent {
     shutdown: Option<ShutdownCause>,
     meter: Meter,
     node_health: NodeHealth,
-    /// The command that the admin has configured.
+    /// The health check command that the admin has configured, if any.
     health_check: Option<String>,
     leader_restarts_workers: bool,
-    /// When the last session ended, until a leader sends the workers of this node again.
+    /// When the last session ended. It is cleared when a leader again sends the list of this node's
+    /// workers.
     leader_lost_at: Option<Instant>,
     /// The slots last reported to the coordinator as unusable.
     withheld: Option<WithheldSlots>,
@@ -357,7 +359,9 @@ impl Agent {
     }
 
     fn spawn_worker(&mut self, assignment: Assignment) {
-        // Giving the node back takes a restart between two steps, which a command doesn't have.
+        // A sandboxed worker that gets access to all of the node's GPUs must later be restarted
+        // between two steps to give it up. A job that runs an arbitrary command has no steps, so
+        // it never gets that access.
         let may_use_whole_node = self.leader_restarts_workers
             && assignment.rendezvous.is_none()
             && self.has_whole_node(&assignment);

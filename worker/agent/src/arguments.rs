@@ -27,8 +27,8 @@ pub(crate) struct Arguments {
     /// Check the configuration, credentials, interface, GPUs and folders, then exit.
     #[arg(long)]
     pub(crate) check: bool,
-    /// Limit each worker's memory, CPUs and processes by a cgroup below the agent's, which must
-    /// have no other process.
+    /// Limit each worker's memory, CPUs and processes with a child cgroup of the agent's own. The
+    /// agent's cgroup must contain no other process.
     #[arg(long)]
     pub(crate) delegated_cgroup: bool,
     /// Coordinator addresses, http://HOST:PORT,http://HOST:PORT; one is enough to discover the
@@ -44,8 +44,8 @@ pub(crate) struct Arguments {
     /// Give each worker its own GPU, from those in the agent's CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     gpus: bool,
-    /// Give a GPU no worker while another program computes with this many MiB of it; 1000 by
-    /// default, and 0 turns that off.
+    /// Don't start workers on a GPU while another program uses this many MiB of its memory; the
+    /// default is 1000, and 0 turns the check off.
     #[arg(long, value_name = "MIB")]
     gpu_busy_mib: Option<u64>,
     /// Folder for specs and logs, with a subfolder per job; relative paths in submitted jobs are
@@ -76,7 +76,8 @@ pub(crate) struct Arguments {
     /// Drain this node as soon as its cloud gives notice of reclaiming it: aws, azure or gcp.
     #[arg(long, value_name = "CLOUD")]
     spot: Option<SpotCloud>,
-    /// This machine may vanish with its disk, and is forgotten once it is gone. --spot implies it.
+    /// Mark this node as temporary: it may vanish with its disk, and is removed from the cluster
+    /// once it is gone. Implied by --spot.
     #[arg(long)]
     ephemeral: bool,
     /// Milliseconds the coordinators may be unreachable before they are considered gone and the
@@ -114,7 +115,7 @@ pub(crate) struct Arguments {
     pub(crate) parent_pid: Option<u32>,
 }
 
-// The flags with which `convoy run` says whom its agent admits.
+// The flags with which `convoy run` controls who may connect to its agent.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct RunAccess {
     /// Accept --cluster-key from users' commands, but use only --credentials for calls.

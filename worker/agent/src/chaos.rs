@@ -4,7 +4,7 @@
 //! pass through the [`relay`], which delays or blocks them as set in [`links`]. A timed fault is
 //! undone when it expires, at [`Chaos::clear_faults`], or when the agent exits for any reason.
 //!
-//! **Absent:** without `allow_chaos`, none of this runs, not even the relay.
+//! Without `allow_chaos`, none of this runs, not even the relay.
 
 mod disks;
 mod fault;
@@ -89,7 +89,7 @@ impl Chaos {
             active_faults: Mutex::default(),
             responses: Default::default(),
         };
-        tracing::warn!(relay = %address, "chaos is allowed on this node");
+        tracing::warn!(relay = %address, "chaos is allowed on this node: `convoy chaos` can inject faults here");
         Ok((Arc::new(chaos), context))
     }
 

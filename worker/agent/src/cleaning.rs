@@ -29,7 +29,7 @@ const MAX_REPLY_BYTES: usize = 64 << 10;
 /// Job ids in one page of the list of work folders.
 const MAX_LISTED_JOBS: usize = 500;
 
-/// One directive at a time, so that no file is counted twice.
+/// Serializes the directives, so that no file is counted twice.
 static CLEAN_LOCK: Mutex<()> = Mutex::new(());
 
 /// Executes a `Clean` directive and returns the report for the coordinator. Blocks.
@@ -240,9 +240,10 @@ fn cleanup_plans(
     let (work_dir, log_dir) = context.folders.roots();
     let token = OwnerToken(known.owner_token);
     // A non-admin's spec may name folders that the job was not allowed to write to, and those must
-    // not be cleaned. A root is cleaned if any of these holds, in order: the job may have unmarked
-    // files from an older build, the coordinators recorded checkpoints there, non-admins may write
-    // there, or the job's claim to a folder there can't be ruled out.
+    // not be cleaned. So a root folder is cleaned only if one of these holds, in the order of the
+    // code: (1) the job may have files from an older build, which did not mark their owner; (2) the
+    // coordinators recorded checkpoints there; (3) non-admins may write there; (4) a folder there
+    // is marked as the job's, or that can't be checked.
     let path_checker = context.confinement.paths();
     let may_hold_files = |root: &PathBuf| {
         let claim = FolderClaim {

@@ -11,7 +11,7 @@ use convoy_common::ids::ClusterEpoch;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-/// Two lists of 16 addresses take less than 10 KiB.
+/// The most that is read of the file. Its two lists of up to 16 addresses take less than 10 KiB.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The content of the file.
@@ -93,7 +93,7 @@ impl ClusterFile {
             }
             Err(_) if self.is_failing => {}
             Err(error) => {
-                tracing::warn!(%error, "a restart would forget the current coordinators");
+                tracing::warn!(%error, "cannot save the coordinators' addresses, so the agent would forget them if it restarted");
                 self.is_failing = true;
             }
         }

@@ -1,5 +1,6 @@
-//! The agent's side of a command's worker: its rendezvous, the command line of its supervisor, and
-//! the report of its end.
+//! Starts and cleans up after the workers of jobs that run an arbitrary command. Such a worker is a
+//! *supervisor* process, which runs the command once per local rank. The *rendezvous* tells the
+//! workers where to find each other: the host and port of worker 0.
 
 mod master_port;
 
@@ -28,13 +29,14 @@ use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
 use crate::worker_process::{DataPlane, WorkerContext};
 use master_port::MasterPort;
 
-/// The supervisor needs a moment beyond the grace period of its ranks.
+/// How long a supervisor may take to stop: a little longer than the grace period of its ranks.
 pub(crate) const SUPERVISOR_GRACE: Duration = STOP_GRACE.saturating_add(Duration::from_secs(5));
 
 /// All processes of one worker inherit this, so that they can be found without their supervisor.
 const MARKER_VARIABLE: &str = "CONVOY_PROCESS_MARKER";
 const GLOO_INTERFACE_VARIABLE: &str = "GLOO_SOCKET_IFNAME";
-/// Far above any real report. The limit is needed because the job can write the report file too.
+/// The size limit of a supervisor's failure report, far above any real one. It is needed because
+/// the job can write that file too.
 const MAX_REPORT_BYTES: u64 = 64 << 10;
 const KILL_PERIOD: Duration = Duration::from_millis(100);
 
@@ -51,7 +53,8 @@ impl RendezvousTable {
             .send_replace(assignments.iter().filter_map(entry).collect());
     }
 
-    /// Waits until worker 0 has started. The leader stops the worker if that fails.
+    /// Waits until worker 0 has started, and returns its port. If worker 0 fails to start, the
+    /// leader stops `worker`, which ends the wait.
     async fn wait_for_port(&self, worker: &WorkerRef) -> Option<u16> {
         let port = |table: &BTreeMap<WorkerRef, Rendezvous>| table.get(worker)?.master_port;
         let mut receiver = self.0.subscribe();
@@ -101,7 +104,8 @@ impl SupervisedCommand {
         Ok(Self { plan, master_port })
     }
 
-    /// The supervisor gets neither the worker's token nor the job's variables.
+    /// Builds the command that starts the supervisor. It gets neither the worker's token nor the
+    /// job's environment variables.
     pub(crate) fn command(
         &self,
         plane: &DataPlane,
@@ -127,8 +131,9 @@ impl SupervisedCommand {
         self.master_port.as_ref().map(|port| port.number)
     }
 
-    /// Call when the supervisor has ended. If the supervisor was killed, its ranks died with it,
-    /// but their children may not have. Blocks until they are gone.
+    /// Kills the worker's leftover processes, blocks until they are gone, and returns the
+    /// supervisor's failure report, if any. Call it when the supervisor has ended. If the
+    /// supervisor was killed, its ranks died with it, but their children may not have.
     pub(crate) fn finish(self) -> Option<FailureReport> {
         let entry = format!("{MARKER_VARIABLE}={}", self.marker());
         while kill_marked_processes(entry.as_bytes()) > 0 {
@@ -143,7 +148,8 @@ impl SupervisedCommand {
 }
 
 impl FailureReport {
-    /// Explains the exit of the supervisor, unless a limit of the node already does.
+    /// Adds this explanation to the supervisor's exit report, unless that already has a more
+    /// specific cause, such as a limit of the node.
     pub(crate) fn add_to(self, exit_report: &mut ExitReport) {
         if exit_report.cause == ExitCause::Failed {
             exit_report.description = self.description;
@@ -156,7 +162,7 @@ impl FailureReport {
     }
 }
 
-/// Returns how many processes had `entry` in their environment.
+/// Kills the processes that have `entry` in their environment, and returns their number.
 fn kill_marked_processes(entry: &[u8]) -> usize {
     let folders = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = folders.filter_map(|folder| folder.file_name().to_str()?.parse().ok());

@@ -135,7 +135,8 @@ impl Confinement {
         token: OwnerToken,
     ) -> Result<(), ConfinementError> {
         check_member_spec(spec)?;
-        // The cache reads the objects of a list with this node's credentials, and keeps its scans.
+        // An uploaded file list could name any object, and the node's cache would read those
+        // objects with the node's own credentials and keep what it finds.
         if spec.streaming().is_some() && spec.inputs.contains_key(&InputKind::Data) {
             return Err(ConfinementError::UploadedStream);
         }

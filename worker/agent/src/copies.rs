@@ -1,8 +1,9 @@
 //! Checkpoint replication. Each agent serves its node's checkpoints and, when the leader asks,
-//! copies checkpoints from other nodes. A drain copies the files beside them in the same way.
+//! copies checkpoints from other nodes. When a node is drained, the job's loss files and output
+//! files are copied in the same way.
 //!
-//! **Invariant:** only committed checkpoints are served as such, and files only to peers that prove
-//! the cluster key. A copy gets its manifest only when it is complete and verified.
+//! **Invariant:** only committed checkpoints are served as checkpoints, and files are served only
+//! to authenticated peers. A copy gets its manifest only when it is complete and verified.
 
 pub(crate) mod bucket;
 mod download;

@@ -30,7 +30,7 @@ pub(crate) struct DiskStatus {
 
 /// Checks all disks. Returns `None` on timeout.
 pub(crate) async fn check(context: &WorkerContext) -> Option<DiskStatus> {
-    // A hung file server must not exhaust the blocking threads.
+    // Run one check at a time, so that a hung file server can't exhaust the blocking threads.
     static ONE_AT_A_TIME: Semaphore = Semaphore::const_new(1);
     let mut folders = vec![context.work_dir.clone(), context.store.folder().to_owned()];
     folders.extend(context.log_dir.clone());

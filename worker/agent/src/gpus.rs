@@ -44,7 +44,7 @@ const NCCL_HOST: &str = "NCCL_HOSTID";
 pub(crate) struct Gpus {
     /// In slot order. Empty if workers run on CPUs.
     all: Vec<Gpu>,
-    /// By index into `all`, for the GPUs that have one of their own.
+    /// The device file of each GPU that has its own, by index into `all`.
     device_files: BTreeMap<usize, PathBuf>,
     /// The driver's name for the first GPU.
     model: Option<String>,
@@ -126,7 +126,7 @@ impl Gpus {
         })
     }
 
-    /// Such as `NVIDIA H100 80GB HBM3`; none without GPUs.
+    /// The GPU model, such as `NVIDIA H100 80GB HBM3`; `None` without GPUs.
     pub(crate) fn model(&self) -> Option<&str> {
         self.model.as_deref()
     }
@@ -181,7 +181,8 @@ impl Gpus {
         state.ports.clear_fault();
     }
 
-    /// Why the worker should leave its GPU, although its results are right.
+    /// Why the worker should leave its GPU, if that has a non-fatal fault, which does not affect
+    /// results.
     pub(crate) fn restart_reason(&self, worker: &WorkerRef) -> Option<String> {
         let state = locked(&self.state);
         let mut held = state.held_by(worker).map(|(index, _)| &self.all[index]);
@@ -302,7 +303,8 @@ fn warn_if_order_is_ambiguous(visible: Option<&str>, order: Option<&str>) {
     let mut names = visible.into_iter().flat_map(|visible| visible.split(','));
     if names.any(|name| name.trim().parse::<u32>().is_ok()) && order != Some(DEVICE_ORDER.1) {
         tracing::warn!(
-            "{VISIBLE_DEVICES} names GPUs by numbers, which are taken as nvidia-smi shows them; CUDA itself may count in another order unless {}={} is set",
+            "{VISIBLE_DEVICES} names GPUs by number, and Convoy numbers them as nvidia-smi does; \
+             other CUDA programs may use another order unless {}={} is set",
             DEVICE_ORDER.0,
             DEVICE_ORDER.1
         );

@@ -16,10 +16,10 @@ pub(crate) const INTERVAL: Duration = Duration::from_mins(1);
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// In the agent's work folder.
+/// The file with the command's output, in the agent's work folder.
 const LOG_FILE: &str = "health-check.log";
 
-/// The error has the last line that the command printed.
+/// Runs `script` in a shell. On failure, the error includes the last line that it printed.
 pub(crate) async fn run(context: &WorkerContext, script: &str) -> Result<(), String> {
     let result = run_script(context, script).await;
     result.map_err(|error| format!("its health_check failed: {error:#}"))
@@ -27,11 +27,12 @@ pub(crate) async fn run(context: &WorkerContext, script: &str) -> Result<(), Str
 
 async fn run_script(context: &WorkerContext, script: &str) -> anyhow::Result<()> {
     let mut command = Command::new("sh");
-    // The third argument is the name in the shell's messages.
+    // The third argument becomes `$0`, the name that the shell uses in its error messages.
     command
         .args(["-c", script, "health_check"])
         .stdin(Stdio::null());
-    // The log has only the latest run. Without it, as on a full disk, the check still runs.
+    // The log holds only the latest run. If it can't be opened, for example on a full disk, the
+    // check still runs.
     let path = context.work_dir.join(LOG_FILE);
     let _ = std::fs::remove_file(&path);
     let log = LogFile::open_at(path).ok();

@@ -43,7 +43,7 @@ pub(crate) struct NodeLimits {
 pub(crate) struct WorkerLimits {
     pub(crate) slots: u32,
     pub(crate) memory_bytes: u64,
-    /// Threads count too.
+    /// The limit on processes, which counts threads too.
     pub(crate) processes: u64,
 }
 
@@ -89,7 +89,8 @@ impl Violation {
 }
 
 impl NodeLimits {
-    /// Has no cgroups yet.
+    /// Reads the node's limits. `cgroups` starts as `None`, and is set later if the agent may use
+    /// them.
     pub(crate) fn new(config: &AgentConfig, slots: u32) -> Self {
         let read = |file: PathBuf| cgroup::read_counter(&file, "");
         let kernel_files =

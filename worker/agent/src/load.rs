@@ -40,11 +40,11 @@ pub(crate) struct WorkerLoad {
 /// The recent use of a worker's GPUs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct WorkerGpus {
-    /// Their mean, from 0 to 1.
+    /// The mean utilization of the GPUs, from 0 to 1.
     pub(crate) utilization: f64,
-    /// On the fullest of them.
+    /// The memory in use on the fullest GPU.
     pub(crate) memory_used_bytes: u64,
-    /// Its sandbox hides the other GPUs of the node.
+    /// Whether the worker's sandbox hides the other GPUs of the node.
     pub(crate) lacks_peer_access: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Lists and reads the files in which a job's workers record their losses, on behalf of clients.
 //!
-//! **Invariant:** only regular files with the name of a loss file are read, directly in the job's
-//! own checkpoint folder and through no link, since a sandbox may write there.
+//! **Invariant:** a file is read only if it is a regular file, is named like a loss file, and lies
+//! directly in the job's own checkpoint folder. No symlink is followed, since a sandboxed job may
+//! write to that folder.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +24,8 @@ use crate::folders::checkpoints_claim;
 use crate::log_part::LogPart;
 use crate::worker_process::WorkerContext;
 
-/// With the longest names, a page still fits into [`MAX_LOG_PART_BYTES`].
+/// The files in one page of a listing. Even with the longest names, a page fits into
+/// [`MAX_LOG_PART_BYTES`].
 const MAX_PAGE_FILES: usize = 200;
 
 /// `NONBLOCK` keeps a FIFO from blocking the call.
@@ -32,7 +34,8 @@ const OPEN_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::NONBLOCK)
     .union(OFlags::CLOEXEC);
 
-/// Blocks on the file system.
+/// Returns part of a loss file or, if the request names no file, one page of the list of loss
+/// files. Blocks on the file system.
 pub(crate) fn read(
     context: &WorkerContext,
     wanted: v1::LossesWanted,
@@ -68,6 +71,7 @@ fn open_folder(path: &Path) -> anyhow::Result<Option<OwnedFd>> {
     }
 }
 
+/// Lists the first `MAX_PAGE_FILES` loss files whose names sort after `after`.
 fn list(folder: &OwnedFd, after: &str) -> anyhow::Result<v1::LossFiles> {
     let mut page = BTreeMap::new();
     for entry in Dir::read_from(folder)? {

@@ -3,16 +3,18 @@
 //! `arguments` and `settings` load the configuration. The pure state machine in
 //! `convoy_session::agent` decides which workers run and when the agent may exit; `agent` drives
 //! it, over a leader session from `convoy_client`. `worker_process` runs one worker after `inputs`
-//! has staged its files. `node_health` decides which slots to offer, based on `trial`. `load`
-//! measures the node's load, and `status` serves load and health over HTTP. `chaos` injects faults
-//! if allowed. `limits` gives each slot its share of the node. `confinement` restricts what the
-//! specs of members may name, and `sandbox` what their workers may do. The worker of a command is
-//! this program again, as a `supervisor`; `commands` starts it.
+//! has fetched its files. `node_health` decides which slots to offer, based on test starts of a
+//! worker (`trial`). `load` measures the node's load, and `status` serves load and health over
+//! HTTP. `chaos` injects faults if allowed. `limits` gives each slot its share of the node.
+//!
+//! `confinement` restricts what the specs of non-admin users may name, and `sandbox` what their
+//! workers may do. For a job that runs an arbitrary command, the worker is this same program in the
+//! role of a `supervisor`; `commands` starts it.
 //!
 //! **Invariant:** no worker outlives the agent, however the agent exits.
 //!
-//! **Invariant:** an incarnation is started at most once, and its successor only after it has been
-//! reaped.
+//! **Invariant:** each incarnation (one process of a worker) is started at most once, and its
+//! successor only after it has been reaped.
 
 mod agent;
 mod arguments;
@@ -113,7 +115,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     if has_delegated_cgroup {
         let cgroups = Cgroups::take_over().inspect_err(|error| {
-            tracing::warn!(%error, "workers get no cgroups: this needs cgroup v2 with Delegate=yes, or root");
+            tracing::warn!(%error, "cannot limit workers with cgroups: --delegated-cgroup needs cgroup v2 with Delegate=yes, or root");
         });
         settings.context.limits.cgroups = cgroups.ok();
     }
@@ -128,7 +130,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         .build()
         .context("cannot start the async runtime")?;
     let result = runtime.block_on(agent::run(settings, signals));
-    // A transfer to or from a bucket may block for minutes.
+    // Don't wait long for background tasks, since a transfer to or from a bucket may block for
+    // minutes.
     runtime.shutdown_timeout(std::time::Duration::from_secs(3));
     result
 }

@@ -1,8 +1,9 @@
-//! Measures a worker's memory in `/proc`, which enforces its limit where it has no cgroup.
+//! Measures a worker's memory use through `/proc`. The agent uses this to enforce the memory limit
+//! of a worker that has no cgroup.
 //!
 //! Anonymous pages, shared memory and swap count. Mapped files, such as a dataset, don't, because
-//! the kernel can reclaim them. `RLIMIT_AS` would limit address space, of which libtorch and CUDA
-//! reserve far more than they use.
+//! the kernel can reclaim them. `RLIMIT_AS` is not used, because it limits address space, of which
+//! libtorch and CUDA reserve far more than they use.
 //!
 //! A worker's child processes, such as a script's data loaders, count too.
 
@@ -12,7 +13,7 @@ use crate::limits::Violation;
 
 const MIB: u64 = 1 << 20;
 
-/// Set if the process and its descendants use more than `limit_mib`. Blocks.
+/// Returns a violation if the process and its descendants use more than `limit_mib`. Blocks.
 pub(crate) fn violation(pid: u32, limit_mib: u64) -> Option<Violation> {
     let limit_bytes = limit_mib.saturating_mul(MIB);
     let used = used_with_children(pid, limit_bytes).filter(|used| *used > limit_bytes)?;
@@ -34,7 +35,8 @@ pub(crate) fn used_bytes(pid: u32) -> Option<u64> {
     Some(parse_used_bytes(&status.ok()?))
 }
 
-/// The memory of a process and its children, or an upper bound of it within `limit_bytes`.
+/// The memory of a process and its descendants. If a cheap upper bound is within `limit_bytes`,
+/// that bound is returned instead.
 fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
     let (own, mut children) = (used_bytes(pid)?, children_of(pid));
     children.retain(|child| !shares_address_space(*child));
@@ -42,7 +44,8 @@ fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
     if children.is_empty() || upper_bound <= limit_bytes {
         return Some(upper_bound);
     }
-    // Forked processes share most pages. Counting those once takes milliseconds per gigabyte.
+    // Forked processes share most pages, so count each page only once. That takes milliseconds per
+    // gigabyte, which is why the upper bound is tried first.
     let share = |pid: &u32| {
         let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
         Some(sum_fields(&rollup, ["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]))
@@ -50,14 +53,15 @@ fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
     Some(own.max([pid].iter().chain(&children).filter_map(share).sum()))
 }
 
-/// Such a child reports all of the worker's memory as its own.
+/// Whether `child` is the teardown helper, which shares the worker's address space and so reports
+/// all of the worker's memory as its own.
 fn shares_address_space(child: u32) -> bool {
     let name = std::fs::read(format!("/proc/{child}/comm")).unwrap_or_default();
     name.trim_ascii_end() == TEARDOWN_PROCESS_NAME.to_bytes()
 }
 
-/// All descendants, each before its own. The kernel lists children under the thread that forked
-/// them, oldest first.
+/// All descendants of `pid`, each listed before its own children. The kernel lists children under
+/// the thread that forked them, oldest first.
 pub(crate) fn children_of(pid: u32) -> Vec<u32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
     let mut children = Vec::new();

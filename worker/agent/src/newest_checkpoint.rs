@@ -9,11 +9,15 @@ use convoy_wire::{attempt, parse_job_id};
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
-/// Blocks on the file system. Slices are not verified: the worker that restores from them does
-/// that.
+/// Answers the leader's query with the manifest of the newest checkpoint, if any. Blocks on the
+/// file system. The checkpoint's data files are not verified: the worker that restores from them
+/// does that.
 pub(crate) fn find(context: &WorkerContext, query: v1::FindCheckpoint) -> Report {
     let newest = newest(context, &query).unwrap_or_else(|error| {
-        tracing::warn!(job_id = query.job_id, "no checkpoint was found: {error:#}");
+        tracing::warn!(
+            job_id = query.job_id,
+            "cannot search for the job's checkpoints: {error:#}"
+        );
         None
     });
     Report::CheckpointFound(v1::CheckpointFound {

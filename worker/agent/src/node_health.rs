@@ -1,5 +1,6 @@
 //! Decides from health checks how many slots the agent withholds from the scheduler, and why. One
-//! check is the *trial*: a worker launched only to test that workers can start. Pure.
+//! check is the *trial*: a worker launched only to test that workers can start. This module does no
+//! I/O.
 
 use std::time::{Duration, Instant};
 
@@ -41,9 +42,9 @@ pub(crate) struct NodeHealth {
 pub(crate) enum HealthCheck {
     /// It has passed, or there is none.
     Passed,
-    /// It has not finished since the agent started or the node was returned.
+    /// It has not finished since the agent started, or since an admin cleared the node's faults.
     Pending,
-    /// It does not run again until an admin returns the node.
+    /// It has failed, and does not run again until an admin clears the node's faults.
     Failed(String),
 }
 
@@ -148,7 +149,8 @@ impl NodeHealth {
         let pending = is_pending.then(|| "its health_check is running".to_owned());
         let node_error = node_error.or(pending.as_ref());
         if let Some(reason) = node_error {
-            // Returning the node clears the faults of its GPUs too, so the admin must see them.
+            // Clearing the node's fault clears the faults of its GPUs too, so show those to the
+            // admin as well.
             let gpu_errors = self
                 .gpu_errors
                 .iter()

@@ -8,7 +8,8 @@ use crate::copies::find_job_folder;
 use crate::log_part::LogPart;
 use crate::worker_process::WorkerContext;
 
-/// Blocks on the file system.
+/// Answers one request for a listing or for part of a file. The encoded reply is returned in the
+/// form of a log part. Blocks on the file system.
 pub(crate) fn read(context: &WorkerContext, wanted: v1::OutputsWanted) -> anyhow::Result<LogPart> {
     let part = v1::OutputsPart::decode(wanted.part.as_slice())?;
     let folder = find_job_folder(context, &wanted.folder.unwrap_or_default())?;

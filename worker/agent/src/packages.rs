@@ -1,5 +1,6 @@
-//! Builds the environment of a job that brings its packages, before its worker starts. uv runs with
-//! the worker's limits, and for a member in a sandbox.
+//! Builds the Python environment of a job that specifies its own packages, before its worker
+//! starts. The installer, uv, runs with the worker's resource limits. For a non-admin user's job,
+//! it runs in a sandbox.
 //!
 //! **Invariant:** what a sandbox has built is never executed, and its links are never followed,
 //! outside a sandbox.
@@ -22,7 +23,8 @@ use crate::log_file::LogFile;
 use crate::sandbox::PythonInstallation;
 use crate::worker_process::WorkerContext;
 
-/// The status also first appears after this long, so that a cached environment shows none.
+/// How often the status is updated. It also first appears after this long, so that no status is
+/// shown for a cached environment.
 const STATUS_PERIOD: Duration = Duration::from_millis(500);
 /// uv's newest line is cut to this length, so that the status fits into a list of jobs.
 const MAX_STATUS_BYTES: usize = 60;
@@ -46,7 +48,8 @@ pub(crate) struct UvFailure {
 }
 
 impl Installation<'_> {
-    /// Dropping the future kills uv, and deletes what it has built so far.
+    /// Builds the layers of the environment that are missing. Dropping the future kills uv, and
+    /// deletes what it has built so far.
     pub(crate) async fn run(&self, code: Arc<PinnedFiles>) -> anyhow::Result<JobEnvironment> {
         let python = self.python.map(|python| python.executable.clone());
         let installer = Installer {
@@ -103,20 +106,21 @@ impl Installation<'_> {
         run_on_thread(move || result.and_then(|()| Ok(build.finish()?))).await
     }
 
-    /// A compiler may be silent for long, so this always counts as progress. uv has a time limit.
+    /// Shows uv's activity as the job's status. Every update counts as progress, because a compiler
+    /// may be silent for a long time; uv's own time limit catches a hang.
     async fn report_progress(&self, layer: &Layer, log: &LogFile) -> Infallible {
         loop {
             tokio::time::sleep(STATUS_PERIOD).await;
             self.progress.mirror(&layer.activity(), 0, 0);
             self.progress
                 .set_obstacle(log.last_lines().last().and_then(|line| status_detail(line)));
-            // It is cancelled only after this future is dropped.
+            // This fails only on cancellation, which happens only after this future is dropped.
             let _ = self.progress.advance(0);
         }
     }
 }
 
-/// What uv is doing, by the last line of its output.
+/// What uv is doing, judging by the last line of its output.
 fn status_detail(line: &str) -> Option<String> {
     let line = line.trim();
     match line.split_once(' ')?.0 {

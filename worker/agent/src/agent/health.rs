@@ -53,8 +53,8 @@ pub(super) fn watch_gpus(context: &WorkerContext, busy_mib: u64) -> anyhow::Resu
 }
 
 impl Agent {
-    /// Runs the admin's command at intervals until it fails. The node gets no workers before it has
-    /// passed once.
+    /// Runs the admin's health check command at intervals until it fails. The node gets no workers
+    /// until the check has passed once.
     pub(super) fn start_health_checks(&mut self) {
         let Some(script) = self.health_check.clone() else {
             return;
@@ -146,7 +146,7 @@ impl Agent {
         let listen_result = addresses.try_for_each(|address| check_listen(*address));
         self.node_health.network_fault = self.context.gpus.network_fault();
         let gpu_errors = self.context.gpus.unusable();
-        // A GPU that returns may never have had a trial.
+        // A GPU that becomes usable again may never have been tested by a trial.
         let has_gpu_returned = gpu_errors.len() < self.node_health.unusable_gpus();
         self.node_health
             .record_checks(listen_result.map_err(|error| error.to_string()), gpu_errors);

@@ -1,5 +1,6 @@
-//! Stops the commands that the leader may start again elsewhere, once this node has been cut off
-//! for [`LEASE`]. Training jobs need no lease, since their generations fence old workers.
+//! Stops this node's restartable command jobs (which run an arbitrary program) once the node has
+//! had no leader for [`LEASE`], because the leader may then start them on another node. Training
+//! jobs need no lease, since the cluster rejects workers that it has replaced.
 
 use convoy_common::command::LEASE;
 
@@ -19,7 +20,7 @@ impl Agent {
             if command.is_some_and(|command| command.may_restart())
                 && self.stop_senders.remove(&assignment.worker).is_some()
             {
-                tracing::warn!(worker = %assignment.worker, "stopping: no leader for {LEASE:?}");
+                tracing::warn!(worker = %assignment.worker, "stopping: no leader for {LEASE:?}, so this job may be restarted on another node");
             }
         }
     }

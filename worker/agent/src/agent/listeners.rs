@@ -25,6 +25,7 @@ use crate::worker_process::WorkerContext;
 pub(crate) struct Listeners {
     gate: Gate,
     revocations: watch::Sender<Accounts>,
+    /// Identifies the certificate authorities that the leader trusts, for the renewal task.
     leader_stamp: watch::Sender<Option<u64>>,
     credentials: Option<PathBuf>,
     copies_address: SocketAddr,
@@ -92,7 +93,7 @@ impl Listeners {
     }
 
     /// Rejects the revoked users and nodes from now on, and terminates their open calls. Also
-    /// passes on which authorities the leader trusts.
+    /// notifies the certificate renewal task of which authorities the leader trusts.
     pub(super) fn revoke(&self, revocations: v1::Revocations) {
         let v1::Revocations {
             users,

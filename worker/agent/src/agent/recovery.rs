@@ -29,8 +29,8 @@ pub(super) fn load_cluster_file(
 }
 
 impl Agent {
-    /// Called at each `Welcome`, so that the cluster epoch is on disk before any directive is
-    /// executed.
+    /// Saves the coordinators' addresses and the cluster epoch. This is called at each `Welcome`
+    /// from a leader, so that the epoch is on disk before any of its directives is executed.
     pub(super) async fn persist_cluster(&mut self) {
         let epoch = self.context.endpoints.epoch().0;
         self.hello.send_modify(|hello| hello.epoch = Some(epoch));

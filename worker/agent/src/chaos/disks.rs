@@ -110,8 +110,8 @@ pub(super) struct Filler {
     pub(super) left_bytes: u64,
 }
 
-/// Fills the disk of `folder` until only `leave_bytes` are free, or what the file system needs for
-/// itself.
+/// Fills the disk of `folder` until only `leave_bytes` are free, or as far as the file system
+/// allows.
 pub(super) fn fill(folder: &Path, leave_bytes: u64) -> Result<Filler, DiskError> {
     let path = folder.join(format!(".convoy-chaos-{}", std::process::id()));
     let file = File::options().write(true).create_new(true).open(&path);

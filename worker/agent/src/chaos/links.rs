@@ -1,5 +1,5 @@
 //! Injected network faults (cuts, delays and rate limits) on connections between this node and
-//! others. Pure except for [`Gate`], which sleeps.
+//! others. Only [`Gate`] reads the clock and sleeps; the rest is pure.
 
 use std::time::Duration;
 

@@ -157,7 +157,7 @@ impl Relay {
                 Err(error) => last_error = error,
             }
         }
-        tracing::error!(address = %self.listen_ip, ports = ?self.ports, error = %last_error, "a worker can't be reached");
+        tracing::error!(address = %self.listen_ip, ports = ?self.ports, error = %last_error, "a worker can't be reached: the relay cannot bind a port for it");
         Err(last_error)
     }
 

@@ -1,4 +1,5 @@
-//! Reserves the port on which rank 0 of a command will listen.
+//! Reserves the port (`MASTER_PORT`) on which rank 0 of a job that runs an arbitrary command will
+//! listen.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -7,15 +8,17 @@ use std::ops::RangeInclusive;
 use anyhow::Context;
 use tokio::net::TcpSocket;
 
-/// The socket is bound but never listens. So no other job gets the port, while a server that sets
-/// `SO_REUSEADDR` can use it, as PyTorch's store and Jupyter do.
+/// A reserved port. Its socket is bound but never listens. That keeps other jobs from getting the
+/// port, while a server that sets `SO_REUSEADDR` can still use it, as PyTorch's store and Jupyter
+/// do.
 pub(super) struct MasterPort {
     pub(super) number: u16,
     _socket: TcpSocket,
 }
 
 impl MasterPort {
-    /// Takes any free port, or one of `range`. Other workers take that range from its start.
+    /// Reserves any free port, or the highest free one in `range`, since training workers take
+    /// ports from the low end.
     pub(super) fn reserve(range: Option<RangeInclusive<u16>>) -> anyhow::Result<Self> {
         let Some(range) = range else {
             return Self::bind(0).context("cannot reserve a port");
@@ -33,7 +36,8 @@ impl MasterPort {
     fn bind(port: u16) -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::UNSPECIFIED, port).into())?;
-        // Only now, or the bind would succeed on a port that is already reserved.
+        // Set this only after the bind, which would otherwise succeed on a port that is already
+        // reserved.
         socket.set_reuseaddr(true)?;
         Ok(Self {
             number: socket.local_addr()?.port(),

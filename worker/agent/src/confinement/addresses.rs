@@ -1,24 +1,25 @@
-//! Checks whether a URL is under one of the prefixes that `member_folders` allows non-admins to
-//! read.
+//! Checks whether a URL is under one of the prefixes that the agent's `member_folders` or
+//! `member_buckets` setting opens to non-admin users.
 
 use anyhow::ensure;
 use convoy_common::redaction::redacted;
 
 const SCHEMES: [&str; 5] = ["s3://", "gs://", "https://", "http://", "hf://"];
 
-/// Validates a URL from `member_folders` and gives it a trailing slash, so that only whole path
-/// segments match.
+/// Validates a URL prefix from the configuration and gives it a trailing slash, so that only whole
+/// path segments match.
 pub(super) fn parse_prefix(entry: &str) -> anyhow::Result<String> {
     ensure!(
         SCHEMES.iter().any(|scheme| entry.starts_with(scheme)) && !entry.contains(['?', '#']),
-        "invalid URL {:?} in member_folders: it must begin with one of {} and have no query string or fragment",
+        "invalid URL {:?} in member_folders or member_buckets: it must begin with one of {} and \
+         have no query string or fragment",
         redacted(entry),
         SCHEMES.join(", ")
     );
     Ok(format!("{}/", entry.strip_suffix('/').unwrap_or(entry)))
 }
 
-/// `prefix` must come from [`parse_prefix`].
+/// Whether `address` is at or below `prefix`, which must come from [`parse_prefix`].
 pub(super) fn is_within(address: &str, prefix: &str) -> bool {
     let path = address.split_once('?').map_or(address, |(path, _)| path);
     let path = format!("{path}/");

@@ -39,8 +39,8 @@ impl PathChecker {
         let entry = || Some(self.resolve_parent(path.parent()?)?.join(path.file_name()?));
         let is_allowed = match path.is_symlink() {
             false => is_listed(entry().or_else(|| real_path(path))),
-            // Readers unpack a file next to the given path, so the symlink's own location must be
-            // allowed too.
+            // An archive is unpacked next to the path that was given, so the symlink's own location
+            // must be allowed too.
             true => is_listed(real_path(path)) && (path.is_dir() || is_listed(entry())),
         };
         if !is_allowed {

@@ -20,7 +20,8 @@ use super::CheckpointLocation;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
-/// Carries out the order, and returns the report for the coordinator. Blocks.
+/// Carries out the leader's order to bring the job's bucket up to date, and returns the report for
+/// the coordinator. Blocks.
 pub(crate) fn sync(
     context: &WorkerContext,
     order: v1::SyncBucket,
@@ -67,10 +68,13 @@ fn try_sync(
             Some(Err(_)) if cancellation.is_cancelled() => {
                 tracing::info!(%job, step = manifest.step.0, "cancelled an upload for a more urgent one");
             }
-            // The leader sees that the step is still missing, and goes on with other copies.
+            // This is only logged. The leader sees that the step is still missing from the bucket,
+            // and tries other copies.
             Some(Err(error)) if error.is::<CheckpointError>() => tracing::warn!("{error:#}"),
             Some(result) => result?,
-            None => tracing::warn!(%job, "the job has no folder of checkpoints"),
+            None => {
+                tracing::warn!(%job, "cannot upload a checkpoint: the job has no checkpoint folder on this node")
+            }
         }
     }
     let (revision, keep_every) = (
@@ -93,8 +97,8 @@ fn try_sync(
     })
 }
 
-/// Writes what a successor needs to train on the same objects. That must precede the first
-/// checkpoint, from which the job can be continued at once.
+/// Writes what a later job needs to continue this one on the same data. This must precede the first
+/// checkpoint, because the job can be continued as soon as that is in the bucket.
 fn prepare_for_successor(
     bucket: &CheckpointBucket,
     folder: &str,
@@ -125,7 +129,7 @@ fn upload_inputs(
     pins.retain(|kind, _| keeps_input(spec, *kind));
     for (kind, id) in pins {
         let uploaded = bucket.upload_input(folder, kind, id, store, cancellation);
-        // The next order repeats it.
+        // A cancelled upload is not an error: the leader's next order repeats it.
         if !cancellation.is_cancelled() {
             uploaded.with_context(|| format!("cannot upload the {}", kind.noun(spec)))?;
         }
@@ -133,7 +137,8 @@ fn upload_inputs(
     Ok(())
 }
 
-/// See [`v1::BucketSynced::related_jobs`].
+/// The other jobs in the bucket that belong to the same training, each with its last step; see
+/// [`v1::BucketSynced::related_jobs`].
 fn related_jobs(
     bucket: &CheckpointBucket,
     folders: &[JobFolder],

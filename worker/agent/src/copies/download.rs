@@ -1,4 +1,5 @@
-//! Copies a checkpoint from another node.
+//! Copies a checkpoint from another node. A checkpoint consists of data files (*slices*) and a
+//! manifest that lists their sizes and hashes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -104,7 +105,8 @@ async fn download_from(
     spawn_blocking(move || finish(&folder, &manifest, transfer_result, &created_files)).await?
 }
 
-/// The job may have chosen the sizes itself, and its copy must leave room for other jobs.
+/// Fails unless `bytes` fit on the disk with a reserve to spare. A job can influence the size of
+/// its files, and their copy must leave room for other jobs.
 pub(super) fn check_space_for_copy(folder: &Path, bytes: u64) -> anyhow::Result<()> {
     let reserve = convoy_files::free_bytes(folder).map_or(0, crate::limits::reserve_bytes);
     crate::disk::check_free_space(folder, bytes.saturating_add(reserve))
@@ -149,7 +151,7 @@ async fn forward_parts(
     Ok(())
 }
 
-/// Waits for a response or for the next message of one.
+/// Waits for a response, or for the next message of a streamed response.
 pub(super) async fn within_timeout<T>(
     response: impl Future<Output = Result<T, Status>>,
 ) -> anyhow::Result<T> {

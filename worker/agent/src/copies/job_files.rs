@@ -1,8 +1,10 @@
-//! Copies a job's loss files and its script's output files from a drained node. Loss files go
-//! beside this node's own, and output files into a folder named after the node that wrote them.
+//! Copies a job's loss files (per-sample losses) and its script's output files from a drained node.
+//! Loss files go next to this node's own, and output files into a folder named after the node that
+//! wrote them.
 //!
-//! **Invariant:** no file is overwritten or deleted. A file with the size and the time of its
-//! source counts as copied, and any other is renamed first.
+//! **Invariant:** no file is overwritten or deleted. An existing file with the size and
+//! modification time of its source counts as copied. Any other existing file is renamed before the
+//! copy.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -118,7 +120,8 @@ impl RemoteFolder {
             .into_inner())
     }
 
-    /// Whether the other node sees a file that this one has just created, as on a file server.
+    /// Whether both nodes use the same folder, as on a file server. This creates a file here and
+    /// checks whether the other node sees it.
     async fn is_same_folder(&mut self, local: &Arc<LocalFolder>) -> anyhow::Result<bool> {
         let folder = local.folder.path();
         let create = move || {
@@ -165,7 +168,8 @@ impl LocalFolder {
         .await
     }
 
-    /// Where the copy of `file` belongs. What the source kept for other nodes keeps its path.
+    /// Where the copy of `file` belongs. Files that the source itself received from earlier drains
+    /// keep their paths.
     fn target(&self, file: &v1::JobFile) -> PathBuf {
         let path = path_of(file);
         let is_earlier_copy = path
@@ -235,7 +239,8 @@ fn is_loss_file(path: &Path) -> bool {
         .is_some_and(convoy_replay::losses::is_file_name)
 }
 
-/// An earlier drain may have brought this from a disk that is gone by now.
+/// Moves an existing file at `path` out of the way. It is kept, because an earlier drain may have
+/// copied it from a disk that no longer exists.
 fn rename_earlier_version(path: &Path) -> io::Result<()> {
     let earlier = match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

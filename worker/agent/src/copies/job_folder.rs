@@ -1,5 +1,5 @@
-//! Finds a job's checkpoint folder on this node, and lists the loss files and output files that a
-//! drain copies from it.
+//! Finds a job's checkpoint folder on this node, and lists the files that are copied from it to
+//! another node when this node is drained: per-sample loss files and the job's output files.
 
 use std::fs::Metadata;
 use std::io;
@@ -16,7 +16,8 @@ use convoy_wire::parse_job_id;
 
 use crate::worker_process::WorkerContext;
 
-/// `None` if no folder on this node is marked with the job's token.
+/// Finds the job's folder. Returns `None` if no folder on this node is marked with the job's owner
+/// token.
 pub(crate) fn find(
     context: &WorkerContext,
     wanted: &v1::JobFolder,
@@ -47,7 +48,7 @@ pub(super) fn list(source: &OutputFolder) -> io::Result<Vec<v1::JobFile>> {
     Err(too_many_entries())
 }
 
-/// `metadata` as it is listed for the file at `path`.
+/// Builds the list entry for the file at `path`.
 pub(super) fn describe(path: &Path, metadata: &Metadata) -> v1::JobFile {
     v1::JobFile {
         path: path.as_os_str().as_bytes().to_vec(),

@@ -1,5 +1,5 @@
-//! The agent's gRPC server for peers. It serves this node's checkpoints and the files beside them,
-//! its input store and link probes.
+//! The agent's gRPC server for other nodes. It serves this node's checkpoints, its jobs' loss and
+//! output files, its store of job inputs, and probes that measure the network link.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -37,7 +37,7 @@ use crate::worker_process::WorkerContext;
 const PART_BYTES: usize = 1 << 20;
 /// The number of parts read ahead of the client.
 const PARTS_AHEAD: usize = 4;
-/// Further requests wait for a permit.
+/// The number of files that are served at once. Further requests wait for a permit.
 const MAX_CONCURRENT_READS: usize = 4;
 
 /// HTTP/2 frame size for uploads: a batch needs few frames, yet a frame does not delay pings for

@@ -1,5 +1,5 @@
-//! Keeps the faults of GPUs across restarts of the agent, because the driver reports an Xid only
-//! once. A reboot resets the GPUs, and so ends them.
+//! Saves the faults of GPUs across restarts of the agent, because the NVIDIA driver reports each
+//! error (*Xid*) only once. A reboot resets the GPUs, so faults from an earlier boot are ignored.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,7 +42,7 @@ impl FaultFile {
         content.map(|content| content.faults).unwrap_or_default()
     }
 
-    /// Blocks.
+    /// Writes the faults to the file, and only logs a failure. Blocks on the file system.
     pub(super) fn save(&self, faults: Faults) {
         let boot_id = self.boot_id.clone();
         let content = Content { boot_id, faults };
@@ -50,7 +50,7 @@ impl FaultFile {
             Ok(serde_json::to_writer(file, &content)?)
         });
         if let Err(error) = saved {
-            tracing::warn!(%error, "a restart of the agent would return faulty GPUs to service");
+            tracing::warn!(%error, "cannot save the GPU faults, so a restart of the agent would return faulty GPUs to service");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Decides which events and readings of a GPU are faults of its hardware. Pure.
+//! Decides which events and readings of a GPU indicate a hardware fault. An *Xid* is an error code
+//! that the NVIDIA driver reports. This module does no I/O.
 
 use std::time::{Duration, Instant};
 
@@ -38,14 +39,15 @@ pub(super) struct HardwareFault {
 /// What the driver reports about a GPU. A reading is `None` if its query has failed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Readings {
-    /// Since the GPU was last reset.
+    /// The uncorrectable ECC errors since the GPU was last reset.
     pub(super) uncorrectable_errors: Option<u64>,
     pub(super) has_failed_remapping: Option<bool>,
     /// The hardware has at least halved its clocks because of heat.
     pub(super) has_thermal_slowdown: bool,
 }
 
-/// Reports each change for the worse once, so that a GPU stays in service after it was returned.
+/// Reports each new fault only once, so that an old fault does not take a GPU out of service again
+/// after an admin has cleared it.
 #[derive(Debug, Default)]
 pub(super) struct FaultDetector {
     known_errors: u64,

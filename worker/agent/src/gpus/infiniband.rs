@@ -1,4 +1,5 @@
-//! Notices InfiniBand ports that go down. Ports that were never active have no cable.
+//! Detects InfiniBand ports that go down. A port that was never active is assumed to have no cable,
+//! and is ignored.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 pub(super) const DEVICES_FOLDER: &str = "/sys/class/infiniband";
 
-/// Ports are named as in NCCL's settings: `mlx5_0:1`.
+/// The ports that are active, and those that were active earlier but are down now. They are named
+/// as in NCCL's settings, such as `mlx5_0:1`.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     active: BTreeSet<String>,
@@ -20,7 +22,7 @@ impl Ports {
         self.active = active;
     }
 
-    /// Accepts the ports that are down as unused.
+    /// Forgets the ports that are down, so that they count as unused from now on.
     pub(super) fn clear_fault(&mut self) {
         self.down.clear();
     }

@@ -1,7 +1,8 @@
 //! Watches the node's GPUs for faults and for other programs, and its InfiniBand ports.
 //!
-//! A driver call may hang forever, so detached threads do this. Xids have one of their own, since
-//! the fault that an Xid reports may be what makes the readings hang.
+//! A driver call may hang forever, so detached threads do the watching. One polls readings. Another
+//! listens for *Xids* (the driver's error events), since the fault that an Xid reports may be what
+//! makes the readings hang.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -26,10 +27,10 @@ use super::{Gpus, infiniband};
 use crate::load::SAMPLE_PERIOD;
 use crate::sync::locked;
 
-/// Bounds the time in which a faulty GPU may get a worker.
+/// How often Xids are read. This bounds the time in which a faulty GPU may still get a worker.
 const EVENT_PERIOD: Duration = Duration::from_millis(100);
 
-/// A program can cause Xids without end.
+/// Limits the Xids that are read at a time, because a program can cause an endless stream of them.
 const MAX_EVENTS_PER_PERIOD: usize = 100;
 
 /// The agent starts even if the driver takes longer for its first readings.
@@ -40,7 +41,7 @@ const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Scope<'a> {
     /// For a node of a cluster. `busy_mib` is the agent's `gpu_busy_mib`.
     Everything { work_dir: &'a Path, busy_mib: u64 },
-    /// For `convoy run`, which has no other GPUs to turn to, and no admin to return them.
+    /// For `convoy run`, which has no other GPUs to fall back on, and no admin to clear faults.
     NewFatalFaults,
 }
 
@@ -49,7 +50,7 @@ struct Monitor {
     gpus: Gpus,
     is_for_cluster: bool,
     busy_mib: u64,
-    /// Dropped once the thread watches.
+    /// Dropped once the thread has started watching, which lets `Gpus::watch` return.
     starting: Option<mpsc::Sender<()>>,
 }
 
@@ -100,7 +101,7 @@ fn spawn(name: &str, watch: impl FnOnce(&Nvml) + Send + 'static) -> anyhow::Resu
 }
 
 impl Monitor {
-    /// Leaves out MIG slices, and the GPUs that the driver can't open.
+    /// Opens the GPUs to watch, skipping MIG slices and GPUs that the driver can't open.
     fn open<'nvml>(&self, nvml: &'nvml Nvml) -> Vec<WatchedGpu<'nvml>> {
         let gpus = self.gpus.all.iter().enumerate();
         Vec::from_iter(gpus.filter_map(|(position, gpu)| {
@@ -117,6 +118,7 @@ impl Monitor {
         let mut detectors = Vec::from_iter(gpus.iter().map(|_| FaultDetector::default()));
         let uses_infiniband = nccl::setting("NCCL_IB_DISABLE").as_deref() != Some("1");
         loop {
+            // `convoy run` ignores the faults found by the first reading, since they predate it.
             let reports_faults = self.is_for_cluster || self.starting.is_none();
             for (gpu, detector) in gpus.iter().zip(&mut detectors) {
                 let fault = detector.check(readings(&gpu.device), Instant::now());
@@ -145,7 +147,8 @@ impl Monitor {
         state.occupants.record(gpu.position, found, is_leased, now);
     }
 
-    /// Also keeps `file` up to date, which has the faults `saved`.
+    /// Records the faults that Xids report, and saves all faults to `file` whenever they change.
+    /// `saved` is the file's current content.
     fn listen(mut self, nvml: &Nvml, file: Option<FaultFile>, mut saved: Faults) {
         let gpus = self.open(nvml).into_iter();
         let gpus = Vec::from_iter(gpus.filter_map(|gpu| Some((subscribe(nvml, &gpu)?, gpu))));
@@ -175,7 +178,8 @@ impl Monitor {
         }
     }
 
-    /// Keeps the first fatal fault, of which later ones are usually consequences.
+    /// Records a fault, unless the GPU already has a fatal one: later faults are usually
+    /// consequences of the first.
     fn record(&self, gpu: &WatchedGpu<'_>, fault: HardwareFault) {
         let faults = &mut locked(&self.gpus.state).hardware_faults;
         let is_known = faults.get(&gpu.uuid).is_some_and(|known| known.is_fatal);
@@ -194,7 +198,10 @@ fn subscribe<'nvml>(nvml: &'nvml Nvml, gpu: &WatchedGpu<'nvml>) -> Option<EventS
             .ok()
     });
     if set.is_none() {
-        tracing::warn!(gpu = gpu.uuid, "the driver reports no Xid events");
+        tracing::warn!(
+            gpu = gpu.uuid,
+            "the driver reports no Xid events for this GPU, so some hardware faults will go undetected"
+        );
     }
     set
 }

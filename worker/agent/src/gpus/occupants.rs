@@ -1,17 +1,21 @@
-//! Tracks the GPUs that other programs use. Pure.
+//! Tracks which GPUs are in use by programs other than Convoy's workers (*occupants*). This module
+//! does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use convoy_process::gpu_processes::GpuProcess;
 
-/// The driver may still list a worker that has just exited.
+/// For this long after a worker has released its GPU, the driver may still list the worker's
+/// process.
 const RELEASE_DELAY: Duration = Duration::from_secs(3);
 
-/// A GPU stays taken between the runs of somebody's loop.
+/// A GPU counts as occupied for this long after its occupant was last seen, so that it stays taken
+/// between the runs of somebody's shell loop.
 const RETURN_DELAY: Duration = Duration::from_secs(10);
 
-/// Each new description of a GPU's occupant is an event in the cluster's log.
+/// A GPU's occupant is updated at most this often, because each change creates an event in the
+/// cluster's log.
 const MIN_DESCRIPTION_INTERVAL: Duration = Duration::from_mins(5);
 
 #[derive(Debug)]
@@ -21,7 +25,7 @@ struct Occupant {
     seen_at: Instant,
 }
 
-/// GPUs are known by their slots' order.
+/// The occupant of each GPU. GPUs are identified by their index in slot order.
 #[derive(Debug, Default)]
 pub(super) struct Occupants {
     occupants: BTreeMap<usize, Occupant>,
@@ -37,7 +41,8 @@ impl Occupants {
         self.released_at.insert(gpu, now);
     }
 
-    /// Records what a query that began `at` has found.
+    /// Records the process that a driver query found on `gpu`, if any. `at` is when the query
+    /// began.
     pub(super) fn record(
         &mut self,
         gpu: usize,
@@ -47,8 +52,9 @@ impl Occupants {
     ) {
         let released_at = self.released_at.get(&gpu);
         let is_just_released = released_at.is_some_and(|released| at < *released + RELEASE_DELAY);
-        // A process that the agent can't see may be its own: one that has exited, or any in a
-        // container, where the driver reports the host's pids.
+        // A process without a name, which the agent can't see, may be the agent's own worker. That
+        // happens if the worker has exited, or in a container, where the driver reports the host's
+        // pids.
         let may_be_worker =
             |process: &GpuProcess| process.name.is_none() && (is_leased || is_just_released);
         let Some(process) = found.filter(|process| !may_be_worker(process)) else {

@@ -1,7 +1,8 @@
 //! Decides which sandboxed workers may open all GPUs of the node, which NVLink needs.
 //!
-//! A job that starts with every slot gets them all. A sandbox can't be changed, so these workers
-//! are restarted with only their own GPUs before another job starts on the node.
+//! A job that starts with every slot of the node is *exclusive*: its workers may open all GPUs. A
+//! running sandbox can't be changed, so these workers are restarted with only their own GPUs before
+//! another job starts on the node.
 //!
 //! **Invariant:** unless the admin allows it, no worker runs beside another job's worker that can
 //! open its GPU. All workers of a job on this node have the same access, which NCCL needs.
@@ -17,7 +18,7 @@ const RESTART_REASON: &str = "another job is about to start on the node, so this
 
 #[derive(Debug)]
 pub(crate) struct PeerAccess {
-    /// The agent's `member_nvlink`.
+    /// The agent's `member_nvlink` setting, with which the admin lets every worker open all GPUs.
     is_always_granted: bool,
     state: Arc<watch::Sender<State>>,
 }
@@ -26,7 +27,7 @@ pub(crate) struct PeerAccess {
 struct State {
     /// The workers that have been admitted.
     workers: BTreeSet<WorkerRef>,
-    /// Set if they can open all GPUs, to the token of their job.
+    /// The token of the admitted workers' job, if they can open all GPUs.
     exclusive_job: Option<OwnerToken>,
     /// The workers that wait to be admitted, with the tokens of their jobs.
     waiting: BTreeMap<WorkerRef, OwnerToken>,
@@ -70,7 +71,8 @@ impl PeerAccess {
             let mut is_exclusive = None;
             self.state.send_if_modified(|state| {
                 is_exclusive = state.try_admit(worker, job, wants_all);
-                // Only workers that exit or stop waiting let others start.
+                // Don't wake the other waiters: they can start only when a worker exits or stops
+                // waiting.
                 false
             });
             if let Some(is_exclusive) = is_exclusive {

@@ -71,7 +71,7 @@ impl<'a> Fetch<'a> {
         })
     }
 
-    /// Marks the input as needed by local workers, rather than only as a replica.
+    /// Marks the input as needed by local workers, rather than only as a backup copy.
     pub(super) fn for_workers(self) -> Self {
         Self {
             is_for_workers: true,
@@ -241,7 +241,7 @@ impl<'a> Fetch<'a> {
                 };
                 let difference = files.mismatches(needed.iter().copied().filter(needs_replacement));
                 if !difference.is_empty() {
-                    tracing::warn!(differ = %difference, "files here are not as the job pinned them, and are fetched");
+                    tracing::warn!(differ = %difference, "local files differ from those that the job started with; fetching the originals from other nodes");
                 }
             }
             let needed = needed.into();

@@ -1,5 +1,7 @@
-//! Shares the scans of streamed shards between the node that pins a job's data and its peers. After
-//! any failure of a peer, the pinner scans the shard itself, and reports what is wrong.
+//! Spreads the indexing of a streamed dataset over several nodes. A *scan* reads one shard file
+//! from the object store to list its samples. The node that *pins* the job's data (fixes its file
+//! list) asks its peers to scan shards, or to return scans that they have stored. If a peer fails
+//! in any way, the pinning node scans the shard itself, and reports any error from its own attempt.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -24,22 +26,25 @@ use tonic::Status;
 use super::members::Trust;
 use super::{Inputs, StagingTask, error_chain};
 
-/// Enough for the requests of two nodes that pin data at once. Each holds one response of the store
-/// in memory.
+/// The scans that this node runs for others at once. It is enough for two nodes that pin data at
+/// the same time. Each scan holds one response of the object store in memory.
 pub(super) const MAX_SCANS: usize = 32;
 
-/// A scan must fit into one message with the spec. That is about 30,000 samples.
+/// The largest scan that is sent to a peer for storage, about 30,000 samples. It must fit into one
+/// message together with the spec.
 const MAX_SENT_SCAN_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
 
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
-/// How long a peer waits for the store before it leaves the scan to the pinning node.
+/// How long a peer waits for an unavailable object store before it leaves the scan to the pinning
+/// node.
 const MAX_STORE_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) type IndexStream = ReceiverStream<Result<v1::InputBytes, Status>>;
 
 impl Inputs {
-    /// The nodes that scan for the job of `order`, and those that may only have earlier scans.
+    /// The peers to ask: first the nodes that `order` assigns to scan, then its other sources,
+    /// which are asked only for scans that they already have.
     pub(super) fn index_peers(
         &self,
         order: &JobInputOrder,
@@ -56,7 +61,8 @@ impl Inputs {
         order.index_peers.iter().chain(others).map(peer).collect()
     }
 
-    /// Connects on first use. The peer's progress counts as `progress`.
+    /// Returns a blocking function that sends one task to the peer `source`. It connects on first
+    /// use. The peer's progress is added to `progress`.
     fn sender_to(
         &self,
         source: &InputSource,
@@ -162,6 +168,8 @@ impl Inputs {
     }
 }
 
+/// Waits for `scan` and streams its result. Until then, an empty message tells the caller whenever
+/// the scan has made progress.
 async fn send_index(
     scan: impl Future<Output = anyhow::Result<Vec<u8>>>,
     address: &str,

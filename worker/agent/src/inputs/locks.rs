@@ -1,4 +1,5 @@
-//! Per-input locks, so that jobs that need the same input stage it one at a time.
+//! Per-input locks, so that jobs that need the same input (such as a dataset) fetch it one at a
+//! time.
 //!
 //! Later jobs find the input in the store. A waiter mirrors the lock holder's progress, so that it
 //! neither times out behind a long transfer nor waits forever behind a stuck one.

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::{Inputs, locked};
 use crate::confinement::ConfinementError;
 
-/// A member reads a file list right after creating it, so a short history is enough.
+/// How many ids `SurveyedIds` remembers. A member reads a file list right after creating it, so a
+/// short history is enough.
 const MAX_SURVEYED: usize = 256;
 
 /// How far a spec is trusted.
@@ -58,8 +59,7 @@ impl Trust {
 /// rejects an unknown key there, whereas it would ignore a new request field and run unconfined.
 #[derive(Serialize, Deserialize)]
 struct MarkedSpec<S> {
-    /// Must be the first key: for backward compatibility, since older agents recognise it only
-    /// there.
+    /// This must be the first key, since older agents recognise it only there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_confined: bool,
     #[serde(flatten)]
@@ -67,8 +67,8 @@ struct MarkedSpec<S> {
 }
 
 /// The ids of the file lists and hash caches (stamps) that members may read: those created by
-/// members' `Survey` requests. Other lists would reveal other users' files and the digests that
-/// give access to them.
+/// members' own `Survey` requests, which list an input's files on this node. Other lists would
+/// reveal other users' files and the digests that give access to them.
 #[derive(Debug, Default)]
 pub(super) struct SurveyedIds(Mutex<VecDeque<Digest>>);
 

@@ -23,11 +23,12 @@ use super::{Inputs, locked};
 
 const NO_DATA: &str = "the job spec has no [data] section";
 
-/// What a job adds to the listing of its data.
+/// Optional help for listing a job's data.
 #[derive(Default)]
 pub(super) struct DataListing {
+    /// Other nodes that can help to index streamed data.
     pub(super) peers: Vec<IndexPeer>,
-    /// The data of the jobs that it continues.
+    /// The file list of the training that this job continues. Files added since then are ignored.
     pub(super) earlier_list: Option<FileList>,
 }
 
@@ -192,7 +193,8 @@ impl Inputs {
         Ok(claim)
     }
 
-    /// See [`CodeFiles::restore_former`]. Blocks.
+    /// Tries to rebuild the code input `id` from this node's files; see
+    /// [`CodeFiles::restore_former`]. Blocks.
     pub(super) fn restore_former_code(
         &self,
         spec: &JobSpec,
@@ -213,7 +215,8 @@ impl Inputs {
 
     /// The folders to leave out of a listing of code. Fails if `trust` allows no listing.
     fn non_code_folders(&self, trust: Trust) -> anyhow::Result<[&Path; 2]> {
-        // A whole folder may hold credentials, which no other host may have this node read.
+        // Only a fully trusted spec may list a whole folder, because the folder may hold
+        // credentials that another host must not get this node to read.
         ensure!(
             trust == Trust::Full,
             "the job's code was not uploaded, and this node may not read it from its own disk: run `convoy submit --upload` on a machine that has the code"

@@ -1,5 +1,6 @@
-//! Copies an under-replicated input, or a job's files on a drained node, to this node at the
-//! leader's request. The job need not run here.
+//! Runs *repairs*, in which the leader has this node make a backup copy: of an input (such as a
+//! dataset) that too few nodes have, or of a job's files on a drained node. The job need not run
+//! here.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +12,8 @@ use tokio::task::AbortHandle;
 use super::{Inputs, StagingTask, locked};
 use crate::copies::copy_job_files;
 
-/// A copied input needs no result, since the leader finds it among those that the store holds.
+/// The result of a repair. It is `None` after copying an input, since the leader learns of that
+/// from the store's list of inputs.
 type RepairResult = Result<Option<CopiedJobFiles>, String>;
 
 /// A running repair. Dropping it aborts the task.
@@ -101,7 +103,8 @@ impl Inputs {
                     run_on_thread(move || inputs.network_by_sha256(&sha256, &progress)).await?;
                 locked(&staging.proposed).insert(InputKind::Network, claim.id());
                 self.changed.notify_one();
-                // Keep reporting the proposed pin until the leader withdraws the repair.
+                // Never finish, so that the network's id (the proposed pin) stays in the reports
+                // until the leader withdraws the repair.
                 std::future::pending().await
             }
         }

@@ -45,7 +45,7 @@ pub(crate) struct StagedInputs {
 }
 
 impl StagedInputs {
-    /// What workers open, besides the objects of the data.
+    /// The paths that workers open, apart from the data files themselves.
     pub(crate) fn paths(&self) -> impl Iterator<Item = PathBuf> {
         let code = self.code.as_ref().map(|code| &*code.folder);
         let code_list = self.code.as_ref().map(StagedCode::list_file);
@@ -167,7 +167,8 @@ impl Stager<'_> {
         Ok(())
     }
 
-    /// A command gets no links to its original folder, through which it would write there.
+    /// Stages the folder of a job that runs an arbitrary command. Unlike a script's copy, it has no
+    /// links to the original folder, since the command could write there through them.
     async fn stage_command(&mut self, code: &FetchedInput) -> anyhow::Result<()> {
         let claim = Arc::clone(&code.claim);
         let files = Arc::clone(&code.files);
@@ -178,7 +179,8 @@ impl Stager<'_> {
         Ok(())
     }
 
-    /// `python` has its paths as this node resolves them.
+    /// Stages the code of a Python script. The paths in `python` must already be resolved for this
+    /// node.
     async fn stage_code(&mut self, python: &PythonSpec, code: &FetchedInput) -> anyhow::Result<()> {
         let claim = Arc::clone(&code.claim);
         let files = Arc::clone(&code.files);
@@ -191,7 +193,8 @@ impl Stager<'_> {
         let context = Arc::clone(&self.inputs.context);
         let is_trusted = self.trust == Trust::Full;
         let stage = move || {
-            // A member can name any folder as the original, and links would reveal its entries.
+            // Link to the original folder only for an admin. A member (non-admin) can name any
+            // folder as the original, and links would reveal its entries.
             let linked = is_trusted.then_some(&*original);
             let copy = claim.stage_code(&files, linked, &progress)?;
             let is_open = is_trusted || context.confinement.paths().check_read(&original).is_ok();

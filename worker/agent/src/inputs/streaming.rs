@@ -1,5 +1,5 @@
-//! The agent's part in streamed data: one cache for a job's workers, and waiting for a store before
-//! they start.
+//! The agent's part in streaming a dataset from an object store. It runs one cache that a job's
+//! workers share, and waits until the store is reachable before they start.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 
 use super::{Inputs, locked};
 
-/// A store that has not answered once by then probably has another address.
+/// How long to retry a store that has never answered. After this time, its address is probably
+/// wrong.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -30,7 +31,8 @@ pub(super) struct JobCache {
 
 impl Drop for JobCache {
     fn drop(&mut self) {
-        // Deleting many files takes long enough to delay heartbeats.
+        // Drop the server on another thread: it deletes many files, which takes long enough to
+        // delay heartbeats.
         if let (server, Ok(runtime)) = (self.server.take(), Handle::try_current()) {
             runtime.spawn_blocking(move || drop(server));
         }
@@ -56,7 +58,8 @@ impl Inputs {
         let Some(server) = run_on_thread(move || data.serve(&files, &store)).await? else {
             return Ok(None);
         };
-        // A worker that can't read would hold up the group that it joins.
+        // Check access first, because a worker that can't read its data would hold up the group
+        // that it joins.
         let probe = move || wait_for_access(&server, has_trained, &progress).map(|()| server);
         let server = run_on_thread(probe).await?;
         let cache = Arc::new(JobCache {
@@ -70,8 +73,9 @@ impl Inputs {
     }
 }
 
-/// Blocks until `server` can read from its store. Before a job has trained, a denial means that its
-/// keys are wrong; afterwards they have probably expired.
+/// Blocks until `server` can read from its store. If access is denied before the job has trained,
+/// its credentials are wrong, so this fails. Afterwards they have probably expired, so this waits
+/// for new ones.
 fn wait_for_access(
     server: &BlockServer,
     has_trained: bool,

@@ -31,7 +31,7 @@ pub(crate) struct Cgroups {
     cpu: PathBuf,
 }
 
-/// Dropping it kills the processes that are left in it.
+/// The cgroup of one worker. Dropping it kills the processes that are left in it.
 #[derive(Debug)]
 pub(crate) struct WorkerCgroup {
     cgroups: Cgroups,
@@ -42,7 +42,7 @@ impl Cgroups {
     /// Prepares the agent's own cgroup for those of workers. Call it before starting any child.
     ///
     /// # Errors
-    /// If the cgroup is not the agent's to change, or lacks a controller.
+    /// If the agent may not change the cgroup, or the cgroup lacks a controller.
     pub(crate) fn take_over() -> Result<Self, FileError> {
         // A container may have its cgroup mounted as the root.
         let own_folder = |controller| {
@@ -62,13 +62,15 @@ impl Cgroups {
             pids: own_folder("pids")?,
             cpu: own_folder("cpu")?,
         };
+        // Remove the empty cgroups that an earlier agent left behind.
         for folder in own.folders() {
             let entries = fs::read_dir(folder).into_iter().flatten().flatten();
             entries
                 .filter(|entry| (entry.file_name().to_string_lossy()).starts_with(WORKER_PREFIX))
                 .for_each(|entry| drop(fs::remove_dir(entry.path())));
         }
-        // Cgroup v2 limits children only if the parent has no process of its own.
+        // Move the agent into a child cgroup, because cgroup v2 limits children only if the parent
+        // has no process of its own.
         own.create_child("agent")?.add(std::process::id())?;
         if own.is_v2() {
             write(&own.memory, "cgroup.subtree_control", "+memory +pids +cpu")?;
@@ -85,7 +87,8 @@ impl Cgroups {
         self.create_limited(&name, limits)
     }
 
-    /// Each gets a new name, since the last one is removed in the background.
+    /// Creates a cgroup for installing a job's packages. Each gets a new name, since the previous
+    /// one may still be being removed in the background.
     pub(crate) fn create_for_build(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
         self.create_limited(&format!("{WORKER_PREFIX}build-{:x}", random_u64()), limits)
     }
@@ -95,7 +98,8 @@ impl Cgroups {
         let cgroup = WorkerCgroup { cgroups, limits };
         let Self { memory, pids, cpu } = &cgroup.cgroups;
         write(pids, "pids.max", limits.processes)?;
-        // Weights leave idle CPUs to whoever wants them. Swap is limited if the kernel counts it.
+        // CPUs are shared by weight (the default weight per slot), so any worker can use idle ones.
+        // The swap limit is optional, because not every kernel accounts for swap.
         if self.is_v2() {
             write(cpu, "cpu.weight", (100 * limits.slots).min(10_000))?;
             write(memory, "memory.max", limits.memory_bytes)?;
@@ -153,7 +157,7 @@ impl Cgroups {
 }
 
 impl WorkerCgroup {
-    /// Moves a process here. The children that it has already stay where they are.
+    /// Moves a process into this cgroup. Its existing children stay where they are.
     pub(crate) fn add(&self, pid: u32) -> Result<(), FileError> {
         self.cgroups.add(pid)
     }
@@ -172,7 +176,8 @@ impl WorkerCgroup {
         if read_counter(&self.cgroups.pids.join("pids.events"), "max ") > Some(0) {
             return Some(Violation::Processes { limit: processes });
         }
-        // The count includes kills for the memory of the whole node.
+        // The OOM kill count also includes kills for lack of memory on the whole node. So blame
+        // this cgroup's limit only if its peak use came within 5% of it.
         let peak_file = self.file_by_version(["memory.max_usage_in_bytes", "memory.peak"]);
         let reached_limit =
             read_counter(&peak_file, "").is_none_or(|peak| peak >= memory_bytes / 20 * 19);

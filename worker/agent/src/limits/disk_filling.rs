@@ -1,7 +1,9 @@
-//! Finds the worker whose job is filling a disk, before the disk is full for its neighbours.
+//! Finds the worker whose job is filling a disk, before the disk is full for the other jobs on the
+//! node.
 //!
-//! Measuring a job's files is slow, so that happens only when the free space has halved. A job is
-//! at fault if the disk is nearly full by then, and the job took most of what went.
+//! Measuring a job's files is slow, so it happens only when the free space has halved or doubled. A
+//! job is at fault if the disk is then nearly full, and the job took most of the space that was
+//! used up.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +32,7 @@ pub(crate) struct DiskMonitor(Vec<Disk>);
 #[derive(Debug)]
 struct Disk {
     device: u64,
-    /// The job's folders on it; none contains another.
+    /// The job's folders on this disk; none contains another.
     folders: Vec<PathBuf>,
     history: History,
 }
@@ -94,7 +96,7 @@ impl Disk {
         if !self.history.is_sample_due(free_bytes) {
             return None;
         }
-        // A folder that can't be measured may hold everything that has gone.
+        // If a folder can't be measured, assume that it holds all the space that was used up.
         let gone = self.history.first.free_bytes.saturating_sub(free_bytes);
         let size = |folder: &PathBuf| used_bytes(folder).unwrap_or(gone);
         let sizes = Vec::from_iter(self.folders.iter().map(|folder| (size(folder), folder)));
@@ -116,7 +118,8 @@ impl History {
         free_bytes < self.last.free_bytes / 2 || free_bytes / 2 > self.last.free_bytes
     }
 
-    /// Returns by how much the job has grown in all, if it is at fault.
+    /// Records a sample. If the job is at fault, returns how many bytes it has grown since the
+    /// first sample.
     fn record(&mut self, now: Sample) -> Option<u64> {
         let last = std::mem::replace(&mut self.last, now);
         let reserve = reserve_bytes(self.first.free_bytes);
@@ -128,7 +131,8 @@ impl History {
     }
 }
 
-/// The free space of the folder's disk, or what its free inodes count as, if that is less.
+/// The free space of the folder's disk. If inodes are scarcer, returns the free inodes times
+/// `INODE_BYTES` instead.
 fn free_bytes(folder: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -139,7 +143,7 @@ fn free_bytes(folder: &Path) -> Option<u64> {
     })
 }
 
-/// The space of the files on `device` that have no name, and that `pid` or its descendants hold.
+/// The space used by deleted files on `device` that `pid` or its descendants still hold open.
 fn unlinked_bytes(pid: u32, device: u64) -> u64 {
     let processes = children_of(pid).into_iter().chain([pid]);
     let descriptors = processes.flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")));

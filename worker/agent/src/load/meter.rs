@@ -9,7 +9,7 @@ use convoy_common::ids::WorkerRef;
 use super::driver::Driver;
 use super::{NodeLoad, host, load_between};
 
-/// Short enough to make changes in load visible.
+/// How often the load is sampled. It is short enough to make changes in load visible.
 pub(crate) const SAMPLE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Measures the node's load on request.

@@ -1,4 +1,5 @@
-//! Converts the errors of a store to gRPC statuses.
+//! Converts the errors of the node's input store, which holds jobs' data, code and weights, to gRPC
+//! statuses.
 
 use convoy_client::inputs::TransferError;
 use convoy_inputs::InputError;

@@ -1,4 +1,5 @@
-//! Checks and opens the files of a fetched network or of starting weights.
+//! Verifies and locates the files of a job's model or starting weights, after they were fetched
+//! into this node's store.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use convoy_inputs::{PinnedFiles, Progress};
 use crate::inputs::Inputs;
 use crate::inputs::fetching::FetchedInput;
 
-/// Discards corrupt files of a network or weights. Each worker reads these in full anyway, so they
-/// are verified at every start.
+/// Discards the corrupt files of a model or weights, so that they are fetched again. Each worker
+/// reads these files in full anyway, so verifying them at every start costs little.
 pub(super) async fn discard_if_damaged(
     inputs: &Inputs,
     id: Digest,

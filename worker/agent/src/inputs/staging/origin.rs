@@ -1,5 +1,6 @@
-//! Reads an input of a job from its origin, to pin it or because its copies are lost, or from the
-//! job's bucket.
+//! Reads a job's input (model, code, weights or data) from somewhere other than a peer node: from
+//! its *origin*, the location that the spec names, or from the job's checkpoint bucket. This is
+//! needed to *pin* the input (fix its file list), and again if all nodes have lost their copies.
 
 use std::sync::Arc;
 
@@ -35,8 +36,8 @@ impl Stager<'_> {
         Ok(id)
     }
 
-    /// The file list of the training that this job continues, or its own if it has trained. `None`
-    /// unless its bucket has that.
+    /// The data file list of the training that this job continues, or the job's own list if it has
+    /// trained. Returns `None` unless the job's bucket has that list.
     async fn earlier_data_list(&self, order: &JobInputOrder) -> anyhow::Result<Option<FileList>> {
         if let Some(unix_ms) = order.continued_training_unix_ms {
             let is_related = move |folder: &JobFolder| folder.began_unix_ms == Some(unix_ms);
@@ -53,7 +54,7 @@ impl Stager<'_> {
         let has_same_id = move |folder: &JobFolder| folder.name.starts_with(&prefix);
         let found = self.find_data_list(has_same_id, Some(*pinned)).await;
         Ok(found.unwrap_or_else(|error| {
-            tracing::warn!(job = %self.job, "cannot read the list of the data: {error:#}");
+            tracing::warn!(job = %self.job, "cannot read the dataset's file list from the bucket: {error:#}");
             None
         }))
     }
@@ -88,7 +89,8 @@ impl Stager<'_> {
         Ok(())
     }
 
-    /// Like [`Self::pin_locally`], but a job that has trained waits for new keys.
+    /// Like [`Self::pin_locally`], but if the job has trained and access is denied, assumes that
+    /// its credentials have expired and retries until they are renewed.
     async fn pin_again(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
         loop {
             let error = match self.pin_locally(kind).await {
@@ -131,7 +133,7 @@ impl Stager<'_> {
         run_on_thread(download).await.map(drop)
     }
 
-    /// The error for streamed data whose list is on no node, and could not be made again.
+    /// The error for streamed data whose file list is on no node, and could not be created again.
     pub(super) fn lost_objects_error(&self) -> anyhow::Error {
         anyhow::anyhow!(
             "the job's streamed data can't be read or has changed since the job started, and no node still has the original file list. Restore the data and resume the job, or continue with the current data using `convoy fork {}`",
