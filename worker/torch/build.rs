@@ -8,7 +8,8 @@ fn main() {
     println!("cargo::rerun-if-env-changed=CLIPPY_ARGS");
     let Some(lib) = std::env::var_os("DEP_TCH_LIBTORCH_LIB").map(PathBuf::from) else {
         panic!(
-            "torch-sys did not say where libtorch is: run `cargo xtask quickstart`, or set LIBTORCH to a libtorch 2.11.0"
+            "torch-sys did not report the location of libtorch: run `cargo xtask quickstart`, or \
+             set LIBTORCH to a libtorch 2.11.0"
         );
     };
     // Clippy reruns this script but links nothing, so skip the compilation.

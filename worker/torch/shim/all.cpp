@@ -1,4 +1,5 @@
-// All that includes libtorch's headers, as one file: the compiler needs ten seconds to read them.
+// Compiles all sources that include libtorch's headers as one translation unit, because parsing
+// those headers takes ten seconds each time.
 #include "allocator.cpp"
 #include "convolution.cpp"
 #include "depthwise.cpp"

@@ -1,7 +1,8 @@
-// libtorch's allocator for the CPU: large tensors share one heap, and mimalloc has the others.
+// Replaces libtorch's CPU allocator. Large tensors come from one dedicated heap, and smaller ones
+// from the default allocator, which uses mimalloc.
 //
-// Both keep freed pages for the next step. mimalloc alone would leave gaps between large blocks,
-// and touch up to half as many pages again as are in use.
+// Both keep freed pages for the next step. With mimalloc alone, the gaps between large blocks would
+// raise resident memory by up to 50%.
 #include <c10/core/CPUAllocator.h>
 #include <mimalloc.h>
 #include <sys/mman.h>
@@ -15,12 +16,14 @@
 
 namespace {
 
-// Best fit over one range of addresses, in which free neighbours merge.
+// A best-fit allocator over one reserved address range. Adjacent free blocks (gaps) are merged.
 class Heap {
  public:
   Heap() {
-    // These limits count addresses, and mimalloc has reserved its own already.
+    // Leave the heap empty under these limits: they count reserved addresses, and mimalloc has
+    // already reserved its own.
     if (is_limited(RLIMIT_AS) || is_limited(RLIMIT_DATA)) return;
+    // Reserve as many addresses as there is physical memory. `grow` makes them writable.
     const size_t bytes = round_up(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE), GROWTH_BYTES);
     constexpr int FLAGS = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE;
     void* range = mmap(nullptr, bytes + GROWTH_BYTES, PROT_NONE, FLAGS, -1, 0);
@@ -33,7 +36,7 @@ class Heap {
 
   bool owns(const void* block) const { return start <= block && block < end; }
 
-  // Null beyond its capacity.
+  // Returns null if the request does not fit.
   void* allocate(size_t bytes) {
     if (bytes >= static_cast<size_t>(end - start)) return nullptr;
     bytes = round_up(bytes, ALIGNMENT);
@@ -49,7 +52,8 @@ class Heap {
     sizes.emplace(block, bytes);
     if (writable_end > old_end) {
       lock.unlock();
-      // What loading has left to mimalloc, such as a file of weights, is of no use to large tensors.
+      // The heap has grown, so make mimalloc release the pages that it kept after loading, such as
+      // those of a weights file. Large tensors can't reuse them.
       mi_collect(true);
     }
     return block;
@@ -58,6 +62,7 @@ class Heap {
   void free(char* block) {
     const std::lock_guard lock(mutex);
     size_t bytes = sizes.extract(block).mapped();
+    // Merge the block with the gaps after and before it.
     if (const auto after = gaps.find(block + bytes); after != gaps.end()) bytes += remove_gap(after);
     if (auto before = gaps.lower_bound(block); before != gaps.begin() && (--before)->first + before->second == block) {
       block = before->first;
@@ -71,9 +76,9 @@ class Heap {
   }
 
  private:
-  // As libtorch's own allocator has it.
+  // The same alignment as libtorch's own allocator.
   static constexpr size_t ALIGNMENT = 64;
-  // A multiple of the size of huge pages.
+  // The heap grows in steps of this size, a multiple of the huge page size.
   static constexpr size_t GROWTH_BYTES = 32 << 20;
 
   static size_t round_up(size_t bytes, size_t unit) { return (bytes + unit - 1) / unit * unit; }
@@ -106,9 +111,10 @@ class Heap {
     return bytes;
   }
 
-  // Everything from `top` on is free, and no gap ends there.
+  // Everything from `top` on is free, and no gap ends at `top`.
   char *start = nullptr, *top = nullptr, *writable_end = nullptr, *end = nullptr;
   std::mutex mutex;
+  // The sizes of the allocated blocks and of the gaps, by address.
   std::map<char*, size_t> sizes, gaps;
   std::set<std::pair<size_t, char*>> gaps_by_size;
 };
@@ -120,7 +126,8 @@ Heap& heap() {
 }
 
 struct TensorAllocator final : c10::Allocator {
-  // Smaller tensors are too many for a lock, and leave small gaps.
+  // Smaller tensors bypass the heap: there are too many of them to take its lock for each, and they
+  // leave only small gaps in mimalloc.
   static constexpr size_t MIN_HEAP_BYTES = 512 << 10;
 
   static void release(void* block) {
@@ -142,8 +149,10 @@ struct TensorAllocator final : c10::Allocator {
   void copy_data(void* to, const void* from, size_t bytes) const override { default_copy_data(to, from, bytes); }
 };
 
+// Installs the allocator during static initialization.
 const bool is_allocator_set = [] {
-  // Seldom enough for steps not to notice, and soon enough for the buffers of a restore to go.
+  // How long mimalloc keeps freed pages: long enough not to slow down steps, and short enough that
+  // the buffers of a restore are released soon.
   constexpr long PURGE_DELAY_MS = 10'000;
   mi_option_set(mi_option_purge_delay, PURGE_DELAY_MS);
   c10::SetCPUAllocator(new TensorAllocator);

@@ -1,5 +1,6 @@
-// Which instruction set kernels are taken from: as libtorch chose its own, ATEN_CPU_CAPABILITY included, so that all of a machine's
-// numbers come from one.
+// Selects the instruction set for Convoy's CPU kernels. It follows libtorch's own choice, including
+// any override by ATEN_CPU_CAPABILITY, so that all results on a machine come from one instruction
+// set.
 #pragma once
 #include <ATen/Version.h>
 

@@ -1,4 +1,5 @@
-// The methods of convolution.h as a step of autograd, behind the C interface.
+// Wraps Convoy's CPU convolution methods (convolution.h) in an autograd function, and exposes it
+// through the C interface.
 #include "convolution.h"
 
 #include <ATen/autocast_mode.h>
@@ -18,10 +19,11 @@ using convoy::Geometry;
 using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 
-// Far beyond any network's, and far from overflowing.
+// Far larger than any real network's dilation, and small enough that size arithmetic can't
+// overflow.
 constexpr int64_t MAX_DILATION = 1024;
 
-// The first that suits is used.
+// In order of preference: the first method that suits a convolution is used.
 const convoy::ConvolutionMethod* const METHODS[] = {&convoy::WINOGRAD, &convoy::DEPTHWISE, &convoy::DIRECT};
 
 const convoy::ConvolutionMethod* method_for(const Tensor& x, const Tensor& weight, Geometry geometry) {
@@ -66,10 +68,12 @@ struct Convolution : torch::autograd::Function<Convolution> {
 
 bool is_cpu_f32(const Tensor& tensor) { return tensor.device().is_cpu() && tensor.layout() == at::kStrided && tensor.scalar_type() == at::kFloat; }
 
-// The kernels check nothing: whatever does not fit is left to libtorch, which reports it.
+// Validates the arguments, since the kernels check nothing. Anything unsupported or invalid is left
+// to libtorch, which computes it or reports the error.
 bool fit_together(const Tensor& x, const Tensor& weight, const Tensor* bias, Geometry geometry) {
   if (!convoy::is_channels_last(x) || !is_cpu_f32(weight) || weight.dim() != 4 || weight.numel() == 0) return false;
-  // With one channel or one pixel, images have both layouts; then the strides decide that of the result, as in libtorch.
+  // An image with one channel or one pixel is contiguous in both memory formats. As in libtorch,
+  // the strides then decide the format of the result.
   if (x.suggest_memory_format() != at::MemoryFormat::ChannelsLast && weight.suggest_memory_format() != at::MemoryFormat::ChannelsLast) {
     return false;
   }

@@ -1,4 +1,5 @@
-// Convolutions on a CPU by kernels of our own, for dense f32 images and weights that lie channels last.
+// The common interface of Convoy's own CPU convolutions, which take dense f32 images and weights in
+// channels-last format.
 #pragma once
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
@@ -8,20 +9,21 @@
 
 namespace convoy {
 
-// As for aten::conv2d, the same in both directions.
+// The parameters of aten::conv2d, each with the same value for height and width.
 struct Geometry {
   int64_t stride, padding, dilation, groups;
 
-  // Pixels from the first tap of a filter to its last.
+  // The number of pixels that a dilated filter with `side` taps spans.
   int64_t reach(int64_t side) const { return dilation * (side - 1) + 1; }
 };
 
 // One way to convolve x `[n, inputs, height, width]` by a weight `[outputs, inputs / groups, k, k]`.
-// No bit of its results depends on the number of threads.
+// Its results are bit-identical for any number of threads.
 struct ConvolutionMethod {
-  // Whether it exists for this CPU, takes these shapes and is faster for them than libtorch.
+  // Whether the method is available on this CPU, supports these shapes, and is faster for them than
+  // libtorch.
   bool (*suits)(const at::Tensor& x, const at::Tensor& weight, Geometry geometry);
-  // Each fills its last argument. `bias` is dense, with a value for each output.
+  // Each function writes its result to `out`. `bias` is dense, with one value per output channel.
   void (*forward)(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry geometry, at::Tensor& out);
   void (*input_gradient)(const at::Tensor& gradient, const at::Tensor& weight, Geometry geometry, at::Tensor& out);
   void (*weight_gradient)(const at::Tensor& gradient, const at::Tensor& x, Geometry geometry, at::Tensor& out);
@@ -31,11 +33,12 @@ extern const ConvolutionMethod WINOGRAD, DEPTHWISE, DIRECT;
 
 inline at::Tensor floats(size_t count) { return at::empty({static_cast<int64_t>(count)}, at::kFloat); }
 
-// Makes `out` the sum of what `count` items give, in parts that depend on `count` alone and that
-// threads can make beside each other. `body(begin, end, sum)` writes the sum of these items.
+// Sets `out` to the sum over `count` items. The items are split into parts that are summed in
+// parallel. The split depends only on `count`, so the result does not depend on the number of
+// threads. `body(begin, end, sum)` writes the sum of those items to `sum`.
 template <typename Body>
 void sum_parts(size_t count, at::Tensor& out, Body body) {
-  // Each part is as large as `out`, so it needs some items to be worth it.
+  // Each part needs a buffer as large as `out`, so it must cover several items to be worthwhile.
   constexpr size_t MAX_PARTS = 8, MIN_PART_ITEMS = 4;
   std::vector<at::Tensor> parts{out};
   while (parts.size() < std::min(MAX_PARTS, count / MIN_PART_ITEMS)) parts.push_back(at::empty_like(out));

@@ -1,4 +1,5 @@
-// Convolutions with one filter for each channel, over the kernels of depthwise_kernels.h.
+// Depthwise convolutions (one filter per channel) on the CPU. This file splits the work over images
+// and threads; the inner loops are in depthwise_kernels.h.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 
@@ -20,11 +21,12 @@ const DepthwiseKernels* kernels() {
   return nullptr;
 }
 
-// Every `dilation`th pixel of an image in both directions. A dilated convolution is a plain one of
-// each such grid.
+// The subgrid of every `dilation`th pixel of an image in both directions. A dilated convolution
+// equals an undilated one on each such grid.
 struct Grid {
   DepthwiseShape shape;
-  // Of its first value, in the image and in the result: with dilation both have one size.
+  // The offset of the grid's first value. It applies to both the image and the result, because
+  // dilation is supported only when they have the same size.
   int64_t offset;
 };
 
@@ -43,10 +45,11 @@ std::vector<Grid> grids_of(const at::Tensor& x, const at::Tensor& out, const at:
   return grids;
 }
 
-// The weight's own memory, as `[side, side, channels]`.
+// A view of the weight as `[side, side, channels]`.
 at::Tensor by_taps(const at::Tensor& weight) { return weight.squeeze(1).permute({1, 2, 0}); }
 
-// The stride of a dimension with one value means nothing, so it is not used.
+// The number of values per image. `stride(0)` can't be used, since it is arbitrary in a batch of
+// one.
 int64_t image_size(const at::Tensor& images) { return images.numel() / images.size(0); }
 
 // Calls `body(image of from, image of to)` for each image.

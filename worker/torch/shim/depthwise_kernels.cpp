@@ -1,4 +1,6 @@
-// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
+// The SIMD loops of the depthwise convolution that depthwise_kernels.h declares. This file is
+// compiled once per instruction set, with CONVOY_KERNELS defined as the name of that build's table.
+// A "tap" is one position of a filter.
 #include "depthwise_kernels.h"
 
 #include "vectors.h"
@@ -7,22 +9,25 @@ namespace {
 
 using convoy::DepthwiseShape;
 
-// Registers of sums: as many as two units with a latency of four keep busy.
+// The number of registers that hold sums. Eight keep two FMA units with a latency of four cycles
+// busy.
 constexpr int WIDEST = 8;
-// The filters' gradient takes rows with about so many pixels at once, which stay in the first-level cache for all taps.
+// The filter gradient works on bands of rows with about this many pixels, so that a band stays in
+// the L1 cache for all taps.
 constexpr ptrdiff_t BAND_PIXELS = 32;
 
-// Along one axis: `count` pairs of positions in two arrays, from `first` and `second` on.
+// Along one axis, `count` pairs of positions to multiply, which start at index `first` of one array
+// and index `second` of another.
 struct Run {
   ptrdiff_t count, first, second;
 };
 
-// Values from a pair to the next, in the two arrays.
+// The distance, in values, from one pair to the next in each of the two arrays.
 struct Steps {
   ptrdiff_t first, second;
 };
 
-// Adds the products of all pairs in a rectangle, channel by channel, to `start` or to zeros.
+// Sums the products of all pairs in a rectangle, per channel, and adds `start` unless it is null.
 template <typename W>
 INLINED void sum_products(const float* first, const float* second, ptrdiff_t rows, ptrdiff_t columns, Steps down, Steps right,
                           const float* start, float* out) {
@@ -43,13 +48,15 @@ INLINED void sum_products(const float* first, const float* second, ptrdiff_t row
 constexpr ptrdiff_t at_least(ptrdiff_t value, ptrdiff_t bound) { return value < bound ? bound : value; }
 constexpr ptrdiff_t at_most(ptrdiff_t value, ptrdiff_t bound) { return value > bound ? bound : value; }
 
-// The pixels and taps that make the result at `out`, along a side of `size` pixels.
+// Pairs the input pixels with the taps that produce output position `out`, along an axis of `size`
+// pixels.
 INLINED Run window(const DepthwiseShape& shape, ptrdiff_t out, ptrdiff_t size) {
   const ptrdiff_t origin = out * shape.stride - shape.padding, tap = at_least(-origin, 0);
   return {at_most(shape.side, size - origin) - tap, origin + tap, tap};
 }
 
-// The results that read `pixel`, the last first, and with which taps.
+// Pairs the output positions that read `pixel`, last one first, with the taps through which they
+// read it.
 template <ptrdiff_t STRIDE>
 INLINED Run readers(const DepthwiseShape& shape, ptrdiff_t pixel, ptrdiff_t out_size) {
   const ptrdiff_t padded = pixel + shape.padding, last = at_most(padded / STRIDE, out_size - 1);
@@ -57,7 +64,8 @@ INLINED Run readers(const DepthwiseShape& shape, ptrdiff_t pixel, ptrdiff_t out_
   return {last - first + 1, last, padded - last * STRIDE};
 }
 
-// The results from `begin` to `end` whose `tap` lies inside a side of `size` pixels, and those pixels.
+// Pairs the output positions from `begin` to `end` with the input pixels under `tap`, omitting
+// those outside an axis of `size` pixels.
 template <ptrdiff_t STRIDE>
 INLINED Run reach(const DepthwiseShape& shape, ptrdiff_t tap, ptrdiff_t begin, ptrdiff_t end, ptrdiff_t size) {
   const ptrdiff_t offset = tap - shape.padding;

@@ -1,22 +1,23 @@
-// Loops of a convolution in which each channel has a filter of its own, over channels-last f32 memory.
+// Declares the inner loops of a depthwise convolution (one filter per channel), over channels-last
+// f32 memory.
 #pragma once
 #include <cstddef>
 
 namespace convoy {
 
-// Of one image, and of the result of convolving it by filters of `side` by `side` taps.
+// The shape of one image, and of its convolution with filters of size `side` by `side`.
 struct DepthwiseShape {
   ptrdiff_t channels, height, width, out_height, out_width, side, stride, padding;
-  // Values from one pixel to the next, and from one row to the next in the image and in the result.
+  // The distances, in values, between adjacent pixels, between image rows, and between result rows.
   ptrdiff_t pixel_step, row_step, out_row_step;
 };
 
 // Filters and their gradients are `[side][side][channels]`.
 struct DepthwiseKernels {
-  // Each writes one image.
+  // Each of these two writes the result for one image.
   void (*forward)(const float* image, const float* filters, const float* bias, const DepthwiseShape& shape, float* out);
   void (*input_gradient)(const float* gradient, const float* filters, const DepthwiseShape& shape, float* out);
-  // Adds what one image gives to `sums`.
+  // Adds one image's contribution to the filter gradient in `sums`.
   void (*filter_gradient)(const float* gradient, const float* image, const DepthwiseShape& shape, float* sums);
 };
 

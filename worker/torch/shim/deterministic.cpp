@@ -1,5 +1,6 @@
-// Resampling and padding keep libtorch's forward kernels, which are deterministic. Both are linear
-// and work on each axis by itself, so their backward passes can be taken axis by axis.
+// Deterministic CUDA backward passes for resampling and padding. The forward passes still use
+// libtorch's kernels, which are deterministic. Both operations are linear and act on each axis
+// independently, so their gradients can be computed one axis at a time, without atomic additions.
 #include "deterministic.h"
 
 #include <ATen/ATen.h>
@@ -17,10 +18,11 @@ using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 using torch::jit::Stack;
 
-// Of the matrix of one axis, and of the identity that it is made from: 256 MB, or 8,192 x 8,192.
+// The most elements in one axis's weight matrix, or in the identity matrix that it is computed
+// from: 8,192 x 8,192, or 256 MB. Larger inputs use libtorch's backward pass.
 constexpr double MAX_WEIGHTS = 1 << 26;
 
-// Arguments of the resampling operators: pooling has the first two.
+// Argument indexes of the resampling operators. Pooling has only the input and OUTPUT_SIZE.
 constexpr size_t OUTPUT_SIZE = 1, SCALE_FACTORS = 3;
 
 struct PendingCall {
@@ -31,7 +33,7 @@ struct PendingCall {
     Stack stack = arguments;
     op.callBoxed(stack);
     const Tensor output = stack.at(0).toTensor();
-    // Autograd forbids changes in place to a view that a custom function returns.
+    // Autograd forbids in-place changes to a view that a custom function returns, so copy it.
     return output.is_view() ? output.clone() : output;
   }
 };
@@ -47,13 +49,15 @@ int64_t resampled_axes(const Stack& arguments) {
   return static_cast<int64_t>(list.toListRef().size());
 }
 
-// The weights `[input length, output length]` of one axis: what the operator makes of an identity
-// matrix. So they follow libtorch's rules for corners, scales and antialiasing.
+// Returns the weights `[input length, output length]` of one axis. They are found by running the
+// operator on an identity matrix, so they follow libtorch's rules for corners, scales and
+// antialiasing.
 Tensor axis_weights(const PendingCall& call, const Tensor& output, int64_t axis) {
   const Tensor& input = call.arguments[0].toTensor();
   const int64_t axes = resampled_axes(call.arguments), first = input.dim() - axes;
   const int64_t from = input.size(first + axis), to = output.size(first + axis);
-  // Kernels only copy when no axis changes its length, so the others change if any does.
+  // libtorch's kernels just copy the input if no axis changes its length. So if the real call
+  // changes any axis, resize the probe's other axes from 1 to 2.
   const int64_t others = input.sizes() == output.sizes() ? 1 : 2;
   std::vector<int64_t> shape(2 + axes, 1), sizes(axes, others);
   shape[1] = shape[2 + axis] = from;
@@ -114,13 +118,13 @@ void resample(const c10::OperatorHandle& op, Stack& stack) {
 
 void pool(const c10::OperatorHandle& op, Stack& stack) {
   const auto sizes = stack.at(OUTPUT_SIZE).toListRef();
-  // One value for a whole image is a mean, which is deterministic.
+  // Pooling a whole image to one value is a plain mean, which is already deterministic.
   const auto is_one = [](const c10::IValue& size) { return size.toInt() == 1; };
   if (std::all_of(sizes.begin(), sizes.end(), is_one)) return op.callBoxed(stack);
   resample(op, stack);
 }
 
-// Adds the gradient of the borders of one axis to that of the values which they repeat.
+// Adds the gradient of one axis's padding to the gradient of the values that the padding repeats.
 Tensor fold_borders(Tensor gradient, int64_t axis, int64_t before, int64_t after, bool reflects) {
   if (before < 0 || after < 0) {
     // Negative padding crops: those values get no gradient.
@@ -150,7 +154,7 @@ struct Padding : torch::autograd::Function<Padding> {
 
   static variable_list backward(AutogradContext* context, const variable_list& gradients) {
     const bool reflects = context->saved_data["reflects"].toBool();
-    // In pairs, from the last axis backwards.
+    // The widths come in (before, after) pairs, starting from the last axis.
     const std::vector<int64_t> widths = context->saved_data["widths"].toIntVector();
     Tensor gradient = gradients[0];
     int64_t axis = gradient.dim();

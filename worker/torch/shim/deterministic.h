@@ -7,8 +7,9 @@ namespace convoy {
 // Calls an operator as `callBoxed` does.
 using BoxedCall = void (*)(const c10::OperatorHandle&, torch::jit::Stack&);
 
-// How to call `op` so that its gradient has the same bits each time; null if there is no such way,
-// or no need. It changes nothing on CPUs, without gradients, or where determinism is off.
+// Returns a way to call `op` that gives a bit-identical gradient every time, or null if there is
+// none or none is needed. The returned call behaves exactly like `op` on CPUs, without gradients,
+// or when determinism is off.
 //
 // worker/network/src/varying.rs warns of the operators that this does not cover.
 BoxedCall deterministic_call(const c10::OperatorHandle& op);

@@ -1,4 +1,5 @@
-// What a GPU needs beside tensors: its part of libtorch, memory that it can read by itself, copies that nobody waits for, and a clock.
+// GPU support for the C interface: loading libtorch's CUDA library, kernel settings, pinned host
+// memory, asynchronous copies, and timing with CUDA events.
 #include <ATen/ATen.h>
 #include <ATen/core/grad_mode.h>
 #include <ATen/Context.h>
@@ -19,9 +20,10 @@ namespace {
 
 c10::Stream current_stream(int8_t ordinal) { return c10::impl::VirtualGuardImpl(c10::kCUDA).getStream({c10::kCUDA, ordinal}); }
 
-// NVRTC, which compiles kernels such as `prod` at run time, opens its built-ins by name and has no
-// search path of its own. It finds them once they are loaded. They lie with NVIDIA's wheels, or
-// beside a libtorch that is no wheel; where neither has them, the dynamic linker may.
+// Preloads NVRTC's built-ins library. NVRTC compiles kernels such as `prod` at run time, and opens
+// that library by name without a search path, which works once it is loaded. The library is in
+// NVIDIA's wheels, or next to a libtorch that is not from a wheel. If it is in neither place, the
+// dynamic linker may still find it.
 void load_nvrtc_builtins(const std::string& libraries) {
   for (const auto& folder : {libraries + "../../nvidia/cu13/lib/", libraries}) {
     // Not std::filesystem, which the libstdc++ of manylinux_2_28 lacks.
@@ -38,14 +40,14 @@ void load_nvrtc_builtins(const std::string& libraries) {
 }  // namespace
 
 struct convoy_clock {
-  // Marks of one step, each made once and recorded again and again.
+  // The timing events of one step. Each is created once and recorded again in every step.
   std::vector<c10::Event> marks;
 };
 
 extern "C" {
 
 char* convoy_load_cuda() {
-  // Found beside what is loaded, so that both are of one build.
+  // Look next to the libtorch_cpu.so that is already loaded, so that both come from the same build.
   Dl_info found;
   if (dladdr(reinterpret_cast<void*>(&at::globalContext), &found) == 0) return convoy::copy_message("libtorch_cpu.so can't be found");
   const std::string loaded = found.dli_fname;
@@ -53,8 +55,8 @@ char* convoy_load_cuda() {
   const std::string path = libraries + "libtorch_cuda.so";
   if (access(path.c_str(), R_OK) != 0) {
     return convoy::copy_message(
-        "there is no " + path + ", so that this libtorch is one for processors: install torch 2.11.0 for CUDA (`pip install torch==2.11.0`), "
-        "and name its folder in CONVOY_LIBTORCH");
+        "cannot find " + path + ", so this libtorch is a CPU-only build: install torch 2.11.0 for CUDA (`pip install torch==2.11.0`), "
+        "and set CONVOY_LIBTORCH to its folder");
   }
   if (dlopen(path.c_str(), RTLD_NOW | RTLD_GLOBAL) == nullptr) return convoy::copy_message(dlerror());
   return convoy::guarded([&] {
@@ -70,15 +72,17 @@ char* convoy_use_deterministic_kernels(bool deterministic) {
     auto& context = at::globalContext();
     context.setBenchmarkCuDNN(!deterministic);
     context.setDeterministicCuDNN(deterministic);
-    // A kernel without a deterministic form is told once, and shown by the canary: to refuse it would refuse networks that are fine.
+    // Only warn about an operator without a deterministic kernel, since failing would reject
+    // networks that are fine. Convoy's startup check reveals results that really vary.
     context.setDeterministicAlgorithms(deterministic, /*warn_only=*/true);
     if (at::hasCUDA()) {
-      // Their backward passes add in any order, whatever else is said.
+      // The backward passes of these attention kernels are nondeterministic regardless of the
+      // settings above.
       context.setSDPUseFlash(!deterministic);
       context.setSDPUseMemEfficient(!deterministic);
       context.setSDPUseCuDNN(!deterministic);
     }
-    // All that is read was written before.
+    // Skip filling new tensors, since nothing reads memory before writing it.
     context.setDeterministicFillUninitializedMemory(false);
   });
 }

@@ -1,5 +1,6 @@
-// Sums of gradients on a GPU: as floats, or as the integers of fixed_point.cpp. A hook keeps each
-// gradient where backward made it, and a few calls of libtorch then add many of them at once.
+// Accumulates gradients on a GPU, as floats or as fixed-point integers like those of
+// fixed_point.cpp. A hook holds on to each gradient that the backward pass produces, and a few
+// `_foreach` calls then add many of them at once. See shim.h for the interface.
 #include <ATen/ATen.h>
 #include <ATen/core/grad_mode.h>
 #include <torch/csrc/autograd/function.h>
@@ -21,16 +22,17 @@ struct convoy_device_sums {
   using Tensors = std::vector<at::Tensor>;
 
   struct Parameter {
-    // Its part of the gradients' memory, with its own sizes and strides.
+    // The parameter's view of the flat gradient buffer, with its own sizes and strides.
     at::Tensor place;
-    // The same in one dimension, its bits as integers, and its part of the integer sums.
+    // `floats` is that view flattened, `scratch` is the same memory viewed as integers, and `sum`
+    // is the parameter's part of the integer sums.
     at::Tensor floats, scratch, sum;
-    // A tensor holds its accumulator weakly: without this owner the hook would vanish.
+    // Keeps the hook alive, since a tensor holds its gradient accumulator only weakly.
     std::shared_ptr<torch::autograd::Node> accumulator;
-    // Of the latest backward pass, until it is added.
+    // The gradient from the latest backward pass, until it is added.
     at::Tensor gradient;
     int exponent = 0;
-    // Nothing was added yet: what the memory holds is older.
+    // True until the first addition; until then the memory holds stale values.
     bool fresh = true;
   };
 
@@ -39,7 +41,7 @@ struct convoy_device_sums {
 
     torch::autograd::variable_list operator()(const torch::autograd::variable_list& gradients) override {
       if (!gradients.empty()) parameter.gradient = gradients[0];
-      // Nothing is left to accumulate.
+      // Return an undefined gradient, so that autograd accumulates nothing into `.grad`.
       return torch::autograd::variable_list(1);
     }
 
@@ -50,7 +52,7 @@ struct convoy_device_sums {
   std::vector<Parameter> parameters;
   // The flat memory of the gradients, and that of the integer sums if there are any.
   at::Tensor floats, integers;
-  // One for each parameter of each addition that was measured.
+  // The largest absolute values measured so far: one per parameter for each measured addition.
   Tensors magnitudes;
   at::Tensor zero;
 
@@ -68,7 +70,7 @@ struct convoy_device_sums {
 
   void attach(Parameter& parameter, const at::Tensor& tensor, const at::Tensor& place) {
     TORCH_CHECK(place.is_alias_of(floats) && place.is_non_overlapping_and_dense() && place.sizes() == tensor.sizes(),
-                "the gradient of a parameter of ", tensor.sizes(), " in ", place.sizes());
+                "invalid gradient buffer for a parameter of shape ", tensor.sizes(), "; the buffer has shape ", place.sizes());
     parameter.place = place;
     parameter.floats = floats.narrow(0, place.storage_offset(), place.numel());
     if (integers.defined()) {
@@ -76,7 +78,7 @@ struct convoy_device_sums {
       parameter.sum = integers.narrow(0, place.storage_offset(), place.numel());
     }
     parameter.accumulator = torch::autograd::impl::grad_accumulator(tensor);
-    TORCH_CHECK(parameter.accumulator != nullptr, "a parameter of ", tensor.sizes(), " takes no gradient");
+    TORCH_CHECK(parameter.accumulator != nullptr, "a parameter of shape ", tensor.sizes(), " takes no gradient");
     parameter.accumulator->add_pre_hook(std::make_unique<Keep>(parameter));
   }
 
@@ -91,8 +93,9 @@ struct convoy_device_sums {
     return memory.narrow(0, from, to - from);
   }
 
-  // The kept gradient in one dimension, in the order of its place: lists whose strides differ are
-  // computed tensor by tensor. Undefined if there is none.
+  // Takes the held gradient, flattened in the element order of `place`, because `_foreach` calls
+  // fall back to one kernel per tensor if strides differ. Returns an undefined tensor if there is
+  // no gradient.
   static at::Tensor take(Parameter& parameter) {
     at::Tensor gradient = std::exchange(parameter.gradient, {});
     const at::Tensor& place = parameter.place;
@@ -102,7 +105,8 @@ struct convoy_device_sums {
     return gradient.as_strided({place.numel()}, {1});
   }
 
-  // `tensors` belong to the parameters `owners`; the others of first .. end have the magnitude 0.
+  // Appends the largest absolute value of each parameter in first .. end. `tensors` belong to the
+  // parameters in `owners`; the other parameters get 0.
   void measure(const Tensors& tensors, const std::vector<size_t>& owners, size_t first, size_t end) {
     const size_t offset = magnitudes.size();
     magnitudes.resize(offset + end - first, zero);
@@ -111,6 +115,8 @@ struct convoy_device_sums {
     for (size_t index = 0; index < owners.size(); ++index) magnitudes[offset + owners[index] - first] = norms[index];
   }
 
+  // Adds the held gradients of the parameters first .. end to their sums. Integers go straight to
+  // `sum` the first time, and through `scratch` afterwards.
   void add(size_t first, size_t end) {
     const bool fresh = parameters[first].fresh;
     Tensors gradients, targets, missing;
@@ -133,11 +139,11 @@ struct convoy_device_sums {
     if (integers.defined()) measure(gradients, owners, first, end);
     if (gradients.empty()) return;
     if (!integers.defined()) return fresh ? at::_foreach_copy_(targets, gradients) : at::_foreach_add_(targets, gradients);
-    // Not in place: backward may still use a gradient. Nothing is clamped, since the caller discards
-    // sums whose magnitudes are beyond the limit.
+    // Scale out of place, since the backward pass may still use a gradient. Nothing is clamped,
+    // because the caller discards sums whose magnitudes exceed the limit.
     gradients = at::_foreach_mul(gradients, scales);
     at::_foreach_round_(gradients);
-    // Unlike other operations on lists, this one converts between types in one launch.
+    // Unlike the other `_foreach` operations, this one converts between types in a single launch.
     at::_foreach_copy_(targets, gradients);
     if (!fresh) span(integers, first, end).add_(span(floats, first, end).view(at::kInt));
   }

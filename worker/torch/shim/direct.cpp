@@ -1,4 +1,6 @@
-// Convolutions of any size and stride as matrix products, over the kernels of direct_kernels.h.
+// CPU convolutions of any filter size and stride, computed as matrix products (im2col). A "patch"
+// is the input values under the filter for one output pixel, and forms one matrix row. This file
+// splits the work into blocks; the inner loops are in direct_kernels.h.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 
@@ -12,10 +14,11 @@
 namespace convoy {
 namespace direct {
 
-// Patches of a block: a piece of each stays in the second-level cache.
+// The number of patches per block, chosen so that a piece of each stays in the L2 cache.
 constexpr size_t BLOCK_PATCHES = 192;
 
-// Only where they were measured to be faster: with AVX-512, oneDNN has other kernels.
+// Used only with AVX2, where they were measured to be faster. With AVX-512, oneDNN has other
+// kernels.
 const DirectKernels* kernels() {
 #ifdef CONVOY_X86
   if (capability() == Capability::AVX2) return &direct_avx2;
@@ -23,14 +26,16 @@ const DirectKernels* kernels() {
   return nullptr;
 }
 
+// Rounds up to a whole number of panels, the groups of columns that the kernels work on.
 size_t whole_panels(size_t columns) { return (columns + kernels()->panel - 1) / kernels()->panel * kernels()->panel; }
 
-// Of images a row for each pixel, of a weight one for each output.
+// Views a dense tensor as a matrix: images have one row per pixel, and a weight one row per output
+// channel.
 Matrix matrix(const at::Tensor& dense, size_t columns) {
   return {const_cast<float*>(dense.const_data_ptr<float>()), dense.numel() / columns, columns, columns};
 }
 
-// The rows from `first` on that make a block, but none from `end` on.
+// The block of rows that starts at `first` and stops at `end` at the latest.
 Matrix block_of(Matrix all, size_t first, size_t end) {
   return {all.values + first * all.stride, std::min(BLOCK_PATCHES, end - first), all.columns, all.stride};
 }
@@ -44,11 +49,11 @@ class Patches {
       : shape{x.size(1), x.size(2), x.size(3), out.size(2), out.size(3), weight.size(2), geometry.stride, geometry.padding},
         pixels(matrix(x, x.size(1))),
         length(shape.side * shape.side * shape.channels),
-        // A line more, so that rows don't share one set of the cache.
+        // Pad each row by one cache line, so that rows don't all map to the same cache set.
         stride(whole_panels(length) + kernels()->panel),
         memory(floats(are_pixels() ? 0 : BLOCK_PATCHES * stride)) {}
 
-  // Where the block from `first` on lies.
+  // The memory of the block of `count` patches that starts at `first`.
   Matrix block(size_t first, size_t count) const {
     return are_pixels() ? block_of(pixels, first, first + count) : Matrix{memory.mutable_data_ptr<float>(), count, length, stride};
   }
@@ -69,6 +74,7 @@ class Patches {
   }
 
  private:
+  // In a plain 1x1 convolution each patch is just a pixel, so nothing needs to be copied.
   bool are_pixels() const { return shape.side == 1 && shape.stride == 1 && shape.padding == 0; }
 
   const PatchShape shape;
@@ -99,13 +105,14 @@ void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geomet
   const Matrix filters = filters_of(weight), given = matrix(gradient, gradient.size(1));
   const at::Tensor right = floats(filters.rows * whole_panels(filters.columns));
   kernels()->pack(filters, right.mutable_data_ptr<float>());
-  // Patches overlap, so threads take whole images.
+  // Patches overlap, so give each thread whole images to avoid concurrent writes.
   const size_t images = out.size(0), each = given.rows / images;
   at::parallel_for(0, images, 1, [&](int64_t begin, int64_t end) {
     const Patches patches(out, gradient, weight, geometry);
     size_t cleared = begin;
     for (size_t first = begin * each; first < end * each; first += BLOCK_PATCHES) {
       const Matrix block = block_of(given, first, end * each);
+      // Zero each image just before the first block that adds to it.
       const size_t reached = (first + block.rows + each - 1) / each;
       patches.clear(std::exchange(cleared, reached), reached);
       kernels()->product(block, right.const_data_ptr<float>(), nullptr, patches.block(first, block.rows));

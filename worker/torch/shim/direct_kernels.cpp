@@ -1,4 +1,6 @@
-// CONVOY_KERNELS is the table's name. See the header.
+// The SIMD loops of the matrix-product convolution that direct_kernels.h declares. The build
+// defines CONVOY_KERNELS as the name of the exported table. A "panel" is a group of PANEL columns
+// that fits in registers; see product.h.
 #include "direct_kernels.h"
 
 #include "product.h"
@@ -8,12 +10,13 @@ namespace {
 using convoy::Matrix;
 using convoy::PatchShape;
 
-// Rows of a panel that stay in the first-level cache while all rows of the other factor pass: 16 KiB.
+// How many rows of a panel (16 KiB) stay in the L1 cache while all rows of the other factor are
+// processed.
 constexpr size_t DEPTH = 256;
-// Columns of the right factor of a transposed product that stay in the second-level cache.
+// How many columns of a transposed product's right factor stay in the L2 cache.
 constexpr size_t BREADTH = 256;
 
-// Rows are short, often shorter than a call of memcpy takes.
+// An inline copy. Rows are often so short that calling memcpy would take longer.
 INLINED void copy(const float* from, size_t count, float* to) {
   if (count < LANES) {
     UNROLLED for (size_t i = 0; i < LANES; ++i) {
@@ -50,8 +53,9 @@ void pack_all_transposed(Matrix from, float* packed) {
   }
 }
 
-// Calls `inside(in the patches, index in the images, count)` for each run of values of a patch that
-// lie in the image, after `at_edge(patch)` if some don't.
+// For each patch, calls `inside(pointer into the patch, index in the images, count)` for each
+// contiguous run of its values that lies inside the image. If part of the patch lies in the
+// padding, calls `at_edge(patch)` first.
 template <typename Edge, typename Inside>
 INLINED void by_runs(const PatchShape shape, size_t first, Matrix patches, Edge at_edge, Inside inside) {
   const auto clamp = [&](ptrdiff_t taps) { return taps < 0 ? 0 : taps > shape.side ? shape.side : taps; };
@@ -88,7 +92,7 @@ void scatter(Matrix patches, const PatchShape& shape, size_t first, float* image
       });
 }
 
-// As Sums::write to `out`, whose last panel may have fewer columns.
+// Like Sums::write, but also handles a last panel of `out` that has fewer than PANEL columns.
 template <typename S>
 INLINED void write(const S& sums, const Matrix& out, size_t row, size_t column, bool adds) {
   float* const to = out.values + row * out.stride + column;

@@ -1,4 +1,6 @@
-// Takes gradients from backward before they become a `.grad`, over the kernels of fixed_point_kernels.h.
+// Accumulates gradients on the CPU as fixed-point integers, whose sum does not depend on the order
+// of addition. A hook intercepts each gradient before autograd stores it in `.grad`. The inner
+// loops are in fixed_point_kernels.h, and the interface is described in shim.h.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 #include <torch/csrc/autograd/function.h>
@@ -34,13 +36,15 @@ const convoy::FixedPointKernels& kernels() {
 }  // namespace
 
 struct convoy_fixed_sums {
+  // One parameter's sum, with its scale and its largest absolute gradient value (as bits).
   struct Place {
     at::Tensor memory;
-    // A tensor holds its accumulator weakly: without this owner the hook would vanish with the first graph.
+    // Keeps the hook alive past the first backward pass, since a tensor holds its gradient
+    // accumulator only weakly.
     std::shared_ptr<torch::autograd::Node> accumulator;
     float scale = 1.0f, inverse = 1.0f;
     std::atomic<uint32_t> magnitude{0};
-    // Nothing was added yet: what the memory holds is older.
+    // True until the first addition; until then the memory holds stale values.
     bool fresh = true;
 
     Place(at::Tensor memory, std::shared_ptr<torch::autograd::Node> accumulator)
@@ -55,7 +59,7 @@ struct convoy_fixed_sums {
 
     variable_list operator()(const variable_list& gradients) override {
       if (!gradients.empty() && gradients[0].defined()) owner.take(place, gradients[0]);
-      // Nothing is left to accumulate.
+      // Return an undefined gradient, so that autograd accumulates nothing into `.grad`.
       return variable_list(1);
     }
 
@@ -63,7 +67,7 @@ struct convoy_fixed_sums {
     Place& place;
   };
 
-  // Places stay where they are: hooks point to them.
+  // Each is allocated separately so that it never moves, since the hooks point to it.
   std::vector<std::unique_ptr<Place>> places;
   float limit = 0.0f;
 
@@ -72,7 +76,7 @@ struct convoy_fixed_sums {
     TORCH_CHECK(accumulator != nullptr, "parameter ", places.size(), " takes no gradient");
     TORCH_CHECK(memory.scalar_type() == at::kFloat && memory.device().is_cpu(), "sums need f32 memory on a CPU");
     TORCH_CHECK(memory.is_non_overlapping_and_dense() && memory.sizes() == parameter.sizes(),
-                "the gradient of a parameter of ", parameter.sizes(), " in ", memory.sizes());
+                "invalid gradient buffer for a parameter of shape ", parameter.sizes(), "; the buffer has shape ", memory.sizes());
     places.push_back(std::make_unique<Place>(std::move(memory), accumulator));
     accumulator->add_pre_hook(std::make_unique<Take>(*this, *places.back()));
   }
@@ -88,10 +92,11 @@ struct convoy_fixed_sums {
     }
   }
 
+  // Scales and rounds `gradient`, adds it to the place's sum, and updates the place's magnitude.
   void take(Place& place, const at::Tensor& gradient) const {
     TORCH_CHECK(gradient.scalar_type() == at::kFloat && gradient.device().is_cpu() && gradient.layout() == at::kStrided &&
                     gradient.sizes() == place.memory.sizes(),
-                "a gradient of ", gradient.sizes(), " ", gradient.scalar_type(), " for sums of ", place.memory.sizes());
+                "got a gradient of shape ", gradient.sizes(), " and type ", gradient.scalar_type(), ", but expected dense f32 on the CPU with shape ", place.memory.sizes());
     at::NoGradGuard no_grad;
     at::Tensor values = gradient;
     if (!convoy::lie_alike(values, place.memory)) {

@@ -1,11 +1,14 @@
-// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
+// The SIMD loops that convert gradients to and from fixed point; see fixed_point_kernels.h. This
+// file is compiled once per instruction set, with CONVOY_KERNELS defined as the name of that
+// build's table.
 #include "fixed_point_kernels.h"
 
 #include "vectors.h"
 
 namespace {
 
-// As many values as a register holds, or a single one where fewer are left.
+// `Wide` processes a full register of values, and `Single` processes the leftover values one by
+// one.
 struct Wide {
   using F = Floats;
   using I = Ints;
@@ -20,12 +23,13 @@ struct Single {
 };
 
 constexpr int32_t WITHOUT_SIGN = 0x7fffffff;
-// 2^23: from here on every f32 is a whole number.
+// 2^23: every f32 of at least this magnitude is a whole number.
 constexpr float WHOLE = 8388608.0f;
 constexpr int32_t WHOLE_BITS = 0x4b000000;
 
-// The nearest whole number, halves to even: adding 2^23 leaves no bits behind the point. A multiplication that the compiler fuses
-// with this addition gives the same, since it is by a power of two.
+// Rounds to the nearest integer, ties to even: adding 2^23 (with the value's sign) pushes all
+// fraction bits out. The result is the same if the compiler fuses the preceding multiplication with
+// this addition, since the scale is a power of two.
 template <typename W>
 inline typename W::I rounded(typename W::F value) {
   using F = typename W::F;
@@ -37,14 +41,15 @@ inline typename W::I rounded(typename W::F value) {
   return W::to_ints(size < WHOLE ? near : value);
 }
 
-// What is no number becomes the limit.
+// Clamps to -limit .. limit. NaN becomes `limit`.
 template <typename F>
 inline F clamped(F value, F limit) {
   value = value < limit ? value : limit;
   return value > -limit ? value : -limit;
 }
 
-// Values at `i`: takes one portion in, and its magnitude into `largest`.
+// Converts one register (or one value) to fixed point, stores it in or adds it to `sums`, and
+// raises `largest` to its absolute value's bits.
 template <typename W, bool ADD>
 inline void take(const float* values, float* sums, float scale, float limit, typename W::I& largest) {
   using F = typename W::F;

@@ -1,5 +1,6 @@
-// Makes calls, each on the device of the weights that it reads. So where the weights lie decides
-// the stages of a network, in every graph of it.
+// Executes the calls of a program (see frame.h). Each call runs on the device of the weights that
+// it reads. So the placement of the weights alone decides how a network is split across GPUs, for
+// training and evaluation alike.
 #include "frame.h"
 
 #include <torch/csrc/autograd/custom_function.h>
@@ -12,6 +13,7 @@
 namespace convoy::program {
 namespace {
 
+// A differentiable copy to another device that preserves strides.
 struct Move : torch::autograd::Function<Move> {
   static Tensor forward(torch::autograd::AutogradContext* context, const Tensor& tensor, c10::Device target) {
     context->set_materialize_grads(false);
@@ -41,10 +43,10 @@ IValue Frame::resolve(const Given& given, const c10::TypePtr& type) const {
     case CONVOY_PLACE: return typed(at.at(given.value.integer), type);
     case CONVOY_DEVICE: return device;
     case CONVOY_LIST: break;
-    default: TORCH_CHECK(false, "takes a value of an unknown kind");
+    default: TORCH_CHECK(false, "got an argument of an unknown kind");
   }
   const auto wanted = type->kind() == TypeKind::OptionalType ? type->castRaw<c10::OptionalType>()->getElementType() : type;
-  TORCH_CHECK(wanted->kind() == TypeKind::ListType, "takes ", type->str(), " and no list");
+  TORCH_CHECK(wanted->kind() == TypeKind::ListType, "expects ", type->str(), ", but got a list");
   const auto& element = wanted->castRaw<c10::ListType>()->getElementType();
   return typed_list(given.items, element, [&](const Given& item) { return resolve(item, element); });
 }
@@ -77,7 +79,7 @@ void Frame::compute_call(const Call& call) {
     switch (call.own) {
       case Own::Nothing:
       case Own::Autocast: break;
-      // What runs without gradients as a whole stays so.
+      // A run that has gradients disabled as a whole never enables them.
       case Own::Enable: c10::GradMode::set_enabled(stack.at(0).toBool() && learns); break;
       case Own::Norm: at[call.place] = fused_norm(stack); break;
       case Own::NormPoolRelu: at[call.place] = fused_norm_pool_relu(stack); break;
@@ -107,7 +109,8 @@ void Frame::release(const Call& call, size_t kept) {
 
 void Frame::move_to(c10::Device target) {
   if (target == device) return;
-  // By storage: the first tensor in it, and whether there is another.
+  // For each storage, record its first tensor, and whether it is shared with another tensor or with
+  // the network's own tensors.
   std::map<const c10::StorageImpl*, std::pair<Tensor, bool>> users;
   for (const auto place : c10::irange(at.size())) {
     each_tensor(at[place], [&](const Tensor& tensor) {
@@ -115,8 +118,10 @@ void Frame::move_to(c10::Device target) {
       is_shared = is_shared || code.held[place] || !first.is_same(tensor);
     });
   }
-  // Also within torch.no_grad(), since later calls may need the gradients.
+  // Record the copies in autograd even within torch.no_grad(), since later calls may need the
+  // gradients.
   const c10::AutoGradMode mode(learns);
+  // Maps each tensor to (original, copy), so that a tensor held in several places is copied once.
   std::map<const c10::TensorImpl*, std::pair<Tensor, Tensor>> copies;
   for (const auto place : c10::irange(at.size())) {
     if (code.held[place]) continue;

@@ -1,4 +1,5 @@
-// The calls of a program, and the values of one run of them.
+// Defines the calls of a program (a network stored as a list of ATen calls), and the `Frame` that
+// holds the values of one run. A "place" is the numbered slot for one input or one call's result.
 #pragma once
 #include <ATen/core/dispatch/Dispatcher.h>
 
@@ -15,28 +16,30 @@ struct Call {
   Own own = Own::Enable;
   // Kept with each call, since a run may begin or end inside a region without autocast.
   bool follows_autocast = true;
-  // What it takes, by type; nothing where a hole is.
+  // The arguments, already converted to their schema types. Those listed in `holes` are None here.
   std::vector<IValue> taken;
-  // Arguments that earlier calls make.
+  // The arguments that are known only at run time, by argument index.
   std::vector<std::pair<size_t, Given>> holes;
-  // The places in them, and those that its schema says it writes to.
+  // The places that those arguments refer to, and the ones that the schema says the call writes to.
   std::vector<size_t> reads, writes;
-  // The first of them that is a tensor of the network: the call runs on its device.
+  // The first place in `reads` that holds a parameter or buffer. The call runs on its device.
   std::optional<size_t> anchor;
+  // The place that receives the result.
   size_t place;
-  // Places that nobody reads after it.
+  // The places that no later call reads.
   std::vector<size_t> done;
 
   const c10::TypePtr& type_of(size_t argument) const;
 };
 
-// What is the same in every run.
+// The part of a program that is the same in every run.
 struct Code {
   std::vector<Call> calls;
-  // For each place, whether it has a tensor of the network.
+  // For each place, whether it holds a parameter or buffer of the network.
   std::vector<bool> held;
-  // Those of them that training passes write to.
+  // The places of the buffers, which training passes write to.
   std::vector<size_t> buffers;
+  // Whether any call draws random numbers.
   bool draws = false;
 };
 
@@ -44,21 +47,22 @@ class Frame {
  public:
   explicit Frame(const Code& code) : code(code) {}
 
-  // By place.
+  // The value in each place.
   std::vector<IValue> at;
   c10::Device device = at::kCPU;
   // Whether the run as a whole records gradients.
   bool learns = true;
 
   IValue resolve(const Given& given, const c10::TypePtr& type) const;
-  // Goes to the device of the call.
+  // Moves the frame to the call's device, and checks that the call's writes are safe there.
   void prepare(const Call& call);
+  // Executes the call, and stores its result.
   void make(const Call& call);
-  // Drops what nobody reads after the call, but for one place.
+  // Drops the values that no later call reads, except the one in place `kept`.
   void release(const Call& call, size_t kept);
-  // Takes along all that was computed, and the state of the random generator.
+  // Moves all computed values, and the state of the random generator, to `target`.
   void move_to(c10::Device target);
-  // Drops all that was computed.
+  // Drops all computed values.
   void forget();
 
  private:
@@ -66,7 +70,8 @@ class Frame {
 
   const Code& code;
   std::vector<IValue> stack;
-  // Copies on another device whose originals overlapped, and which must therefore not be written to.
+  // Copies on another device whose originals shared memory. Writing to one would not update the
+  // others, so it is forbidden.
   std::vector<c10::Storage> separated;
 };
 

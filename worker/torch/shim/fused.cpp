@@ -1,3 +1,5 @@
+// Implements the fused calls of fused.h. Each tries Convoy's CPU kernel, and falls back to the
+// equivalent libtorch calls.
 #include "fused.h"
 
 #include <ATen/ATen.h>
@@ -12,7 +14,8 @@
 namespace convoy {
 namespace {
 
-// What `function(&out)` of the C interface made; undefined for tensors that it does not take.
+// Calls `function(&out)` of the C interface and returns its result. The result is undefined if the
+// kernel does not support the tensors.
 template <typename Function>
 at::Tensor made_by(Function function) {
   at::Tensor* out = nullptr;
@@ -44,7 +47,8 @@ struct NormCall {
 
   convoy_batch_norm layer() { return {&weight, &bias, &mean, &var, momentum, epsilon, is_training}; }
 
-  // Its backward pass does not read the result, so that may be changed in place.
+  // The fallback. Its backward pass does not read the result, so the caller may modify that in
+  // place.
   at::Tensor by_libtorch() const { return at::batch_norm(x, weight, bias, mean, var, is_training, momentum, epsilon, uses_cudnn); }
 };
 

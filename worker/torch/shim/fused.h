@@ -1,5 +1,6 @@
-// The calls that worker/training/src/model/fuse.rs puts into a program. Each uses our kernels where
-// they take the tensors, and otherwise makes the calls of libtorch that it stands for.
+// The fused calls that worker/training/src/model/fuse.rs substitutes into a network's list of ATen
+// calls. Each uses Convoy's CPU kernels if they support the tensors, and otherwise makes the
+// libtorch calls that it replaced. `taken` holds the arguments.
 #pragma once
 #include <ATen/core/ivalue.h>
 
@@ -7,9 +8,9 @@
 
 namespace convoy {
 
-// Takes what aten::batch_norm takes, what is added to its result or None, and an Activation.
+// Takes the arguments of aten::batch_norm, then a residual to add (or None), and an Activation.
 at::Tensor fused_norm(const std::vector<c10::IValue>& taken);
-// Takes what aten::batch_norm takes; a max-pool of 2x2 and a ReLU follow.
+// Takes the arguments of aten::batch_norm, and applies a 2x2 max-pool and a ReLU to its result.
 at::Tensor fused_norm_pool_relu(const std::vector<c10::IValue>& taken);
 // Takes images, weight, bias or None, and one number each for stride, padding, dilation and groups.
 at::Tensor fused_convolve(const std::vector<c10::IValue>& taken);

@@ -1,4 +1,5 @@
-// How a function of the shim tells what went wrong.
+// Error handling for the C interface to Rust: a function returns null on success, or a malloc'ed
+// error message that the caller frees.
 #pragma once
 #include <c10/util/Exception.h>
 
@@ -15,7 +16,7 @@ inline char* copy_message(const std::string& text) {
   return message;
 }
 
-// No exception may cross into Rust.
+// Runs `body` and converts any exception to a message, since exceptions must not unwind into Rust.
 template <typename Body>
 char* guarded(Body&& body) {
   try {
@@ -26,7 +27,7 @@ char* guarded(Body&& body) {
   } catch (const std::exception& error) {
     return copy_message(error.what());
   } catch (...) {
-    return copy_message("an exception that is no std::exception");
+    return copy_message("unknown C++ exception");
   }
 }
 

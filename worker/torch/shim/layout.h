@@ -1,17 +1,18 @@
-// What the kernels written here ask of tensors.
+// Checks and conversions for the tensor layouts that Convoy's own CPU kernels require.
 #pragma once
 #include <ATen/core/Tensor.h>
 #include <c10/core/GradMode.h>
 
 namespace convoy {
 
-// Whether these are values that the kernels take: dense f32 on a CPU, channels last (torch.channels_last).
+// Whether `x` is a dense, non-empty f32 CPU tensor in torch.channels_last format.
 inline bool is_channels_last(const at::Tensor& x) {
   return x.device().is_cpu() && x.layout() == at::kStrided && x.scalar_type() == at::kFloat && x.dim() == 4 && x.numel() > 0 &&
          x.is_contiguous(at::MemoryFormat::ChannelsLast);
 }
 
-// Whether the values of both lie in the same order; where a dimension has one value its stride means nothing.
+// Whether both tensors store their elements in the same order. The stride of a dimension of size 1
+// is irrelevant.
 inline bool lie_alike(const at::Tensor& one, const at::Tensor& other) {
   for (int64_t axis = 0; axis < one.dim(); ++axis) {
     if (one.size(axis) != 1 && one.stride(axis) != other.stride(axis)) return false;
@@ -19,10 +20,11 @@ inline bool lie_alike(const at::Tensor& one, const at::Tensor& other) {
   return true;
 }
 
-// A gradient as the kernels take it. Nothing here records its own gradient: asking for one would give wrong values.
+// Converts an incoming gradient to channels-last format. It rejects double backward, which would
+// give wrong values because the kernels' backward passes are not recorded by autograd.
 inline at::Tensor arriving(const at::Tensor& gradient) {
   TORCH_CHECK(!c10::GradMode::is_enabled(), "fused layers have no second derivative");
-  TORCH_CHECK(gradient.scalar_type() == at::kFloat, "a gradient of f32 values in ", gradient.scalar_type());
+  TORCH_CHECK(gradient.scalar_type() == at::kFloat, "expected an f32 gradient, but got ", gradient.scalar_type());
   return gradient.contiguous(at::MemoryFormat::ChannelsLast);
 }
 

@@ -1,3 +1,6 @@
+// Implements the fused BatchNorm of normalise.h. A channels-last tensor is treated as a matrix with
+// one row per pixel. This file splits the rows into blocks for the threads and combines their sums;
+// the inner loops are in normalise_kernels.h.
 #include "normalise.h"
 
 #include <ATen/ATen.h>
@@ -12,9 +15,10 @@
 namespace convoy {
 namespace {
 
-// Values that a block has of each channel, at least: below it, what blocks leave behind would be as much as they are made of.
+// The minimum rows per block. With fewer, the per-block sums would take about as much memory as the
+// data.
 constexpr size_t LEAST_ROWS = 32;
-// Values of a block: 16 KiB, half of the smallest first-level cache in use.
+// The target number of values per block: 16 KiB, half of the smallest L1 cache in use.
 constexpr size_t BLOCK_VALUES = 4096;
 
 const NormaliseKernels& kernels() {
@@ -36,8 +40,8 @@ struct Shape {
   Windows windows() const { return {height, width, channels}; }
 };
 
-// Rows in blocks of equal length, but for the last. Where a block begins depends on the tensor's shape alone, so that sums are the same
-// for any number of threads.
+// Splits rows into blocks of equal length, except for the last. The boundaries depend only on the
+// tensor's shape, so that sums are the same for any number of threads.
 struct Blocks {
   size_t rows, length;
 
@@ -45,7 +49,7 @@ struct Blocks {
   static Blocks of_pooled_pixels(const Shape& shape) { return of_rows(shape.pooled_rows(), shape.channels); }
   static Blocks of_rows(size_t rows, size_t channels) { return {rows, std::max(LEAST_ROWS, BLOCK_VALUES / channels)}; }
 
-  // Rows here are rows of windows side by side.
+  // Here a row is one horizontal line of 2x2 pooling windows.
   static Blocks of_windows(const Shape& shape) {
     const size_t columns = shape.width / 2;
     const size_t pixels = std::max(LEAST_ROWS, BLOCK_VALUES / shape.channels);
@@ -54,7 +58,7 @@ struct Blocks {
 
   size_t count() const { return (rows + length - 1) / length; }
 
-  // Calls `body(block, first row, row behind the last)`.
+  // Calls `body(block, first row, end row)` for each block, in parallel.
   template <typename Body>
   void each(Body body) const {
     at::parallel_for(0, count(), 1, [&](int64_t begin, int64_t end) {
@@ -65,7 +69,8 @@ struct Blocks {
   }
 };
 
-// Two values of each channel from each block, made in parallel and added up in f64 in the order of the blocks.
+// Two partial results per block and channel. They are computed in parallel, then added in f64 in
+// block order.
 struct Partials {
   size_t channels;
   std::vector<float> first, second;
@@ -81,8 +86,10 @@ struct Partials {
   }
 };
 
-// Chan, Golub, LeVeque, "Algorithms for computing the sample variance" (1983): the squared distances from the mean of all are those
-// from the blocks' own means, and those of the blocks' means, each as often as the block has values.
+// Combines the blocks' means and sums of squared deviations, following Chan, Golub, LeVeque,
+// "Algorithms for computing the sample variance" (1983). The total is the sum of the blocks' own
+// squared deviations, plus each block mean's squared distance from the overall mean times the
+// block's length.
 void combine(const Partials& parts, const Blocks& blocks, std::vector<double>& mean, std::vector<double>& squares) {
   const size_t channels = parts.channels;
   const auto length = [&](size_t block) {
@@ -102,7 +109,7 @@ void combine(const Partials& parts, const Blocks& blocks, std::vector<double>& m
 
 void move_running(float& kept, double momentum, double value) { kept = static_cast<float>(momentum * value + (1.0 - momentum) * kept); }
 
-// For each channel, `scale` and `shift` of Affine.
+// Computes and owns the per-channel `scale` and `shift` of an Affine.
 struct AffineValues {
   std::vector<float> scale, shift;
 
@@ -120,7 +127,8 @@ struct AffineValues {
   Affine pointers() const { return {scale.data(), shift.data()}; }
 };
 
-// From the sums over dy to the gradients of weight and bias, and to what those of x are made of:
+// From the per-channel sums over dy, computes the gradients of weight and bias, and the
+// coefficients for the gradient of x:
 // dx = weight / deviation * (dy - mean(dy) - xhat * mean(dy * xhat)), xhat = (x - mean) / deviation.
 struct SlopeValues {
   std::vector<float> gain, slope, offset;
@@ -149,7 +157,7 @@ struct SlopeValues {
   Slopes pointers() const { return {mean, gain.data(), slope.data(), offset.data()}; }
 };
 
-// Of dy and of dy * (x - mean).
+// Computes each block's per-channel sums of dy and of dy * (x - mean).
 Partials sums(const Arriving& arriving, const Blocks& blocks, size_t channels) {
   Partials parts(blocks.count(), channels);
   blocks.each([&](size_t block, size_t begin, size_t end) {
@@ -215,7 +223,8 @@ NormGradients normalise_backward(const at::Tensor& gradient, const Normalised& f
   const Blocks blocks = Blocks::of_pixels(shape);
   const AffineValues affine(weight, bias, statistics);
   const at::Tensor dx = empty(x.sizes(), x.options());
-  // The residual's gradient is dy itself. Without one, dy is needed only until dx replaces it.
+  // The residual's gradient is dy itself. Without a residual, dy is temporary and can share the
+  // memory of dx.
   const at::Tensor dy = activation == Activation::NONE ? gradient : has_residual ? empty(x.sizes(), x.options()) : dx;
   const Arriving arriving{gradient.const_data_ptr<float>(), x.const_data_ptr<float>(), values_or_null(out),
                           statistics.mean.const_data_ptr<float>(), affine.pointers(), activation,
@@ -249,7 +258,7 @@ NormGradients norm_pool_relu_backward(const at::Tensor& gradient, const Pooled& 
                                       const at::Tensor& weight, const Statistics& statistics) {
   const Shape shape(x);
   const float* const given = gradient.const_data_ptr<float>();
-  // Only picked values have a gradient of their own.
+  // Only the pixels that the pooling picked have a nonzero dy, so sum over those alone.
   const Arriving arriving{given, pooled.picked.const_data_ptr<float>(), pooled.out.const_data_ptr<float>(),
                           statistics.mean.const_data_ptr<float>(), {}, Activation::RELU, nullptr};
   const Partials parts = sums(arriving, Blocks::of_pooled_pixels(shape), shape.channels);

@@ -1,4 +1,5 @@
-// BatchNorm with what follows it, on a CPU: its parts and their gradients, over the kernels of normalise_kernels.h.
+// CPU BatchNorm fused with the operations that follow it (a residual addition and an activation, or
+// pooling and ReLU), forward and backward. The inner loops are in normalise_kernels.h.
 #pragma once
 #include <ATen/core/Tensor.h>
 
@@ -6,7 +7,7 @@
 
 namespace convoy {
 
-// What a layer of BatchNorm consists of; each tensor has one value for each channel.
+// A BatchNorm layer. Each tensor has one value per channel.
 struct BatchNorm {
   at::Tensor weight, bias, running_mean, running_var;
   double momentum, epsilon;
@@ -14,10 +15,10 @@ struct BatchNorm {
   bool is_training;
 };
 
-// What a batch is normalised by; f32, one value for each channel.
+// The statistics that a batch is normalised with: f32, one value per channel.
 struct Statistics {
   at::Tensor mean, inverse_deviation;
-  // Whether they are the batch's own, and so depend on it.
+  // Whether they were computed from the batch, so that gradients flow through them.
   bool are_own;
 };
 
@@ -26,10 +27,11 @@ struct NormGradients {
   at::Tensor x, weight, bias, residual;
 };
 
-// In training the batch's own statistics, towards which it moves the running ones; otherwise those.
+// In training, returns the batch's statistics and updates the running ones. Otherwise returns the
+// running statistics.
 Statistics measure(const at::Tensor& x, const BatchNorm& norm);
 
-// What backward needs of `normalise`; `out` only with ReLU.
+// What the backward pass of `normalise` needs. `out` is set only with ReLU.
 struct Normalised {
   at::Tensor x, weight, bias, out;
   Statistics statistics;
@@ -37,12 +39,13 @@ struct Normalised {
   bool has_residual;
 };
 
-// activation(norm(x) + residual); `residual` may be undefined, and is with SiLU.
+// Computes activation(norm(x) + residual). `residual` may be undefined, and must be with SiLU.
 at::Tensor normalise(const at::Tensor& x, const at::Tensor& residual, const BatchNorm& norm, const Statistics& statistics,
                      Activation activation);
 NormGradients normalise_backward(const at::Tensor& gradient, const Normalised& forward);
 
-// Pooled values, which pixel of its window each came from, and that pixel of `x`: backward's sums need no others.
+// `out` is the pooled result, `picks` says which pixel of its window each value came from, and
+// `picked` is that pixel's value in `x`. The sums of the backward pass need only those pixels.
 struct Pooled {
   at::Tensor out, picks, picked;
 };

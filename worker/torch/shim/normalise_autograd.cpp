@@ -1,4 +1,5 @@
-// The functions of normalise.h as steps of autograd, behind the C interface.
+// Wraps the fused BatchNorm of normalise.h in autograd functions, and exposes them through the C
+// interface.
 #include <ATen/ATen.h>
 #include <ATen/autocast_mode.h>
 #include <torch/csrc/autograd/custom_function.h>
@@ -23,13 +24,14 @@ using convoy::Statistics;
 using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 
-// Autograd finds the tensors that need gradients among the arguments, so those of `norm` come again.
+// `weight` and `bias` are passed separately from `norm`, because autograd tracks only tensors that
+// are direct arguments.
 struct Norm : torch::autograd::Function<Norm> {
   static Tensor forward(AutogradContext* context, const Tensor& x, const Tensor& weight, const Tensor& bias,
                         const std::optional<Tensor>& residual, const BatchNorm* norm, Activation activation) {
     const Statistics statistics = convoy::measure(x, *norm);
     Tensor out = convoy::normalise(x, residual.value_or(Tensor()), *norm, statistics, activation);
-    // What is not saved may be changed in place.
+    // Save the output only if ReLU needs it, so that later calls may otherwise modify it in place.
     const Tensor needed = activation == Activation::RELU ? out : Tensor();
     context->save_for_backward({x, weight, bias, needed, statistics.mean, statistics.inverse_deviation});
     context->saved_data["kind"] = std::tuple(statistics.are_own, static_cast<int64_t>(activation), residual.has_value());
@@ -69,15 +71,16 @@ BatchNorm tensors_of(const convoy_batch_norm& norm) {
   return {*norm.weight, *norm.bias, *norm.running_mean, *norm.running_var, norm.momentum, norm.epsilon, norm.is_training};
 }
 
-// One value for each channel, where the kernels can read it.
+// Whether `values` is a contiguous f32 CPU vector with one value per channel of `x`.
 bool is_per_channel(const Tensor& values, const Tensor& x) {
   return values.device().is_cpu() && values.scalar_type() == at::kFloat && values.is_contiguous() && values.dim() == 1 &&
          values.size(0) == x.size(1);
 }
 
+// Whether the fused kernels support these tensors.
 bool are_taken(const Tensor& x, const convoy_batch_norm& norm) {
   if (at::autocast::is_autocast_enabled(at::kCPU) || !convoy::is_channels_last(x)) return false;
-  // A single value has no variance, which libtorch reports.
+  // One value per channel has no variance. Leave that case to libtorch, which reports the error.
   if (norm.is_training && x.numel() == x.size(1)) return false;
   for (const Tensor* values : {norm.weight, norm.bias, norm.running_mean, norm.running_var}) {
     if (!is_per_channel(*values, x)) return false;
@@ -94,7 +97,7 @@ char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, i
     *out = nullptr;
     if (!are_taken(*x, norm)) return;
     if (residual != nullptr && (!convoy::is_channels_last(*residual) || residual->sizes() != x->sizes())) return;
-    // The gradient of SiLU is computed from `x` alone.
+    // SiLU with a residual is unsupported, because its gradient is computed from `x` alone.
     if (residual != nullptr && static_cast<Activation>(activation) == Activation::SILU) return;
     const auto added = residual == nullptr ? std::nullopt : std::optional<Tensor>(*residual);
     const BatchNorm layer = tensors_of(norm);

@@ -1,4 +1,5 @@
-// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
+// The SIMD loops of the fused BatchNorm that normalise_kernels.h declares. This file is compiled
+// once per instruction set, with CONVOY_KERNELS defined as the name of that build's table.
 #include "normalise_kernels.h"
 
 #include "vectors.h"
@@ -14,6 +15,7 @@ using convoy::Windows;
 
 typedef uint8_t Bytes __attribute__((vector_size(LANES)));
 
+// A "pick" is the index of the largest pixel in a 2x2 pooling window, stored in one byte.
 inline Ints load_picks(const uint8_t* from, Floats) {
   Bytes bytes;
   __builtin_memcpy(&bytes, from, sizeof bytes);
@@ -33,7 +35,7 @@ void moments(const float* x, size_t rows, size_t channels, float* mean, float* s
     V sums[N] = {}, odd[N] = {}, middle[N];
     const float* first = x + channel;
     const auto value = [=](size_t row, int i) { return load<V>(first + row * channels + i * lanes<V>()); };
-    // Two sums of each channel, since an addition waits for the one before it.
+    // Sum even and odd rows separately, to hide the latency of dependent additions.
     for (size_t row = 0; row + 1 < rows; row += 2) {
       for (int i = 0; i < N; ++i) sums[i] += value(row, i), odd[i] += value(row + 1, i);
     }
@@ -59,21 +61,24 @@ void moments(const float* x, size_t rows, size_t channels, float* mean, float* s
   });
 }
 
-// A NaN stays: it is not below zero.
+// ReLU. A NaN passes through, since the comparison is false for it.
 template <typename V>
 inline V clamped(V value) {
   return value <= 0.0f ? V{} : value;
 }
 
+// Returns 2^n, where the integer n is in the low bits of `shifted`; see SHIFT below.
 inline Floats power_of_two(Floats shifted) { return bits<Floats>((bits<Ints>(shifted) + 127) << 23); }
 inline float power_of_two(float shifted) { return bits<float>((bits<uint32_t>(shifted) + 127) << 23); }
 
-// 1 / (1 + e^-y). With -y = n ln 2 + r, e^r is its series up to the sixth power, which is off by 1.2e-7 at most.
+// Computes 1 / (1 + e^-y). With -y = n ln 2 + r, e^r is approximated by its Taylor series up to
+// r^6, with an error of at most 1.2e-7.
 template <typename V>
 INLINED V sigmoid(V y) {
-  // Beyond it the result is 1, or so small that its products would be subnormal.
+  // `y` is clamped to this bound. Beyond it the result is 1, or so small that products with it
+  // would be subnormal.
   constexpr float BOUND = 60.0f;
-  // Adding it leaves a whole number in the last bits.
+  // 1.5 * 2^23. Adding it rounds a value to an integer, which ends up in the low bits.
   constexpr float SHIFT = 12582912.0f;
   constexpr float LOG2_E = 1.44269504f, LN_2_HIGH = 0.693359375f, LN_2_LOW = -2.12194440e-4f;
   y = y < BOUND ? y : V{} + BOUND;
@@ -134,7 +139,7 @@ void sums(const Arriving& arriving, size_t begin, size_t end, size_t channels, f
   }
 }
 
-// What one channel's (or one register of channels') gradients are made of.
+// The gradient coefficients of one channel, or of one register of channels.
 template <typename V>
 struct Slope {
   V mean, gain, slope, offset;
@@ -159,7 +164,7 @@ void gradient(const float* dy, const float* x, float* dx, size_t rows, size_t ch
   }
 }
 
-// Where a row of pooled pixels has its two rows of pixels, in elements.
+// The offsets, in elements, of the two input rows that one pooled row covers.
 struct PixelRows {
   size_t top, bottom;
 
@@ -171,7 +176,8 @@ struct PixelRows {
   }
 };
 
-// Calls `body(Width, pooled value, {pixels}, channel)` for windows of the pooled rows, all as indexes of values.
+// Calls `body(Width, index of the pooled value, indexes of its four input values, channel)` for
+// each window in the pooled rows from `pooled` to `pooled_end`.
 template <typename Body>
 inline void by_windows(size_t pooled, size_t pooled_end, const Windows& windows, Body body) {
   const size_t channels = windows.channels, columns = windows.pooled_width();
@@ -198,7 +204,7 @@ void pool(const float* x, float* out, uint8_t* picks, float* picked, size_t pool
     Picks pick = {};
     for (int i = 1; i < 4; ++i) {
       const V pixel = load<V>(x + pixels[i]), y = pixel * scale + shift;
-      // As libtorch's pooling: the first of equals, and a NaN is larger than all.
+      // As in libtorch's pooling, ties go to the first pixel, and NaN counts as the largest.
       const auto larger = (y > largest) | (y != y);
       largest = larger ? y : largest;
       source = larger ? pixel : source;
@@ -221,7 +227,8 @@ void pool_gradient(const float* gradient, const uint8_t* picks, const float* x, 
       store(dx + pixels[i], (pick == i ? dy : V{}) + slope.of(load<V>(x + pixels[i])));
     }
   });
-  // Pixels in no window.
+  // With an odd width or height, the last column or row is in no window. Its gradient comes only
+  // through the batch statistics.
   const auto alone = [=](size_t first, size_t count) {
     for (size_t pixel = first; pixel < first + count * windows.channels; pixel += windows.channels) {
       by_channels<1>(windows.channels, [=](auto width, size_t channel) {

@@ -1,4 +1,5 @@
-// Measures what the calls of a program return, and the gradients that later pass through them.
+// Records the magnitude of each call's result in a program (a list of ATen calls), and of that
+// result's gradient. It is used to find where a NaN or infinity arises.
 #pragma once
 #include <torch/csrc/autograd/function.h>
 #include <torch/csrc/autograd/utils/lambda_post_hook.h>
@@ -12,12 +13,12 @@
 
 namespace convoy::program {
 
-// Autograd keeps it alive through its hooks.
+// Shared with the autograd hooks, which keep it alive until the backward pass.
 class Observer : public std::enable_shared_from_this<Observer> {
  public:
   explicit Observer(size_t calls) : rows(calls, {0, ABSENT, ABSENT, ABSENT, ABSENT, 0}) {}
 
-  // `first_node` is autograd's sequence number from before the call.
+  // Records a call's result. `first_node` is autograd's sequence number from before the call.
   void note(size_t call, const c10::IValue& result, uint64_t first_node) {
     rows[call][WAS_MADE] = 1;
     each_tensor(result, [&](const at::Tensor& tensor) {
@@ -26,7 +27,7 @@ class Observer : public std::enable_shared_from_this<Observer> {
     });
   }
 
-  // As `convoy_program_observations` describes them.
+  // Returns six values per call; see `convoy_program_observations` in shim.h.
   at::Tensor observations() const {
     return at::tensor(at::ArrayRef<double>(rows.front().data(), rows.size() * rows.front().size()), at::kDouble);
   }
@@ -37,18 +38,20 @@ class Observer : public std::enable_shared_from_this<Observer> {
   static constexpr double ABSENT = -1;
   enum Column { WAS_MADE = 0, OUTPUT = 1, GRADIENT = 3, HAS_BAD_BACKWARD = 5 };
 
-  // Writes the root mean square and the largest absolute value, unless those of a larger tensor are there.
+  // Writes the tensor's root mean square and largest absolute value to `size`, unless it already
+  // holds a larger maximum or a NaN.
   static void measure(const at::Tensor& tensor, double* size) {
     if (!tensor.defined() || !tensor.is_floating_point() || tensor.is_sparse() || tensor.numel() == 0) return;
     const at::Tensor values = tensor.detach().to(at::kFloat).abs();
     const double largest = values.max().item<double>();
     if (std::isnan(size[1]) || largest <= size[1]) return;
-    // Divided first, so that the squares don't overflow.
+    // Divide by the maximum first, so that the squares don't overflow.
     size[0] = largest > 0 && std::isfinite(largest) ? largest * std::sqrt(values.div_(largest).square_().mean().item<double>()) : largest;
     size[1] = largest;
   }
 
-  // A call may have made several nodes of autograd's graph.
+  // Hooks every autograd node that the call created, since one call may create several. They are
+  // recognized by their sequence numbers.
   void watch_backward(size_t call, const at::Tensor& tensor, uint64_t first_node) {
     const uint64_t end = at::sequence_number::peek();
     std::set<Node*> seen;

@@ -1,12 +1,14 @@
-// The core of a matrix product, for the files of kernels; see vectors.h.
+// The register-level building blocks of a matrix product, shared by the convolution kernels. See
+// vectors.h for how kernel files are compiled.
 #pragma once
 #include "vectors.h"
 
 namespace {
 
-// Columns of a product that stay in registers.
+// A "panel" is the group of result columns that is accumulated in registers: two vectors wide.
 constexpr size_t PANEL = 2 * LANES;
-// Its rows: AVX2 has 16 registers, of which the factors need three or four, and AVX-512 has 32.
+// How many rows of a panel are accumulated at once. AVX2 has 16 registers, of which the factors
+// need three or four; AVX-512 has 32.
 constexpr size_t MAX_ROWS = LANES == 16 ? 8 : 6;
 
 // `ROWS` rows of a panel, to which outer products are added.
@@ -42,7 +44,8 @@ struct Sums {
   }
 };
 
-// Calls `body(Sums, first row)` for all rows from `row` on, with as many at once as there are.
+// Calls `body(Sums, first row)` for all rows from `row` on, in groups of MAX_ROWS and then one
+// smaller group.
 template <size_t ROWS = MAX_ROWS, typename Body>
 INLINED void by_rows(size_t rows, Body body, size_t row = 0) {
   for (; row + ROWS <= rows; row += ROWS) body(Sums<ROWS>{}, row);
@@ -51,8 +54,8 @@ INLINED void by_rows(size_t rows, Body body, size_t row = 0) {
   }
 }
 
-// Exchanges the two blocks of `SIDE` by `SIDE` values beside the diagonal of each block of twice
-// that side, and then does so within them: together that transposes the matrix.
+// Transposes a LANES by LANES matrix recursively: swaps the two off-diagonal `SIDE` by `SIDE`
+// blocks of each block of twice that size, then repeats with half the side.
 template <size_t SIDE = LANES / 2>
 INLINED void transpose(Floats (&rows)[LANES]) {
   UNROLLED for (size_t i = 0; i < LANES; ++i) {
@@ -69,7 +72,8 @@ INLINED void transpose(Floats (&rows)[LANES]) {
   if constexpr (SIDE > 1) transpose<SIDE / 2>(rows);
 }
 
-// Writes `count` values, a multiple of LANES, of PANEL rows that are `stride` apart as the rows of a panel.
+// Transposes PANEL rows, `stride` apart and `count` values long, into `count` rows of a panel.
+// `count` must be a multiple of LANES.
 INLINED void pack_transposed(const float* from, size_t stride, size_t count, float* panel) {
   for (size_t half = 0; half < PANEL; half += LANES) {
     for (size_t k = 0; k < count; k += LANES) {

@@ -1,7 +1,11 @@
-// A network as a list of ATen calls, made through libtorch's dispatcher: autograd and autocast see what they see from Python.
+// Runs a "program": a network stored as a list of ATen calls. The calls go through libtorch's
+// dispatcher, so autograd and autocast behave as they do from Python. A "place" is the numbered
+// slot for one input or one call's result. A "segment" is a range of calls whose activations are
+// recomputed in the backward pass. shim.h documents the interface.
 //
-// What a call takes is brought into the types of its schema once, when the call is added. Only what earlier calls made is looked up while the
-// program runs, so that running it takes no memory beyond what libtorch takes itself.
+// Constant arguments are converted to their schema types once, when a call is added. At run time
+// only the results of earlier calls are looked up, so a run allocates no memory beyond what
+// libtorch itself does.
 #include <c10/core/AutogradState.h>
 #include <c10/core/GradMode.h>
 
@@ -47,10 +51,10 @@ class Program {
       code->draws = code->draws || call.op->hasTag(at::Tag::nondeterministic_seeded);
     }
     for (const convoy_value *next = values, *end = values + count; next != end;) add_argument(call, read(next, end));
-    TORCH_CHECK(!call.op || call.taken.size() == call.op->schema().arguments().size(), "takes more values");
+    TORCH_CHECK(!call.op || call.taken.size() == call.op->schema().arguments().size(), "got too few arguments");
     call.follows_autocast = code->calls.empty() || code->calls.back().follows_autocast;
     if (call.own == Own::Autocast) {
-      TORCH_CHECK(call.taken.size() == 1 && call.taken[0].isBool(), "takes true or false");
+      TORCH_CHECK(call.taken.size() == 1 && call.taken[0].isBool(), "expects one boolean argument");
       call.follows_autocast = call.taken[0].toBool();
     }
     const auto anchor = std::find_if(call.reads.begin(), call.reads.end(), [&](size_t place) { return code->held.at(place); });
@@ -77,14 +81,15 @@ class Program {
 
   Tensor take_observations() { return observer ? std::exchange(observer, nullptr)->observations() : at::empty({0}, at::kDouble); }
 
-  // With `events`, it traces instead of saving anything for backward.
+  // Runs the calls first .. end. If `events` is set, it records memory use there instead of saving
+  // tensors for the backward pass.
   Tensor run(size_t first, size_t end, const size_t* places, Tensor* const* given, size_t count, size_t output, Tensor* events) {
     struct Forget {
       Frame& frame;
       ~Forget() { frame.forget(); }
     } forget{frame};
     TORCH_CHECK(end <= code->calls.size(), "there is no call ", end - 1);
-    // As it was, also after an error within torch.no_grad().
+    // `mode` restores the gradient mode on exit, even after an error within torch.no_grad().
     frame.learns = c10::GradMode::is_enabled();
     const c10::AutoGradMode mode(frame.learns);
     const c10::Device home = count == 0 ? c10::Device(at::kCPU) : given[0]->device();
@@ -102,7 +107,7 @@ class Program {
  private:
   void add_argument(Call& call, Given given) const {
     const size_t index = call.taken.size();
-    TORCH_CHECK(!call.op || index < call.op->schema().arguments().size(), "takes fewer values");
+    TORCH_CHECK(!call.op || index < call.op->schema().arguments().size(), "got too many arguments");
     if (!given.refers()) return call.taken.push_back(frame.resolve(given, call.type_of(index)));
     given.add_places(call.reads);
     const c10::AliasInfo* alias = call.op ? call.op->schema().arguments()[index].alias_info() : nullptr;
@@ -114,13 +119,14 @@ class Program {
   void compute(size_t first, size_t end, size_t output) {
     pending.erase(std::remove_if(pending.begin(), pending.end(), [](const auto& segment) { return segment.expired(); }), pending.end());
     for (size_t index = first; index < end;) {
+      // Find the end of the segment that contains this call. Calls outside segments run normally.
       const auto after = segment_ends.upper_bound(index);
       const size_t segment_end = after == segment_ends.begin() || !frame.learns ? 0 : std::min(std::prev(after)->second, end);
       if (index >= segment_end) {
         make(index++, output);
         continue;
       }
-      // First, so that the segment keeps its inputs on its own device.
+      // Move to the segment's device first, so that it keeps its inputs there.
       frame.prepare(code->calls[index]);
       const auto segment = std::make_shared<Segment>(code, frame, index, segment_end);
       pending.push_back(segment);
@@ -132,6 +138,7 @@ class Program {
   void make(size_t index, size_t output) {
     const Call& call = code->calls[index];
     frame.prepare(call);
+    // Before an in-place write, let pending segments copy any of their inputs that it would change.
     for (const size_t place : call.writes) {
       for (const auto& weak : pending) {
         if (const auto segment = weak.lock()) each_tensor(frame.at[place], [&](const Tensor& tensor) { segment->protect(tensor.storage()); });
@@ -162,9 +169,9 @@ class Program {
   // Segments share it, since autograd may keep them longer than the program lives.
   const std::shared_ptr<Code> code = std::make_shared<Code>();
   Frame frame{*code};
-  // By their first calls.
+  // Maps each segment's first call to its end.
   std::map<size_t, size_t> segment_ends;
-  // Those whose backward pass is still to come.
+  // The segments whose backward pass is still to come.
   std::vector<std::weak_ptr<Segment>> pending;
   std::optional<size_t> kept_place;
   Tensor kept;

@@ -1,3 +1,5 @@
+// Runs a multi-layer LSTM, GRU or RNN one layer at a time on a GPU, with ordinary dropout between
+// the layers. recurrent.h explains why.
 #include "recurrent.h"
 
 #include <ATen/ATen.h>
@@ -12,7 +14,8 @@ namespace {
 using at::Tensor;
 using torch::jit::Stack;
 
-// The arguments. STATE is a list of two tensors for an LSTM, and one tensor otherwise.
+// The operators' argument indexes. STATE is a list of two tensors for an LSTM, and one tensor
+// otherwise.
 enum : size_t { INPUT, STATE, WEIGHTS, HAS_BIASES, LAYERS, DROPOUT, TRAINS, BIDIRECTIONAL, BATCH_FIRST };
 
 void by_layer(const c10::OperatorHandle& op, Stack& stack) {
@@ -28,7 +31,7 @@ void by_layer(const c10::OperatorHandle& op, Stack& stack) {
   const size_t per_layer = weights.size() / layers;
   TORCH_CHECK(per_layer > 0 && per_layer * layers == weights.size(), "has ", weights.size(), " weights for ", layers, " layers");
 
-  // Time first, as libtorch has it between layers, so that dropout draws the same mask.
+  // Put the time axis first, as libtorch does between layers, so that dropout draws the same mask.
   if (batch_first) sequence = sequence.transpose(0, 1);
   std::vector<std::vector<Tensor>> last_states(states.size());
   for (int64_t layer = 0; layer < layers; ++layer) {

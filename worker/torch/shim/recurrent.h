@@ -1,14 +1,15 @@
-// Recurrent networks with dropout between their layers, on GPUs.
+// Avoids cuDNN's built-in dropout in multi-layer recurrent networks on GPUs.
 #pragma once
 #include "deterministic.h"
 
 namespace convoy {
 
-// How to call `op` one layer at a time, with plain dropout between the layers; null unless it is an
-// LSTM, a GRU or a plain RNN. It changes nothing on CPUs, or where no dropout is applied.
+// Returns a call that runs `op` one layer at a time, with ordinary dropout between the layers, or
+// null unless `op` is an LSTM, a GRU or a plain RNN. The call behaves exactly like `op` on CPUs, or
+// where no dropout is applied.
 //
-// cuDNN's own dropout has a state that libtorch rebuilds after each seeding, waiting for the GPU,
-// and every shard is seeded.
+// cuDNN's own dropout would be slow here. libtorch rebuilds its state, waiting for the GPU,
+// whenever the generator is seeded, and Convoy seeds it for every micro-batch.
 BoxedCall recurrent_call(const c10::OperatorHandle& op);
 
 }  // namespace convoy

@@ -1,5 +1,6 @@
-// Autograd asks its engine for hooks whenever it saves a tensor. That of libtorch has none; Python's
-// implements `saved_tensors_hooks` as this one does.
+// Implements saving.h. Whenever autograd saves a tensor, it asks its engine for hooks. libtorch's
+// default engine has none, so this file installs an engine that does. Python's engine implements
+// `saved_tensors_hooks` in the same way.
 #include "saving.h"
 
 #include <torch/csrc/autograd/engine.h>
@@ -31,6 +32,7 @@ struct SavingEngine final : torch::autograd::Engine {
   }
 };
 
+// Installs the engine during static initialization.
 const bool engine_is_set = (torch::autograd::set_default_engine_stub(SavingEngine::instance), true);
 
 }  // namespace

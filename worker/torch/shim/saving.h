@@ -1,4 +1,5 @@
-// Takes the place of autograd in keeping the tensors that backward needs.
+// Intercepts the tensors that autograd saves for the backward pass, like Python's
+// `saved_tensors_hooks`.
 #pragma once
 #include <ATen/core/Tensor.h>
 
@@ -6,10 +7,11 @@
 
 namespace convoy {
 
-// Called with a tensor that is to be saved; returns what gives it back in backward.
+// Called with each tensor that autograd saves. Returns a function that produces the tensor in the
+// backward pass.
 using Saver = std::function<std::function<at::Tensor()>(const at::Tensor&)>;
 
-// While it lives, the tensors that this thread's calls save go to `saver`.
+// A scope guard. While it exists, the tensors that autograd saves on this thread go to `saver`.
 class Saving {
  public:
   explicit Saving(Saver saver);

@@ -1,3 +1,6 @@
+// Implements activation recomputation; see segment.h. The forward pass leaves an empty slot for
+// each tensor that autograd saves. When the backward pass first needs one, the segment's calls run
+// again and fill all slots.
 #include "segment.h"
 
 #include <ATen/autocast_mode.h>
@@ -11,7 +14,7 @@
 
 namespace convoy::program {
 
-constexpr const char* DIFFERS = "the network saved other tensors when it was computed again: set training.recompute = false";
+constexpr const char* DIFFERS = "the model saved different tensors for the backward pass when it was recomputed: set training.recompute = false";
 
 Segment::Segment(std::shared_ptr<const Code> shared, const Frame& frame, size_t first, size_t last_end)
     : code(std::move(shared)), first(first), end(first), device(frame.device) {
@@ -19,7 +22,8 @@ Segment::Segment(std::shared_ptr<const Code> shared, const Frame& frame, size_t 
   for (const auto index : c10::irange(first, last_end)) read.insert(code->calls[index].reads.begin(), code->calls[index].reads.end());
   places.assign(read.begin(), read.lower_bound(code->calls[first].place));
   for (const size_t place : places) inputs.push_back(frame.at[place]);
-  // BatchNorm writes to its statistics without saying so, and must not update them twice.
+  // Copy the buffers that the segment reads. BatchNorm updates its statistics without its schema
+  // declaring the write, and the second run must not update them again.
   std::set<const c10::StorageImpl*> seen;
   for (const size_t place : code->buffers) {
     const c10::Storage& storage = frame.at[place].toTensor().storage();
@@ -41,9 +45,10 @@ std::function<Tensor()> Segment::save(size_t call, const Tensor& tensor) {
 void Segment::protect(const c10::Storage& storage) { copy_out_of(storage, inputs); }
 
 void Segment::compute_again() {
-  TORCH_CHECK(inputs.size() == places.size(), "activations were computed again before");
+  TORCH_CHECK(inputs.size() == places.size(), "the activations have already been recomputed");
   const at::ThreadLocalStateGuard state(thread_state);
-  // Backward may have a thread of its own, on which nobody would forget cast weights.
+  // Disable autocast's weight cache: the backward pass may run on another thread, where nothing
+  // would clear it.
   const bool caches = at::autocast::is_autocast_cache_enabled();
   at::autocast::set_autocast_cache_enabled(false);
   at::Generator generator = code->draws ? at::globalContext().defaultGenerator(device) : at::Generator();

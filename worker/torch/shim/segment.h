@@ -1,8 +1,9 @@
-// Calls whose activations are not kept, and computed again when backward first needs one (Chen et
-// al., "Training Deep Nets with Sublinear Memory Cost", 2016).
+// A segment is a range of a network's calls whose activations are not kept, but recomputed when the
+// backward pass first needs one (Chen et al., "Training Deep Nets with Sublinear Memory Cost",
+// 2016).
 //
-// **Invariant:** autograd's graph is the one that it would be otherwise. Only the values that it saved
-// come from a second run, so gradients are added in the same order and have the same bits.
+// **Invariant:** the autograd graph is the same as without recomputation. Only its saved values
+// come from a second run, so gradients are added in the same order and are bit-identical.
 #pragma once
 #include <ATen/ThreadLocalState.h>
 
@@ -12,15 +13,16 @@
 
 namespace convoy::program {
 
-// Owned by the nodes of autograd that it saved something for.
+// Owned by the autograd nodes whose saved tensors it replaces.
 class Segment : public std::enable_shared_from_this<Segment> {
  public:
-  // For the calls first .. end, of which `frame` is about to make the first.
+  // Covers the calls first .. end. Create it just before `frame` executes the first of them.
   Segment(std::shared_ptr<const Code> code, const Frame& frame, size_t first, size_t end);
 
-  // For a tensor that this call saves: see `Saver`.
+  // The `Saver` for a tensor that `call` saves. The returned function recomputes the segment if
+  // needed.
   std::function<Tensor()> save(size_t call, const Tensor& tensor);
-  // To be called before anything writes to this storage.
+  // Copies the inputs that are in `storage`. Call it before anything writes to that storage.
   void protect(const c10::Storage& storage);
 
  private:
@@ -33,16 +35,17 @@ class Segment : public std::enable_shared_from_this<Segment> {
 
   const std::shared_ptr<const Code> code;
   const size_t first;
-  // After the last call that saved something.
+  // One past the last call that saved a tensor. Later calls need not be repeated.
   size_t end;
-  // What the calls read of earlier ones and of the network, as it was before the first.
+  // The segment's inputs (earlier results and the network's tensors) and their slots in the frame,
+  // as they were before the first call.
   std::vector<size_t> places;
   std::vector<IValue> inputs;
-  // Autocast and `torch.no_grad()`.
+  // The autocast and `torch.no_grad()` state of the first run.
   const at::ThreadLocalState thread_state;
   const c10::Device device;
   Tensor generator_state;
-  // In the order of saving.
+  // One per saved tensor, in the order in which they were saved.
   std::vector<Slot> slots;
 };
 

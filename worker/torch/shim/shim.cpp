@@ -1,3 +1,5 @@
+// Implements the parts of shim.h that need no file of their own: gradient hooks, autocast and fused
+// optimizer updates.
 #include "shim.h"
 
 #include "guarded.h"
@@ -38,16 +40,17 @@ struct CallHook final : torch::autograd::FunctionPostHook {
 }  // namespace
 
 struct convoy_hook {
-  // A tensor holds its accumulator weakly: without this owner the hook would vanish with the first graph.
+  // Keeps the hook alive past the first backward pass, since a tensor holds its gradient
+  // accumulator only weakly.
   std::shared_ptr<torch::autograd::Node> accumulator;
   uintptr_t key;
 };
 
-// The lists that libtorch's fused updates take, made once.
+// The tensor lists for libtorch's fused optimizer updates, built once and reused in every step.
 struct convoy_update {
   std::vector<at::Tensor> parameters, gradients, first, second, counts;
   at::Tensor divisor;
-  // What every entry of `counts` is.
+  // The step count. Every entry of `counts` aliases this tensor.
   at::Tensor count;
 
   std::optional<at::Tensor> scale(double gradient_divisor) {
@@ -104,7 +107,7 @@ char* convoy_autocast_forget() {
 char* convoy_update_new(at::Tensor* const* parameters, at::Tensor* const* gradients, at::Tensor* const* first,
                         at::Tensor* const* second, size_t runs, convoy_update** out) {
   return guarded([&] {
-    TORCH_CHECK(runs > 0, "an update of nothing");
+    TORCH_CHECK(runs > 0, "the optimizer has no tensors to update");
     auto update = std::make_unique<convoy_update>();
     const auto scalar = parameters[0]->options().dtype(at::kFloat);
     update->divisor = at::ones({}, scalar);
@@ -126,7 +129,8 @@ char* convoy_update_sgd(convoy_update* update, double learning_rate, double mome
                         double gradient_divisor) {
   return guarded([&] {
     at::NoGradGuard no_grad;
-    // A velocity starts as zeros, which makes its first update what PyTorch's first step is.
+    // The momentum buffer starts as zeros, so the normal update equals PyTorch's special first
+    // step.
     at::_fused_sgd_(update->parameters, update->gradients, update->first, weight_decay, momentum, learning_rate,
                     /*dampening=*/0.0, nesterov, /*maximize=*/false, /*is_first_step=*/false, update->scale(gradient_divisor),
                     std::nullopt);

@@ -1,4 +1,5 @@
-// The tensors in the values of a program, and copies that keep their strides.
+// Helpers that visit or replace the tensors inside an IValue, and that copy tensors while
+// preserving their strides and aliasing.
 #pragma once
 #include <ATen/ATen.h>
 #include <ATen/EmptyTensor.h>
@@ -10,7 +11,7 @@
 
 namespace convoy::program {
 
-// Calls `visit` with the tensor that a value is, or with those in its list or tuple.
+// Calls `visit` with `value` if it is a tensor, or with each tensor in it if it is a list or tuple.
 template <typename Visit>
 void each_tensor(const c10::IValue& value, const Visit& visit) {
   if (value.isTensor()) {
@@ -22,7 +23,7 @@ void each_tensor(const c10::IValue& value, const Visit& visit) {
   }
 }
 
-// A value like this one, with what `change` returns for each of these tensors.
+// Returns a copy of `value` in which each tensor is replaced by `change(tensor)`.
 template <typename Change>
 c10::IValue with_tensors(const c10::IValue& value, const Change& change) {
   if (value.isTensor()) return value.toTensor().defined() && value.toTensor().has_storage() ? change(value.toTensor()) : value.toTensor();
@@ -37,19 +38,21 @@ c10::IValue with_tensors(const c10::IValue& value, const Change& change) {
   return list;
 }
 
-// Elements from the first of a tensor to its last.
+// The number of storage elements from a tensor's first element through its last.
 inline int64_t extent(const at::Tensor& tensor) { return at::detail::computeStorageNbytes(tensor.sizes(), tensor.strides(), 1); }
 
-// With the same strides: kernels choose by them, and so might compute other bits from a dense copy.
+// Copies a tensor and keeps its strides. libtorch selects kernels by stride, so a dense copy could
+// give different results.
 inline at::Tensor copy_to(const at::Tensor& tensor, c10::Device device) {
   at::Tensor copy = at::empty_strided(tensor.sizes(), tensor.strides(), tensor.options().device(device));
   copy.as_strided({extent(tensor)}, {1}).copy_(tensor.as_strided({extent(tensor)}, {1}));
   return copy;
 }
 
-// Replaces the tensors in `values` that lie in `storage` by copies that overlap as they do.
+// Replaces the tensors in `values` that use `storage` with views of one new copy, so that they
+// still alias each other but not the original.
 inline void copy_out_of(const c10::Storage& storage, std::vector<c10::IValue>& values) {
-  // Keeps the alignment of the copies.
+  // The copy starts at a multiple of this many elements, so that the views keep their alignment.
   constexpr int64_t ALIGNMENT = 64;
   const auto is_inside = [&](const at::Tensor& tensor) { return tensor.numel() > 0 && tensor.storage().is_alias_of(storage); };
   at::Tensor source;
@@ -57,7 +60,7 @@ inline void copy_out_of(const c10::Storage& storage, std::vector<c10::IValue>& v
   for (const c10::IValue& value : values) {
     each_tensor(value, [&](const at::Tensor& tensor) {
       if (!is_inside(tensor)) return;
-      TORCH_CHECK(!source.defined() || source.dtype() == tensor.dtype(), "views of one tensor have two types: set training.recompute = false");
+      TORCH_CHECK(!source.defined() || source.dtype() == tensor.dtype(), "cannot recompute activations when views of one tensor have different dtypes: set training.recompute = false");
       if (!source.defined() || tensor.requires_grad()) source = tensor;
       begin = std::min(begin, tensor.storage_offset() / ALIGNMENT * ALIGNMENT);
       end = std::max(end, tensor.storage_offset() + extent(tensor));

@@ -1,4 +1,5 @@
-// Records which memory the calls of a run make and save, and keeps none of it.
+// Records which tensor storages a network's calls create or save for the backward pass, without
+// keeping them alive. The trace is used to estimate memory.
 #pragma once
 #include <map>
 
@@ -9,7 +10,7 @@ namespace convoy::program {
 
 class Tracer {
  public:
-  // What the frame has before the first call is not recorded.
+  // Storages that the frame already holds before the first call are not recorded.
   explicit Tracer(const Frame& frame) {
     for (const IValue& value : frame.at) each_tensor(value, [&](const Tensor& tensor) { number_of(tensor); });
     earlier = static_cast<int64_t>(storages.size());
@@ -21,7 +22,7 @@ class Tracer {
     if (number >= 0) rows.insert(rows.end(), {static_cast<int64_t>(call), is_saved, number, static_cast<int64_t>(tensor.storage().nbytes())});
   }
 
-  // As `convoy_program_run` describes them.
+  // Returns four integers per event; see `convoy_program_run` in shim.h.
   Tensor events() const { return at::tensor(at::IntArrayRef(rows), at::kLong); }
 
  private:
@@ -30,7 +31,8 @@ class Tracer {
     return storages.try_emplace(tensor.storage().unsafeGetStorageImpl(), tensor.storage().getWeakStorageImpl(), next).first->second.second;
   }
 
-  // A weak pointer lets the values go, and keeps the address from being used again.
+  // Numbers each storage. The weak pointer lets its data be freed, but keeps its address from being
+  // reused.
   std::map<const c10::StorageImpl*, std::pair<c10::weak_intrusive_ptr<c10::StorageImpl>, int64_t>> storages;
   int64_t earlier = 0;
   std::vector<int64_t> rows;

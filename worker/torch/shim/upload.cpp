@@ -1,4 +1,5 @@
-// Uploads on a stream of their own, beside the kernels of the first GPU.
+// Copies tensors to the first GPU on a separate CUDA stream, so that uploads overlap with compute
+// kernels.
 #include <ATen/ATen.h>
 #include <c10/core/Event.h>
 #include <c10/core/StreamGuard.h>
@@ -21,7 +22,8 @@ extern "C" {
 
 char* convoy_upload_begin(at::Tensor* pinned, at::Tensor** out) {
   return convoy::guarded([&] {
-    // The allocation belongs to this stream too: memory of the other may still be in use there.
+    // Allocate on the upload stream too, since memory freed on the compute stream may still be in
+    // use there.
     const c10::StreamGuard guard(upload_stream());
     *out = new at::Tensor(pinned->to(upload_stream().device(), /*non_blocking=*/true));
   });
@@ -34,7 +36,8 @@ char* convoy_upload_join(at::Tensor* uploaded) {
     c10::Event copied(c10::kCUDA);
     copied.record(upload_stream());
     copied.block(compute);
-    // Or the allocator would give the memory to the next upload while kernels still read it.
+    // Without this, the allocator could give the memory to the next upload while kernels still read
+    // it.
     cuda.recordDataPtrOnStream(uploaded->storage().data_ptr(), compute);
   });
 }

@@ -1,7 +1,9 @@
-// Vectors as wide as the registers of the instruction set that a file of kernels is compiled for.
+// SIMD vector types and helpers for the `*_kernels.cpp` files. Each of those is compiled once per
+// instruction set, and the vectors are as wide as that set's registers.
 //
-// Such files use nothing of the standard library, and all that they define is private to them, so
-// that no inline function compiled for one set can be linked into the callers of another.
+// Kernel files use nothing from the standard library, and all their definitions are private.
+// Otherwise the linker could pick an inline function compiled for one instruction set for the
+// callers of another.
 #pragma once
 #include <cstddef>
 #include <cstdint>
@@ -12,7 +14,8 @@
 
 namespace {
 
-// Compilers split wider vectors into single values wherever they are compared or converted.
+// The number of floats per register. Wider vectors would be slow, because compilers split them into
+// scalars for comparisons and conversions.
 #if defined(__AVX512F__)
 constexpr size_t LANES = 16;
 #elif defined(__AVX2__)
@@ -50,14 +53,16 @@ constexpr size_t lanes() {
 
 constexpr size_t smaller(size_t one, size_t other) { return one < other ? one : other; }
 
-// `COUNT` registers of channels, or single channels where fewer are left than a register holds.
+// Describes how many channels a loop body handles at once: `COUNT` values of type `Value`, which is
+// a vector or a single float.
 template <typename Value, int COUNT>
 struct Width {
   using V = Value;
   static constexpr int N = COUNT;
 };
 
-// Calls `body(Width, channel)` for all channels from `channel` on, each width as long as it fits.
+// Calls `body(Width, channel)` for all channels from `channel` on. It takes WIDEST registers at a
+// time while they fit, then half as many, and finally single channels.
 template <int WIDEST, typename Body>
 INLINED void by_channels(size_t channels, Body body, size_t channel = 0) {
   for (; channel + WIDEST * LANES <= channels; channel += WIDEST * LANES) body(Width<Floats, WIDEST>{}, channel);

@@ -1,4 +1,6 @@
-// Convolutions of 3x3 with padding 1 and stride 1, over the kernels of winograd_kernels.h.
+// 3x3 CPU convolutions with stride 1 and padding 1, by Winograd's algorithm. The output is cut into
+// 4x4 "tiles", and channels are processed in groups called "panels". This file splits the tiles
+// into blocks for the threads; winograd_kernels.h has the inner loops and the method.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 
@@ -11,15 +13,16 @@
 namespace convoy {
 namespace winograd {
 
-// Tiles of a block, at most: with more its matrices leave the second-level cache, and with fewer
-// the weights are transformed too often.
+// The maximum tiles per block. With more, a block's matrices overflow the L2 cache; with fewer, the
+// weights are transformed too often.
 constexpr size_t BLOCK_TILES = 96;
-// Pixels of the image in an average tile, at least: one beyond the edge costs as much as one inside.
+// The minimum image pixels per tile, on average, for this method to pay off. A pixel beyond the
+// image's edge costs as much as one inside.
 constexpr size_t MIN_TILE_PIXELS = 6;
-// Tiles that are worth waking a thread for.
+// The minimum tiles per thread in a parallel loop.
 constexpr int64_t GRAIN_TILES = 8;
 
-// None where registers are too narrow to be faster than libtorch.
+// Returns null below AVX2, where registers are too narrow to beat libtorch.
 const WinogradKernels* kernels() {
 #ifdef CONVOY_X86
   if (capability() == Capability::AVX512) return &winograd_avx512;
@@ -28,13 +31,14 @@ const WinogradKernels* kernels() {
   return nullptr;
 }
 
-// The kernels compute whole panels; channels beyond the last are zeros.
+// Rounds a channel count up to whole panels. The extra channels are zeros.
 int64_t padded(int64_t channels) {
   const int64_t panel = kernels()->panel;
   return (channels + panel - 1) / panel * panel;
 }
 
-// `weight` if it has whole panels, or else zeros that have.
+// Returns `weight` if its channel counts are whole panels, and otherwise a zero tensor of the
+// padded shape.
 at::Tensor with_whole_panels(const at::Tensor& weight) {
   const int64_t outputs = padded(weight.size(0)), inputs = padded(weight.size(1));
   if (outputs == weight.size(0) && inputs == weight.size(1)) return weight;
@@ -62,7 +66,7 @@ struct Blocks {
   }
 };
 
-// Transforms block after block of some images into the same memory.
+// Transforms the images one block of tiles at a time, reusing one buffer.
 class Transformer {
  public:
   using Kernel = decltype(WinogradKernels::transform_input);
@@ -85,8 +89,8 @@ class Transformer {
   const Kernel kernel;
 };
 
-// Calls `body(first channel, scratch)` for each panel. Like every inner loop here, it has threads
-// only where the outer loop has a single turn.
+// Calls `body(first channel, scratch)` for each panel. Like every nested `parallel_for` here, it
+// runs in parallel only if the outer loop has a single iteration.
 template <typename Body>
 void each_panel(size_t channels, TileBlock block, Body body) {
   const size_t panel = kernels()->panel;

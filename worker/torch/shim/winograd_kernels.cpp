@@ -1,4 +1,6 @@
-// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
+// The SIMD loops of the Winograd convolution; winograd_kernels.h explains the method and its
+// notation. This file is compiled once per instruction set, with CONVOY_KERNELS defined as the name
+// of that build's table.
 #include "winograd_kernels.h"
 
 #include "product.h"
@@ -7,17 +9,19 @@ namespace {
 
 using namespace convoy;
 
-// Half a panel of zeros still pays with AVX2, where the other way is `direct`.
+// Channel counts must be multiples of this. With AVX2, a panel that is half padding is still faster
+// than the alternative in direct.cpp.
 constexpr size_t CHANNEL_STEP = LANES == 8 ? LANES : PANEL;
 
-// The polynomials are evaluated at 0, +-A, +-B and infinity. These round less than the
-// usual 1 and 2; see Barabasz et al., "Error Analysis and Improving the Accuracy of Winograd
-// Convolution for Deep Neural Networks" (2020). Their powers are exact in f32.
+// The polynomials are evaluated at 0, +-A, +-B and infinity. These points give less rounding error
+// than the usual 1 and 2; see Barabasz et al., "Error Analysis and Improving the Accuracy of
+// Winograd Convolution for Deep Neural Networks" (2020). Their powers are exact in f32.
 constexpr float A = 0.625f, B = 1.5f, AA = A * A, BB = B * B;
 // One over the product of each point's distances from the others.
 constexpr float AT_0 = 1 / (AA * BB), AT_A = 1 / (2 * AA * (AA - BB)), AT_B = 1 / (2 * BB * (BB - AA));
 
-// Each rule multiplies a column of FROM vectors by one of the matrices, which gives TO.
+// Each rule multiplies a column of FROM vectors by one of the transform matrices, giving TO
+// vectors.
 struct InputRule {
   static constexpr size_t FROM = 6, TO = 6;
   static INLINED void apply(const Floats* d, Floats* r) {
@@ -91,7 +95,8 @@ INLINED void transform(Read read, Write write) {
   }
 }
 
-// Points `pixels` to the SIDE by SIDE pixels that are centred on a tile, or to `outside` beyond the edge.
+// Fills `pixels` with pointers to the SIDE by SIDE pixels centred on a tile. Those beyond the
+// image's edge point to `outside`.
 template <size_t SIDE, typename Value>
 INLINED void locate(Value* images, size_t channels, Tiling tiling, size_t tile, Value* outside, Value* (&pixels)[SIDE * SIDE]) {
   constexpr size_t MARGIN = (SIDE - TILE) / 2;
@@ -100,14 +105,15 @@ INLINED void locate(Value* images, size_t channels, Tiling tiling, size_t tile, 
   Value* const image = images + tile / columns / rows * tiling.height * tiling.width * channels;
   UNROLLED for (size_t i = 0; i < SIDE; ++i) {
     UNROLLED for (size_t j = 0; j < SIDE; ++j) {
-      // An unsigned number below zero is beyond the edge too.
+      // A negative coordinate wraps to a large unsigned number, so it fails this test too.
       const bool is_inside = top + i < tiling.height && left + j < tiling.width;
       pixels[i * SIDE + j] = is_inside ? image + ((top + i) * tiling.width + left + j) * channels : outside;
     }
   }
 }
 
-// Values from one point to the next, in matrices of so many rows.
+// The distance, in values, between the matrices of consecutive points (the 36 positions of a
+// transformed tile) if each has `rows` rows.
 constexpr size_t point_stride(size_t rows) { return (rows + 1) * PANEL; }
 
 template <typename Rule>
@@ -127,8 +133,8 @@ void transform_tiles(Padded images, TileBlock block, size_t begin, size_t end, T
   }
 }
 
-// G g G' of `count` input channels from `first` on, for a panel of results. `spare` holds the filters
-// with their outputs side by side.
+// Computes G g G' for `count` input channels from `first` on, and one panel of output channels.
+// `spare` is scratch space for transposing the filters so that their output channels are adjacent.
 void transform_filters(const Filters& filters, size_t channel, size_t first, size_t count, float* spare, float* out) {
   const ptrdiff_t inputs = filters.inputs;
   const float* from = filters.values + (first * 9 + 8) * inputs + channel;
@@ -168,6 +174,7 @@ void convolve(Transformed images, TileBlock block, Filters filters, size_t chann
   for (size_t first = 0; first < images.channels; first += CHUNK) {
     const size_t count = smaller(CHUNK, images.channels - first);
     transform_filters(filters, channel, first, count, factors + POINTS * point_stride(CHUNK), factors);
+    // One matrix product per point: transformed tiles times transformed filters.
     for (size_t point = 0; point < POINTS; ++point) {
       by_rows(block.count, [&](auto sums, size_t row) {
         const float* left = images.values + (first / PANEL * POINTS + point) * stride + row * PANEL;

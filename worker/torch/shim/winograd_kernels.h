@@ -1,23 +1,26 @@
-// Pieces of a 3x3 convolution by Winograd's algorithm F(4x4, 3x3), over channels-last f32 memory.
+// Declares the inner loops of a 3x3 convolution by Winograd's algorithm F(4x4, 3x3), over
+// channels-last f32 memory.
 //
-// Lavin, Gray, "Fast Algorithms for Convolutional Networks" (2015): y = A'[(G g G') . (B' d B)]A for
-// each 4x4 tile of y, where d are the 6x6 values of x around it. The products are 36 independent
-// matrix products, of 2.25 multiplications a value where the plain sum has 9.
+// Following Lavin and Gray, "Fast Algorithms for Convolutional Networks" (2015), each 4x4 tile of
+// the output is y = A'[(G g G') . (B' d B)]A. Here g is the filter, d is the 6x6 input around the
+// tile, and ' means transposed. Over all channels, this is 36 independent matrix products, with
+// 2.25 multiplications per value instead of 9.
 //
-// Weights are transformed again for each block of tiles, a piece at a time: transformed, they are
-// four times as large, and reading them from memory takes longer than that.
+// The weights are transformed again for each block of tiles, a piece at a time. Transformed weights
+// are four times as large, so reading them from memory would take longer than recomputing them.
 #pragma once
 #include <cstddef>
 
 namespace convoy {
 
-// Pixels on a side of a tile, and products of a tile.
+// The side of a tile in pixels, and the number of points (values) in a transformed tile.
 constexpr size_t TILE = 4;
 constexpr size_t POINTS = 36;
-// Input channels whose transformed weights are held at once; a multiple of every panel.
+// How many input channels' transformed weights are held at once; a multiple of every panel size.
 constexpr size_t CHUNK = 64;
 
-// Dense images `[n, height, width, channels]`, cut in tiles that may stand over the last row and column.
+// The size of dense images `[n, height, width, channels]` that are cut into tiles. Tiles may extend
+// past the last row and column.
 struct Tiling {
   size_t height, width;
 };
@@ -28,15 +31,15 @@ struct TileBlock {
   size_t first, count;
 };
 
-// The transformed tiles of a block, as `[channels / panel][POINTS][count + 1][panel]`. The spare row
-// keeps the points of a tile from sharing one set of the cache.
+// The transformed tiles of a block, as `[channels / panel][POINTS][count + 1][panel]`. The extra
+// row keeps the points of a tile from mapping to the same cache set.
 struct Transformed {
   float* values;
   size_t channels;
 };
 
-// `[outputs][3][3][inputs]`. If `is_flipped` it is read as the input's gradient needs it: with the
-// roles of the channels exchanged, and each filter flipped in both directions.
+// Weights as `[outputs][3][3][inputs]`. If `is_flipped`, they are read as the input gradient needs
+// them: with inputs and outputs swapped, and each filter flipped in both directions.
 struct Filters {
   const float* values;
   size_t outputs, inputs;
@@ -58,15 +61,17 @@ struct Results {
 };
 
 struct WinogradKernels {
-  // Transformed tiles and filters have channels in multiples of it.
+  // The number of channels that are processed together. Transformed tiles and filters have a
+  // multiple of this many channels.
   size_t panel;
-  // Images have them in multiples of this.
+  // The channel counts of images must be multiples of this.
   size_t channel_step;
   // B' d B of the 6x6 pixels around the tiles from `begin` to `end` of a block.
   void (*transform_input)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
-  // A d A' of their own 4x4 pixels.
+  // A d A' of the 4x4 pixels of those tiles, where d is the output gradient.
   void (*transform_gradient)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
-  // The panel of result channels from `channel` on. `scratch` holds `POINTS * (count + 2 * CHUNK) * panel` values.
+  // Computes the panel of output channels that starts at `channel`. `scratch` holds `POINTS *
+  // (count + 2 * CHUNK) * panel` values.
   void (*convolve)(Transformed images, TileBlock block, Filters filters, size_t channel, float* scratch, Results out);
   // The gradient of the filters for the panel of inputs from `channel` on, written or added to `out`.
   void (*filter_gradient)(Transformed images, Transformed gradient, size_t count, size_t channel, float* scratch, bool adds,

@@ -12,7 +12,7 @@ use crate::region::address;
 use crate::sys::{self, pointer};
 use crate::to_i64;
 
-/// The type of device on which a replica computes.
+/// The type of device on which a worker computes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeviceType {
     /// The host's CPUs. Operations are synchronous.
@@ -29,7 +29,7 @@ impl DeviceType {
         self.device_at(0)
     }
 
-    /// The device of the network stage with this ordinal.
+    /// The device with this ordinal, for a network that is split across several GPUs.
     #[must_use]
     pub fn device_at(self, ordinal: usize) -> Device {
         match self {

@@ -184,7 +184,8 @@ impl DeviceSums {
         sys::check("convert sums to gradients", status)
     }
 
-    /// Also asserts that the range is in bounds, which the shim relies on.
+    /// Whether `parameters` is empty. Also asserts that it is in bounds, which the C++ shim relies
+    /// on.
     fn is_empty(&self, parameters: &Range<usize>) -> bool {
         let count = self.parameter_count;
         assert!(parameters.end <= count, "{parameters:?} of {count}");

@@ -60,7 +60,7 @@ impl GradientHooks {
                     &raw mut hook,
                 )
             };
-            sys::check("hook a gradient", status)?;
+            sys::check("register a gradient hook", status)?;
             registered.hooks.push(hook);
         }
         Ok(registered)

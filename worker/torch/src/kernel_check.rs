@@ -10,7 +10,7 @@ struct Probe {
     expected: f64,
 }
 
-/// One for each source of kernels: libtorch itself, cuBLAS, cuDNN, NVRTC.
+/// One probe for each source of kernels: libtorch itself, cuBLAS, cuDNN and NVRTC.
 const PROBES: [Probe; 4] = [
     Probe {
         name: "a sum",
@@ -28,7 +28,8 @@ const PROBES: [Probe; 4] = [
     Probe {
         name: "a convolution with its backward pass",
         compute: convolution,
-        // Each of 8 * 4 * 4 outputs has 8 * 3 * 3 products, and each product two factors.
+        // Each of the 8 * 4 * 4 outputs sums 8 * 3 * 3 products, and each product adds 1 to the
+        // gradients of both its factors.
         expected: 2.0 * 128.0 * 72.0,
     },
     Probe {
@@ -58,7 +59,8 @@ const HINTS: [(&str, &str); 3] = [
 ];
 const REINSTALL_HINT: &str = "reinstall torch and NVIDIA's libraries with `pip install --force-reinstall torch==2.11.0`; if the driver is old, `convoy doctor` shows which build to install";
 
-/// The GPU is unusable for training. The message is a single line, which agents forward.
+/// The GPU is unusable for training. The message is a single line, so that the node's agent can
+/// forward it.
 #[derive(Debug, thiserror::Error)]
 #[error("the GPU can't compute {probe}: {cause}; {hint}")]
 pub struct KernelError {

@@ -23,7 +23,8 @@ pub enum Activation {
     Silu = 2,
 }
 
-/// A run takes the images (or the network's outputs), plus the named inputs (or targets).
+/// The most tensors that a run takes: the images and the named inputs or, for a loss or metric, the
+/// network's outputs and the targets.
 const MAX_RUN_INPUTS: usize = 1 + MAX_FIELDS;
 
 const OPERATION: &str = "run the model's graph";
@@ -42,8 +43,8 @@ pub struct TraceEvent {
     pub bytes: u64,
 }
 
-/// What [`Program::observe`] measured of one call. Sizes are the root mean square and the largest
-/// absolute value.
+/// What [`Program::observe`] measured for one call. `output` and `gradient` are each `[root mean
+/// square, largest absolute value]`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Observation {
     /// Index of the call.
@@ -198,7 +199,7 @@ impl Program {
         sys::check(OPERATION, unsafe { sys::convoy_program_observe(self.raw) })
     }
 
-    /// Ends [`Program::observe`], and returns the calls that were made.
+    /// Ends [`Program::observe`], and returns the measurements of the calls that ran.
     ///
     /// # Errors
     /// If allocation fails.
@@ -209,6 +210,7 @@ impl Program {
         // SAFETY: `status` and `out` come from the call above.
         let rows = unsafe { sys::take_tensor(OPERATION, status, out) }?;
         let rows = rows.and_then(|rows| Vec::<f64>::try_from(rows).ok());
+        // The shim returns six values per call (see `shim.h`), with -1 for a missing measurement.
         let size =
             |rms: f64, largest: f64| (largest.is_nan() || largest >= 0.0).then_some([rms, largest]);
         let observation = |(call, row): (usize, &[f64; 6])| {

@@ -1,5 +1,5 @@
-//! Regions of a flat buffer, which the training thread lends to the communication thread for
-//! collectives.
+//! Regions of a flat buffer (one allocation that backs many tensors). The training thread lends
+//! them to the communication thread, which all-reduces them in place.
 #![expect(
     unsafe_code,
     reason = "slices over tensor memory, shared with another thread under a lending protocol"
@@ -207,12 +207,12 @@ impl fmt::Debug for Region {
     }
 }
 
-/// The tensor's data pointer. An empty tensor has none, so it gets a dangling one: slices must not
-/// be null.
+/// The tensor's data pointer. An empty tensor has a null one, which a slice must not have, so a
+/// dangling pointer is returned instead.
 pub(crate) fn address<T>(tensor: &Tensor) -> *mut T {
     let pointer = tensor.data_ptr();
     match pointer.is_null() {
-        // As aligned as libtorch's memory.
+        // Aligned to 64 bytes, like libtorch's memory.
         true => std::ptr::without_provenance_mut(64),
         false => pointer.cast(),
     }

@@ -1,4 +1,5 @@
-//! Optimizer updates with libtorch's fused kernels, in one pass over the flat buffers.
+//! SGD and AdamW updates with libtorch's fused kernels, in one pass over the *flat buffers*: the
+//! large allocations that hold all parameters, gradients and optimizer state.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use std::fmt;
@@ -44,7 +45,8 @@ pub struct AdamWStep {
 pub struct FusedUpdate {
     raw: *mut sys::Update,
     state_count: usize,
-    /// The count of lent regions of each buffer.
+    /// For each buffer, the count of its regions that are lent to the communication thread. It must
+    /// be 0 during an update.
     lent: Vec<LentCount>,
 }
 

@@ -1,5 +1,6 @@
 //! Adversarial training by the fast gradient sign method (Goodfellow et al., "Explaining and
-//! Harnessing Adversarial Examples", 2015).
+//! Harnessing Adversarial Examples", 2015). Each training image is replaced with a slightly
+//! perturbed one that raises the loss.
 
 use tch::{Device, TchError, Tensor};
 
@@ -11,7 +12,8 @@ pub(crate) struct Adversary {
 }
 
 impl Adversary {
-    /// `epsilon` is a fraction of the range from black to white.
+    /// `epsilon` is a fraction of the range from black to white. `mean` and `std` are the images'
+    /// normalisation constants.
     pub(crate) fn new(
         epsilon: f64,
         mean: &[f32],

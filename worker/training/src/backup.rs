@@ -1,4 +1,5 @@
-//! Saves flat buffers that are about to be overwritten, so that they can be restored.
+//! Copies flat buffers (the large allocations that hold parameters and optimizer state) before they
+//! are overwritten, so that they can be restored afterwards.
 
 use convoy_checkpoint::Spool;
 use convoy_torch::FlatBuffer;

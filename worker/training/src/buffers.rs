@@ -1,8 +1,8 @@
 //! Keeps the model's buffers (BatchNorm's running statistics) identical on all workers.
 //!
-//! Every data shard of a step starts from the same values. The new values are the mean of the
-//! shards' results, weighted by sample count. The mean is summed in fixed point, so it does not
-//! depend on which workers compute it.
+//! A step's batch is split into *data shards*, and every shard starts from the same buffer values.
+//! The new values are the mean of the shards' results, weighted by sample count. The mean is summed
+//! in fixed point, so it does not depend on which workers compute it.
 
 mod aligned;
 mod on_gpu;

@@ -1,4 +1,5 @@
-//! Evaluates the model on this worker's batches and all-reduces the results across the group.
+//! Evaluates the model on this worker's batches, and all-reduces the results across the *members*
+//! of its group (the workers that train together).
 
 use convoy_data::{Batch, NO_LABEL};
 use convoy_step::counts::Counts;

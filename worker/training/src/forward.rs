@@ -58,8 +58,8 @@ impl Trainer {
         Ok(())
     }
 
-    /// Starts uploading the next step's first batch, before the host waits for the GPU. For all
-    /// other batches the host runs ahead of the GPU anyway.
+    /// Starts uploading the next step's first batch, before the host waits for the GPU. Other
+    /// batches need no prefetch, since the host already runs ahead of the GPU for them.
     pub(crate) fn prefetch(&self, source: &dyn BatchSource) {
         if self.device_type.is_gpu() {
             // Upload outside the callback: `peek` locks the source, and CUDA calls may block.
@@ -87,7 +87,7 @@ impl Trainer {
         self.load_inputs(batch, pass, self.needs_images(batch))
     }
 
-    /// On a GPU the images stay undefined unless `with_images`.
+    /// Like `prepare_inputs`, but on a GPU the images stay undefined unless `with_images`.
     pub(crate) fn load_inputs(
         &mut self,
         batch: &Batch,
@@ -120,7 +120,7 @@ impl Trainer {
         self.forward_with(Some(batch), inputs, pass)
     }
 
-    /// Uses the feature cache only if it is given the `batch` of `inputs`.
+    /// Like `forward`. The feature cache is used only if `batch`, the source of `inputs`, is given.
     pub(crate) fn forward_with(
         &mut self,
         batch: Option<&Batch>,
@@ -183,7 +183,8 @@ impl Trainer {
         }
         inputs.images = inputs.images.detach().set_requires_grad(true);
         let ForwardOutput { loss, .. } = self.forward(batch, inputs, pass)?;
-        // Without the loss scale, small gradients of images become 0 in f16.
+        // Apply the loss scale, which `divisor` includes. Without it, small image gradients would
+        // underflow to 0 in f16.
         let loss = if self.precision == Precision::F16 {
             loss.f_div_scalar(divisor).map_err(torch_error)?
         } else {

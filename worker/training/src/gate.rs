@@ -1,9 +1,10 @@
 //! Submits each gradient bucket for all-reduce as soon as the backward pass has filled it.
 //!
 //! [`convoy_torch::GradientHooks`] call [`BucketGate::on_gradient_ready`] for each parameter. The
-//! gate is open during the backward pass of a worker's last data shard. A *bucket* is a group of
-//! gradients that are reduced together. Complete buckets are submitted in layout order, so all
-//! members submit in the same order, however their gradients arrive.
+//! gate is open during the backward pass of a worker's last data shard (its last part of the
+//! batch). A *bucket* is a group of gradients that are reduced together. Complete buckets are
+//! submitted in layout order, so all workers submit in the same order, however their gradients
+//! arrive.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

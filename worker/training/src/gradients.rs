@@ -1,4 +1,5 @@
-//! Sums the gradients of all data shards for the optimizer update.
+//! Sums the gradients of all *data shards* (the parts of a step's batch) for the optimizer update.
+//! The shards are spread over the *members*, the workers that train together.
 //!
 //! In `"fast"` mode gradients stay floats. In `"bitwise"` mode they are added as 32-bit integers,
 //! which makes the sum independent of order at no extra traffic. A hook replaces autograd's
@@ -7,9 +8,9 @@
 //! which are part of the state. If a gradient overflows its scale, all members recompute the step
 //! with new scales. This always happens in a job's first step.
 //!
-//! On a GPU the [`GradientCollector`] accumulates in both modes, and only for the last layer while
-//! the backbone is frozen. It also measures float gradients, so that the host can tell whether
-//! their reduced sum is finite without a second synchronization.
+//! On a GPU the [`GradientCollector`] accumulates the gradients in both modes. While the backbone
+//! is frozen, it does so only for the last layer. It also measures float gradients, so that the
+//! host can tell whether their reduced sum is finite without a second synchronization.
 
 mod collector;
 mod fixed;
@@ -143,8 +144,8 @@ impl GradientSums {
         }
     }
 
-    /// Whether this member's gradients are finite, if their magnitudes are measured. Call it before
-    /// those are reduced.
+    /// Whether this member's gradients are finite, or `None` if their magnitudes are not measured.
+    /// Call it before the magnitudes are all-reduced.
     pub(crate) fn are_own_finite(&mut self) -> Option<bool> {
         let (Self::DeviceFloats { measured, .. } | Self::Integers(FixedGradients { measured, .. })) =
             self
@@ -201,8 +202,8 @@ impl GradientSums {
         }
     }
 
-    /// Adds a shard's gradients to the sums after its backward pass. For shards that are not
-    /// accumulated bucket by bucket.
+    /// Adds a shard's gradients to the sums after its backward pass. Use it only for shards that
+    /// are not accumulated bucket by bucket.
     pub(crate) fn accumulate_shard(&self, is_last: bool) {
         if let Some(collector) = self.collector() {
             collector.accumulate_all(is_last);

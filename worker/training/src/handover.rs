@@ -1,11 +1,12 @@
-//! The trainer's side of a handover, which transfers the replicated training state from one member
-//! to another.
+//! The trainer's side of a *handover*, which copies the training state from one worker to another,
+//! such as a replacement for a failed worker.
 //!
 //! The sender lends its live buffers without copying. The receiver writes directly into its own,
 //! after taking a [`StateBackup`], so that it can roll back if the sender dies halfway.
 //!
 //! **Invariant:** all trainers of a job have state buffers of the same lengths in the same order.
-//! These depend only on model, optimizer, reproducibility and stages.
+//! These depend only on the model, the optimizer, the reproducibility mode and how the model is
+//! split across GPUs.
 
 use std::sync::Arc;
 

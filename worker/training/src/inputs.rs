@@ -58,7 +58,8 @@ impl InputBuffers {
         }
     }
 
-    /// On a GPU the images stay undefined unless `with_images`.
+    /// Returns `batch` as tensors on the training device. On a GPU the images stay undefined unless
+    /// `with_images`.
     ///
     /// # Panics
     /// If the batch's layout does not match the memory format.

@@ -1,6 +1,7 @@
-//! Computes a data shard again, observes each operation, and finds the samples that are not finite.
+//! Recomputes one data shard (part of a batch) for replay or NaN diagnosis. It measures each
+//! operation, and if the shard gives a NaN or infinity, finds the samples that cause it.
 //!
-//! **Invariant:** it leaves the state unchanged and reduces nothing.
+//! **Invariant:** an inspection leaves the training state unchanged and runs no all-reduce.
 
 use std::ops::Range;
 
@@ -31,8 +32,8 @@ struct CheckedPass {
 }
 
 impl Trainer {
-    /// Inspects the `batch` of a shard, in a step of `batch_samples` samples. The samples'
-    /// descriptions have no files.
+    /// Inspects the `batch` of a shard, in a step of `batch_samples` samples. The returned sample
+    /// descriptions have no file names.
     ///
     /// # Errors
     /// If libtorch fails.
@@ -67,7 +68,7 @@ impl Trainer {
             return Ok(inspection);
         }
 
-        // Without mixing, each row is one sample.
+        // Reload the batch without mixup or CutMix, so that each row is exactly one sample.
         let inputs = self.load_inputs(batch, Pass::Evaluation, true)?;
         let failing_rows = find_failing_rows(batch.len(), |rows| {
             (request.on_progress)();
@@ -96,7 +97,8 @@ impl Trainer {
         Ok(inspection)
     }
 
-    /// The loss is not scaled: a step is skipped only if no smaller scale helps.
+    /// Runs a forward and a backward pass, and checks that they are finite. It uses no loss scale,
+    /// because a step is skipped only if it fails even with the smallest scale.
     fn check_pass(
         &mut self,
         inputs: &ForwardInputs,
@@ -198,7 +200,8 @@ impl Trainer {
     }
 }
 
-/// The loss of `[training]`, which is no graph, as the operation at `index`.
+/// Describes the loss that the spec's `[training]` section selects as the operation at `index`.
+/// That loss is not part of a graph, so it has no observation of its own.
 fn spec_loss(loss: f64, index: usize) -> Operation {
     let (rms, largest) = (loss.abs(), loss.abs());
     Operation {
@@ -210,7 +213,8 @@ fn spec_loss(loss: f64, index: usize) -> Operation {
     }
 }
 
-/// A single row is taken twice, since BatchNorm and exported networks need two.
+/// Selects `rows` as a batch. A single row is duplicated, since BatchNorm and exported networks
+/// need at least two.
 fn select_rows(inputs: &ForwardInputs, rows: Range<usize>) -> Result<ForwardInputs, TchError> {
     let select = |tensor: &Tensor| {
         let selected = tensor.f_narrow(0, to_i64(rows.start), to_i64(rows.len()))?;
@@ -245,7 +249,7 @@ fn largest_of(tensors: &[NamedTensor]) -> Result<LargestValue, TchError> {
     Ok(LargestValue::among(values?))
 }
 
-/// In row-major order.
+/// Downloads a tensor's values as f32, in row-major order.
 fn to_floats(tensor: &Tensor) -> Result<Vec<f32>, TchError> {
     let on_host = tensor.f_detach()?.f_to_device(Device::Cpu)?;
     Vec::try_from(on_host.f_to_kind(Kind::Float)?.f_reshape([-1])?)

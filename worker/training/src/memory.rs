@@ -20,7 +20,7 @@ use crate::memory_format::image_strides;
 use crate::model::{Model, TracedPass};
 use crate::trainer_spec::TrainerSpec;
 
-/// The smallest batch that BatchNorm accepts.
+/// The batch size of the traced pass: the smallest that BatchNorm accepts.
 const TRACED_SAMPLES: usize = 2;
 
 /// A worker's memory budget and memory-saving settings.
@@ -28,7 +28,7 @@ const TRACED_SAMPLES: usize = 2;
 pub struct MemorySpec {
     /// Whether activations are recomputed in the backward pass (`training.recompute`).
     pub recompute: bool,
-    /// One for each device; 1 on a CPU.
+    /// The number of stages that the network is split into, one per device; 1 on a CPU.
     pub stages: usize,
     /// The sample count of the largest data shard.
     pub shard_samples: usize,

@@ -1,5 +1,5 @@
 //! Augmentations applied to whole micro-batches on the training device: random erasing, and mixup
-//! and CutMix within a data shard.
+//! and CutMix within a data shard (one fixed part of the step's batch).
 //!
 //! The random choices depend only on the job's seed, the step, and the shard or sample position, so
 //! every worker would make the same ones.
@@ -64,7 +64,8 @@ impl Mixing {
         self.erase(request, images)?;
         let AugmentSpec { mixup, cutmix, .. } = self.augment;
         let mut rng = shard_rng(self.seed, request.step, request.shard);
-        // Always drawn, so that one setting never changes what another draws.
+        // Draw this even if it is unused, so that one setting never changes another's random
+        // numbers.
         let prefers_mixup = random_fraction(&mut rng) < 0.5;
         let lambda = match (mixup > 0.0, cutmix > 0.0) {
             (false, false) => return Ok(None),
@@ -111,7 +112,7 @@ impl Mixing {
         let erased_rows = axis_mask(height, [1, 1, -1, 1], 0)?;
         let erased_columns = axis_mask(width, [1, 1, 1, -1], 2)?;
         let erased = erased_rows.f_logical_and(&erased_columns)?;
-        // Zero is the mean colour.
+        // The images are normalised, so zero is the mean colour.
         let _ = images.shallow_clone().f_masked_fill_(&erased, 0.0)?;
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! The optimizers (SGD, AdamW, LARS), which update the flat parameter buffer from the all-reduced
 //! gradients.
 //!
-//! Updates depend only on reduced data and the number of applied updates, so all members compute
-//! bitwise equal results.
+//! Updates depend only on all-reduced data and the number of applied updates, so all workers
+//! compute bitwise equal results.
 
 mod lars;
 mod norm;

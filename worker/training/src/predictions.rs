@@ -8,21 +8,22 @@ use tch::{Device, Kind, TchError, Tensor};
 
 use crate::accuracy::argmax;
 
-/// The confusion matrix is quadratic in the classes, and takes 8 MB at this limit.
+/// The most classes for a dense confusion matrix, which is quadratic in them and takes 8 MB here.
 const MAX_CONFUSION_CLASSES: usize = 1_000;
 /// Up to 16 MB of predictions and targets are buffered before counting.
 const MAX_PENDING_VALUES: usize = 1 << 22;
 
-/// One member's prediction counts for an evaluation.
+/// One worker's prediction counts for an evaluation.
 pub struct PredictionCounts {
     /// For the standard metrics.
     pub tally: MetricAccumulator,
     /// A row for each true class, a column for each predicted one. Empty unless the network is a
     /// classifier of at most 1,000 classes.
     pub confusions: Vec<i64>,
-    /// Replaces `confusions` for a classifier with more classes. Indexed by sample, up to this
-    /// member's last one. Each entry is the sample's cell in the matrix plus 1, or 0 if this member
-    /// did not count it, so that the members' vectors can be merged by addition.
+    /// Replaces `confusions` for a classifier with more classes. It is indexed by sample, up to
+    /// this worker's last one. Each entry is the index of the sample's cell in the matrix plus 1,
+    /// or 0 if this worker did not count the sample. The workers' vectors can thus be merged by
+    /// addition.
     pub cells: Option<Vec<i64>>,
     classes: usize,
     pending: Vec<PendingBatch>,

@@ -1,5 +1,6 @@
 //! Batches the GPU results that the host needs. They stay on the device until the worker has queued
-//! all its shards, and are then downloaded in one copy: the only synchronization in a step.
+//! all its data shards (its parts of the batch), and are then downloaded in one copy. That is the
+//! only synchronization in a step.
 
 use convoy_data::Split;
 use convoy_step::counts::Counts;
@@ -8,7 +9,7 @@ use tch::{Device, Kind, TchError, Tensor};
 use crate::error::TrainingError;
 use crate::trainer::Trainer;
 
-/// An evaluation downloads its results once this many are pending: 16 MB.
+/// An evaluation downloads its results once this many values (16 MB) are pending.
 const MAX_PENDING_VALUES: usize = 1 << 22;
 
 /// What the values of a tensor mean.

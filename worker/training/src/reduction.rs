@@ -1,10 +1,11 @@
-//! The parts of a trainer's memory that a group all-reduces.
+//! Describes an all-reduce: a region of the trainer's memory, and how the workers' values for it
+//! are combined.
 
 use std::sync::Arc;
 
 use convoy_torch::Region;
 
-/// How the members' values are combined.
+/// How the workers' values are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReduceOperation {
     Sum,

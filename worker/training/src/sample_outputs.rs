@@ -1,6 +1,8 @@
-//! Collects what the network returns for each sample of a step, for the job's loss files.
+//! Collects the network's logits or loss for each sample of a step, by data shard (part of the
+//! batch). The worker writes them to the job's per-sample loss files.
 //!
-//! **Invariant:** it only reads tensors that the step computes anyway, so it changes no bit.
+//! **Invariant:** this only reads tensors that the step computes anyway, so it does not affect the
+//! results of training.
 
 use convoy_data::Batch;
 use convoy_replay::losses::{Scores, ShardOutputs};
@@ -11,16 +13,18 @@ use crate::mixing::MixRatio;
 use crate::readback::ReadbackKind;
 use crate::trainer::Trainer;
 
-/// The outputs of this member's shards in the current run of a step.
+/// The outputs of this worker's shards in the current computation of a step.
 #[derive(Default)]
 pub(crate) struct SampleOutputs {
     pub(crate) own_shards: OwnShards,
     is_enabled: bool,
-    /// Set once the loss has added up something else than one value per sample. That may have the
-    /// length of a shard by chance, but not of both shards of the canary.
+    /// Set once the custom loss turns out not to sum one value per sample. Its values could match
+    /// one shard's length by chance, but the startup check (`canary`) runs two shards, which
+    /// reveals that.
     lacks_sample_losses: bool,
     shards: Vec<ShardOutputs>,
-    /// How many of `shards` have their scores. Those of a GPU arrive with its readback.
+    /// How many of `shards` have their scores. On a GPU, scores arrive later, when the results are
+    /// read back.
     scored: usize,
 }
 
@@ -80,7 +84,8 @@ impl Trainer {
         Ok(())
     }
 
-    /// Each sample's loss in the latest pass. `None` for a classifier, whose logits tell more.
+    /// Each sample's loss in the latest pass, if the custom loss provides it. `None` for a
+    /// classifier, whose logits are recorded instead.
     pub(crate) fn sample_losses(&mut self, samples: usize) -> Result<Option<Tensor>, TchError> {
         let Some(losses) = self.model.take_sample_losses()? else {
             return Ok(None);
@@ -91,7 +96,8 @@ impl Trainer {
     }
 }
 
-/// A mixed image counts for the sample that has the larger share in it.
+/// Creates a shard's outputs, still without scores. After mixup or CutMix, each image is attributed
+/// to the sample that has the larger share in it.
 pub(crate) fn unscored_outputs(
     batch: &Batch,
     mix_ratio: Option<MixRatio>,
@@ -107,6 +113,7 @@ pub(crate) fn unscored_outputs(
         labels,
         scores,
     };
+    // Each image's partner is its counterpart in the reversed batch.
     if mix_ratio.is_some_and(|ratio| ratio.lambda < 0.5) {
         outputs.samples.reverse();
         outputs.labels.reverse();

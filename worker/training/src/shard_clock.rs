@@ -1,4 +1,4 @@
-//! Times the forward and backward passes on a GPU.
+//! Times the forward and backward pass of each data shard (part of a step's batch) on a GPU.
 
 use std::time::Duration;
 

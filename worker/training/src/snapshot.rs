@@ -1,5 +1,5 @@
 //! Takes and restores snapshots of the replicated training state: the weights, optimizer state and
-//! counters that are identical on all members.
+//! counters that are identical on all workers.
 
 mod digest;
 mod items;

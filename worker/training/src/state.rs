@@ -1,5 +1,6 @@
-//! The flat parameters, which are replicated on all members. Model buffers are in
-//! [`crate::buffers`].
+//! Moves the model's parameters and their gradients into *flat buffers*: large allocations of which
+//! each tensor is a view, so that they can be all-reduced and updated in bulk. The model's buffers,
+//! such as BatchNorm statistics, are in [`crate::buffers`].
 
 use convoy_common::spec::MemoryFormat;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};

@@ -70,7 +70,7 @@ impl StepBatches<'_> {
 
 impl Trainer {
     /// One optimizer update on one global batch of `batch_samples` samples, of which this member
-    /// computes `shards` shards. A spare computes none.
+    /// computes `shards` shards. A spare member computes none, but still applies the update.
     ///
     /// # Errors
     /// If a batch can't be read, libtorch fails or the group breaks. The state is then as before
@@ -206,7 +206,8 @@ impl Trainer {
         Ok(self.submit_counts(counts, self.magnitudes_reduction())?)
     }
 
-    /// A spare's part in a step: like a last shard that has no samples and uses no parameter.
+    /// Takes part in the step as a spare (a member without shards). It acts like a last shard that
+    /// has no samples and uses no parameter.
     fn contribute_zeros(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
         if self.sums_head_only() {
             self.gradients.accumulate_shard(true);

@@ -281,7 +281,8 @@ impl Trainer {
         self.gate.connect(convoy_step::reduce::noop_reducer());
     }
 
-    /// Step reports carry the counts over all members, so that they all decide the same.
+    /// Sets this member's checkpoint status for the next step. Step reports carry the totals over
+    /// all members, so that all of them make the same decision about saving.
     pub fn set_checkpoint_status(&mut self, status: CheckpointStatus) {
         self.checkpoint_status = status;
     }

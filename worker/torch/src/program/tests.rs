@@ -131,9 +131,13 @@ fn invalid_call_error_names_the_operator() {
     let mut program = Program::new(1).unwrap();
     let cases = [
         ("aten::no_such_thing", vec![], "no such operator"),
-        ("aten::relu", vec![], "takes more values"),
-        ("autocast::enable", vec![Ref(0)], "takes true or false"),
-        ("aten::relu", vec![Ref(0), Ref(0)], "takes fewer values"),
+        ("aten::relu", vec![], "got too few arguments"),
+        (
+            "autocast::enable",
+            vec![Ref(0)],
+            "expects one boolean argument",
+        ),
+        ("aten::relu", vec![Ref(0), Ref(0)], "got too many arguments"),
         ("aten::relu", vec![Ref(1)], "computed later"),
         ("aten::relu", vec![List(vec![Ref(0)])], ""),
     ];

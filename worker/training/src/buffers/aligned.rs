@@ -2,8 +2,9 @@
 //!
 //! The training state *packs* its buffers without padding, so the buffer after a 3-channel
 //! BatchNorm is misaligned. cuDNN loads 16 bytes at once and may fault on that. The layers of such
-//! a network use an aligned copy, so that the state's layout need not change. Networks with several
-//! stages also use a copy, because all packed buffers are on the first GPU.
+//! a network use an aligned copy, so that the state's layout need not change. A network that is
+//! split into *stages*, one per GPU, also uses a copy, because all packed buffers are on the first
+//! GPU.
 
 use convoy_torch::{DeviceType, FlatBuffer, upload};
 use tch::{Kind, TchError, Tensor};

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::subsample;
 use crate::model::Trace;
 
-/// More cuts bring no gain, and planning time is quadratic in them.
+/// Limits the candidate cuts. More bring no gain, and planning time is quadratic in their number.
 const MAX_CUTS: usize = 256;
 /// A plan may exceed the minimum memory by `1 / SLACK_DIVISOR` in order to recompute less.
 const SLACK_DIVISOR: u64 = 16;

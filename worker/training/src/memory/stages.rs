@@ -17,12 +17,12 @@ use crate::error::TrainingError;
 use crate::model::Model;
 use crate::trainer_spec::TrainerSpec;
 
-/// The search is quadratic in the number of candidate boundaries.
+/// Limits the candidate boundaries, since the search is quadratic in their number.
 const MAX_BOUNDARIES: usize = 512;
 /// Recomputation shrinks the activations by about this factor.
 const RECOMPUTED_DIVISOR: u64 = 3;
-/// The first device holds the buffers' current values, their values at the start of the step, and
-/// their i64 sums.
+/// The memory that buffers take, in multiples of their f32 size. The first device holds their
+/// current values, their values at the start of the step, and their i64 sums, which count twice.
 const BUFFER_COPIES: u64 = 4;
 
 /// The tensors of a network, by name.

@@ -1,5 +1,6 @@
-//! Dropout (Srivastava et al., 2014) with its own seeded random stream. libtorch's generator is
-//! process-wide, so its output depends on what was drawn before.
+//! Dropout (Srivastava et al., 2014) with its own seeded random stream, so that every worker draws
+//! the same mask for the same micro-batch. libtorch's generator is not used: it is process-wide, so
+//! its output depends on what was drawn before.
 
 use std::cell::RefCell;
 

@@ -16,16 +16,16 @@ const NORM: &str = "convoy::norm";
 const NORM_POOL_RELU: &str = "convoy::norm_pool_relu";
 const CONVOLVE: &str = "convoy::convolve";
 
-/// Whose kernels a network uses.
+/// Whether a network uses Convoy's kernels or only libtorch's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kernels {
     Convoy,
-    /// For tests that compare with PyTorch's bits.
+    /// For tests that need results bit-identical to PyTorch's.
     #[cfg(test)]
     Libtorch,
 }
 
-/// PyTorch's name for what an operator of a fused computation does, such as `conv2d`.
+/// The PyTorch name to show for an operator, such as `conv2d`, including for fused ones.
 pub(super) fn display_name(operator: &str) -> &str {
     match operator {
         NORM | NORM_POOL_RELU => "batch_norm",

@@ -74,7 +74,7 @@ pub(super) fn from_file(
 
 fn initialise(built_in: &BuiltInNetwork, seed: u64) -> Result<Registry, TchError> {
     let _generator = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
-    // The generator takes a signed number; every pattern of bits is a seed.
+    // `manual_seed` takes a signed number, and accepts any bit pattern.
     tch::manual_seed(seed.cast_signed());
     let mut registry = Registry::default();
     for declared in &built_in.tensors {
@@ -118,8 +118,9 @@ impl Model {
         let loss = network.loss.as_ref().map(graph).transpose()?;
         let prediction = network.prediction.as_ref().map(graph).transpose()?;
         let metric_sums = custom.map(|custom| graph(&custom.sums)).transpose()?;
-        // A head normally counts only if both graphs can be split before it. That of a detector or
-        // U-Net (a dense task) takes several feature maps, so it has no split but still counts.
+        // The head (last layer) is normally recognized only if both graphs can be split just before
+        // it. The head of a detector or U-Net (a dense task) takes several feature maps, so it has
+        // no such split but is still recognized.
         let has_head =
             spec.task.is_dense() || (training.split.is_some() && evaluation.split.is_some());
         if has_head && let Some(head) = &network.head {
@@ -146,8 +147,8 @@ impl Model {
         })
     }
 
-    /// Finds broken custom metrics now instead of after an epoch. Only a classifier's outputs have
-    /// a shape that is known without a forward pass.
+    /// Runs a classifier's custom metrics once, so that errors show now instead of after an epoch.
+    /// Other networks are skipped, since their output shape is unknown without a forward pass.
     fn check_metrics(&self, path: &Path) -> Result<(), ModelError> {
         if !self.task.is_classifier {
             return Ok(());

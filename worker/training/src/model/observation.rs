@@ -1,4 +1,5 @@
-//! Observes the calls of a training pass, and names them for users.
+//! Turns the measurements of a training pass into a list of `Operation`s, each named after its
+//! PyTorch operator and layer. Replay and NaN diagnosis show them to the user.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::Model;
 use super::fuse::display_name;
 use super::graph::Graph;
 
-/// The layer of the calls before the first one with weights.
+/// The layer name for calls that come before the first call with weights.
 const INPUT_LAYER: &str = "input";
 
 impl Model {
@@ -27,8 +28,9 @@ impl Model {
         Ok(operations)
     }
 
-    /// The graphs that a training pass may run, in order, each with the layer of all its calls if
-    /// there is one. A frozen backbone runs the graph for evaluation.
+    /// The graphs that a training pass may run, in order. Each comes with a layer name if all its
+    /// calls belong to one layer, as those of the loss do. The evaluation graph is included because
+    /// a frozen backbone runs it.
     fn training_graphs(&self) -> impl Iterator<Item = (&Graph, Option<&str>)> {
         let loss = self.loss.iter().map(|loss| (loss, Some(LOSS_LAYER)));
         [(&self.evaluation, None), (&self.training, None)]
@@ -37,14 +39,16 @@ impl Model {
     }
 }
 
+/// Appends the observed calls of `graph`. A call belongs to the module whose weights it reads, and
+/// otherwise counts as following the previous call's layer.
 fn append_operations(
     graph: &Graph,
     own_layer: Option<&str>,
     operations: &mut Vec<Operation>,
 ) -> Result<(), TorchError> {
     let (computation, weights) = (&graph.computation, graph.weights_by_call());
-    // The operation that made each value. The first argument and the features of a frozen backbone
-    // come from the graph before.
+    // Maps each value to the index of the operation that produced it. The graph's first argument,
+    // and the features of a frozen backbone, come from the previous graph's last operation.
     let mut producers = BTreeMap::new();
     if let Some(previous) = operations.iter().rposition(|one| one.output.is_some()) {
         let features = graph.split.map(|split| split.features_index);

@@ -107,7 +107,8 @@ impl Registry {
         Ok(())
     }
 
-    /// `stage` maps a tensor's name to its stage.
+    /// Assigns each tensor to a stage (the part of the network on one GPU). `stage` maps a tensor's
+    /// name to it.
     pub(crate) fn assign_stages(&mut self, stage: impl Fn(&str) -> usize) {
         for named in self.parameters.iter_mut().chain(&mut self.buffers) {
             named.stage = stage(&named.name);

@@ -84,7 +84,8 @@ pub(super) fn load(
     }))
 }
 
-/// Copies all of `values` or, given `rows`, source row `rows[i]` to row `i` where that is set.
+/// Copies `values` to `to`. With `rows`, it copies source row `rows[i]` to row `i`, and leaves row
+/// `i` unchanged where that entry is `None`.
 fn copy_rows(values: &Tensor, rows: Option<&[Option<i64>]>, to: &Tensor) -> Result<(), TchError> {
     let Some(rows) = rows else {
         return to.shallow_clone().f_copy_(values);

@@ -1,5 +1,6 @@
-//! LARS: You, Gitman and Ginsburg, "Large Batch Training of Convolutional Networks", 2017,
-//! algorithm 1.
+//! The LARS optimizer, which scales each layer's learning rate by the ratio of its weight norm to
+//! its gradient norm. It follows algorithm 1 of You, Gitman and Ginsburg, "Large Batch Training of
+//! Convolutional Networks", 2017.
 
 use convoy_torch::{FlatBuffer, upload};
 use tch::{Kind, TchError, Tensor};

@@ -1,4 +1,4 @@
-//! The digest that members compare to verify that they hold the same training state.
+//! The digest (hash) that workers compare to verify that they hold the same training state.
 
 use convoy_checkpoint::Dtype;
 use convoy_common::digest::StateDigest;

@@ -1,6 +1,6 @@
-//! Digests of computations that a replica runs locally, without all-reduce. Workers compare them to
-//! verify that their results are bitwise equal: a *canary* uses fixed inputs, a shard digest uses
-//! real data.
+//! Digests (hashes) of computations that a worker runs locally, without all-reduce. Workers compare
+//! them to verify that their results are bitwise equal. A *canary* uses fixed inputs, and a shard
+//! digest uses a real data shard (part of a batch).
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};

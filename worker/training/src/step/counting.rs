@@ -11,7 +11,8 @@ use crate::trainer::Trainer;
 
 impl Trainer {
     /// Turns the count of skipped samples on or off. It must be off while the group has a worker of
-    /// an older build, which would misread the counter that this one shares a word with.
+    /// an older build: the count shares a word with another counter, which that worker would
+    /// misread.
     pub fn count_skipped_samples(&mut self, is_on: bool) {
         self.counts_skipped = is_on;
     }
