@@ -1,6 +1,9 @@
-//! Supplies batches in the order in which a worker needs them, and implements that for the script's
-//! own datasets. Their accounting stays in Rust, and so does their order unless a sampler chooses
-//! it.
+//! Defines `Batches`, which supplies batches in the order in which a worker needs them, and
+//! implements it for a script's own datasets. Python loads the samples. Rust counts them, and also
+//! chooses their order unless the script has a sampler.
+//!
+//! A *data shard* is one of the fixed parts of each batch. A *probe* recomputes a data shard as a
+//! consistency check, so its batch is loaded outside the normal order.
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -16,7 +19,7 @@ use convoy_step::counts::Counts;
 use crate::inspection::Image;
 use crate::interpreter::{Object, call, invoke};
 
-/// Each batch that is loaded ahead may hold a file descriptor.
+/// Limits prefetching, because each batch that is loaded ahead may hold a file descriptor.
 const MAX_BATCHES_AHEAD: usize = 64;
 
 /// A batch that is ready or being loaded.
@@ -70,13 +73,14 @@ pub(crate) trait Batches {
     /// The next of the prefetched batches.
     fn next(&mut self) -> Result<Batch, EngineError>;
 
-    /// Any batch, out of order.
+    /// Loads any batch, regardless of the prefetch order.
     fn load(&self, request: BatchRequest) -> Result<Batch, EngineError>;
 
     /// Starts loading a batch that [`Batches::load`] is about to be asked for.
     fn start_probe(&self, request: BatchRequest) -> Result<(), EngineError>;
 
-    /// Forgets the batches of checks. The loss of a group may have interrupted their loading.
+    /// Discards the batches that were loaded for probes, since a group failure may have interrupted
+    /// their loading.
     fn drop_probes(&mut self);
 
     /// Describes a sample of the training split.
@@ -91,13 +95,13 @@ pub(crate) trait Batches {
         Ok(())
     }
 
-    /// In label order; empty if the data have no names.
+    /// The class names in label order; empty if the dataset has none.
     fn class_names(&self) -> Result<Vec<String>, EngineError>;
 
     /// Offers the batches of an interrupted step to the next [`Batches::prefetch`].
     fn put_back(&mut self, _batches: Vec<Batch>) {}
 
-    /// Does what would make the first batches slower than later ones.
+    /// Does one-time setup now, so that the first batches are not slower than later ones.
     fn warm_up(&self) -> Result<(), EngineError> {
         Ok(())
     }
@@ -108,15 +112,15 @@ pub(crate) struct ScriptBatches {
     pub(crate) replica: Object,
     pub(crate) plan: JobPlan,
     pub(crate) seed: u64,
-    /// The samples of the dataset; `None` if a sampler chooses among them.
+    /// The size of the training set to shuffle; `None` if the script's sampler chooses the order.
     pub(crate) shuffled_samples: Option<u64>,
     pub(crate) processes: usize,
     pub(crate) requests: Requests,
-    /// Later passes are not loaded ahead. A checkpoint needs a batch too, and a loader that hangs
-    /// in the next epoch must not cost the work of this one.
+    /// The last epoch whose batches may be loaded ahead. Saving a checkpoint needs a batch too, so
+    /// a loader that hung on the next epoch could otherwise cost the work of this epoch.
     pub(crate) open_epoch: EpochIndex,
     pub(crate) ahead: VecDeque<Batch>,
-    /// Loaded ahead for the previous group, and perhaps of use in this one.
+    /// Batches that were loaded ahead for the previous group of workers, and may be reused.
     pub(crate) earlier: Vec<Batch>,
     pub(crate) shards: usize,
     pub(crate) probes: ProbesAhead<Batch>,
@@ -129,7 +133,7 @@ impl ScriptBatches {
         depth.min(MAX_BATCHES_AHEAD)
     }
 
-    /// Allows the batches of `epoch`, and gives all loaders work at once.
+    /// Allows the batches of `epoch` to be loaded, and fills the prefetch queue at once.
     fn open(&mut self, epoch: EpochIndex) -> Result<(), EngineError> {
         if epoch <= self.open_epoch {
             return Ok(());
@@ -138,6 +142,7 @@ impl ScriptBatches {
         (self.ahead.len()..self.depth()).try_for_each(|_| self.request_next())
     }
 
+    /// Starts loading the next batch, unless it belongs to an epoch after `open_epoch`.
     fn request_next(&mut self) -> Result<(), EngineError> {
         let is_open = |request: &BatchRequest| request.epoch <= self.open_epoch;
         let Some(request) = self.requests.next_if(is_open) else {
@@ -179,7 +184,7 @@ impl ScriptBatches {
         })
     }
 
-    /// Returns the source of the batch, and its samples.
+    /// Returns the Python function that yields the batch, and the indexes of its samples.
     fn start_loading(&self, request: &BatchRequest) -> Result<(Object, Vec<u64>), EngineError> {
         let is_training = request.split == Split::Train;
         let positions = request.positions.clone();
@@ -211,7 +216,7 @@ impl Batches for ScriptBatches {
         let step = StepIndex(start.step.0.saturating_sub(earlier_steps));
         self.open_epoch = self.plan.samples.pass_of(step);
         self.shards = shards.len();
-        // Only the first step's batches, so that loading more does not delay a recovery.
+        // Request only the first step's batches, because loading more would delay a recovery.
         (0..self.shards.min(MAX_BATCHES_AHEAD)).try_for_each(|_| self.request_next())
     }
 
@@ -221,6 +226,7 @@ impl Batches for ScriptBatches {
         {
             self.open(epoch)?;
         }
+        // Until the queue is full, request two batches for each one that is taken.
         if self.ahead.len() < self.depth() {
             self.request_next()?;
         } else {
@@ -231,12 +237,14 @@ impl Batches for ScriptBatches {
         if batch.request.split == Split::Train {
             self.probes.drop_before(batch.request.step);
         }
+        // Once the evaluation that follows a checkpoint has begun, the next epoch may be loaded.
         let follows_checkpoint =
             batch.request.split != Split::Train && !self.plan.timeline.evaluates_first();
         if follows_checkpoint {
             self.open(batch.request.epoch.next())?;
         }
-        // Without loaders, reading a batch would run the script's dataset on another thread.
+        // Read ahead only with loader processes. Without them, it would run the script's dataset on
+        // another thread.
         if let Some(next) = self.ahead.front().filter(|_| self.processes > 0) {
             invoke(&self.replica, "read_ahead.start", (&next.source,))?;
         }
@@ -282,7 +290,7 @@ impl Batches for ScriptBatches {
         self.ahead.extend(batches);
     }
 
-    /// Datasets often open their files on first use, in each process.
+    /// Loads one batch per loader process, since datasets often open their files on first use.
     fn warm_up(&self) -> Result<(), EngineError> {
         let load = |_| self.load(self.plan.request(StepIndex(0), ShardIndex(0)));
         for batch in (0..self.processes).map(load).collect::<Vec<_>>() {

@@ -1,5 +1,11 @@
-//! When a script's results are compared: at the start, between members, and across a checkpoint.
-//! `convoy_worker.checks` judges the differences.
+//! Runs the checks that a user's script gives reproducible results: at startup, between the members
+//! (workers) of a group, and across a checkpoint. The Python module `convoy_worker.checks`
+//! interprets any differences.
+//!
+//! A *probe* computes one data shard of a batch and hashes the results. The *canary* is a hash of
+//! the startup results and library versions; workers with equal canaries form a *numerics class*.
+//! *Drift* is a change to script attributes that are not part of the saved state. A script *with
+//! ranks* uses `torch.distributed`, and has one model replica per data shard.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -45,7 +51,8 @@ impl ScriptEngine {
         call(&self.checks, "probe", (source, step.0, shard.0))
     }
 
-    /// A batch of the last of the completed `steps`: the script must not see a step too early.
+    /// Requests a batch of the last completed step, because a check must not show the script a step
+    /// that training has not reached.
     pub(crate) fn latest_request(&self, steps: StepIndex) -> BatchRequest {
         let step = StepIndex(steps.0.saturating_sub(1));
         self.plan.request(step, ShardIndex(0))
@@ -56,7 +63,7 @@ impl ScriptEngine {
         self.probe(request.step, request.shard)
     }
 
-    /// Computes the canary from the job's first shard, twice.
+    /// Runs the startup checks, which compute the job's first shard twice, and derives the canary.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results): (String, String) =
@@ -105,6 +112,8 @@ impl ScriptEngine {
         invoke(&self.checks, "check_ranks", (step.0, [load(0)?, load(1)?]))
     }
 
+    /// Summarizes the script's files, library versions, kernels and results for comparison with
+    /// other workers.
     fn fingerprint(
         &self,
         gpu: &str,
@@ -123,6 +132,8 @@ impl ScriptEngine {
         })
     }
 
+    /// Checks that all members have the same training state. If not, Python reports the likely
+    /// cause.
     pub(crate) fn compare_states(
         &mut self,
         step: StepIndex,
@@ -152,7 +163,7 @@ impl ScriptEngine {
         invoke(&self.checks, "blame_state", (step.0, states, drifts))
     }
 
-    /// Fails if the members' samplers have listed the current pass differently.
+    /// Fails if the members' samplers chose different samples for the current pass over the data.
     fn compare_draws(&self, steps: StepIndex, group: &Group<'_>) -> Result<(), EngineError> {
         if !self.spec.has_sampler() {
             return Ok(());
@@ -168,8 +179,8 @@ impl ScriptEngine {
         )))
     }
 
-    /// Fails if `loss` changes the state. That shows only on a member that hasn't called it for
-    /// the latest step.
+    /// Fails if the script's `loss` changes the training state. The change is visible only on a
+    /// member that has not yet called `loss` for the latest step.
     pub(crate) fn require_loss_keeps_state(&self, step: StepIndex) -> Result<(), EngineError> {
         let state: Snapshot = call(&self.checks, "state_digests", ())?;
         self.probe_latest(step)?;
@@ -192,6 +203,7 @@ impl ScriptEngine {
         Ok(())
     }
 
+    /// Has all members recompute a shard on which they disagreed, to find the cause.
     pub(crate) fn compare_disputed(
         &self,
         step: StepIndex,
@@ -202,6 +214,9 @@ impl ScriptEngine {
         self.compare_probes(&when, false, group, || self.probe(step, shard))
     }
 
+    /// Compares `probe` across the members. It is run twice, to tell results that vary between
+    /// calls from results that differ between workers. `when` describes the situation in error
+    /// messages.
     pub(crate) fn compare_probes(
         &self,
         when: &str,
@@ -238,7 +253,8 @@ impl ScriptEngine {
         gather(group, &call(&self.checks, "drift", ())?)
     }
 
-    /// A [`StoredProbe`] as JSON, unless results are not compared or nothing follows `step`.
+    /// Returns the [`StoredProbe`] for a checkpoint, as JSON. Returns `None` if checks are
+    /// disabled, if `step` is the job's last, or if the script has ranks.
     pub(crate) fn checkpoint_probe(&self, step: StepIndex) -> Result<Option<String>, EngineError> {
         self.log_warnings()?;
         let is_due =
@@ -247,7 +263,7 @@ impl ScriptEngine {
             return Ok(None);
         };
         if self.spec.has_ranks() {
-            // Other members would have to build rank 0 for a probe, so its owner checks alone.
+            // A probe would make the other members build rank 0's replica, so only check for drift.
             return self.check_drift(step).map(|()| None);
         }
         let stored = StoredProbe {
@@ -273,6 +289,8 @@ impl ScriptEngine {
         invoke(&self.checks, "check_drift", arguments)
     }
 
+    /// Checks that a probe of the restored state matches the one stored in the checkpoint. Skipped
+    /// if the checkpoint was written in another numerics class.
     pub(crate) fn compare_after_restore(&self, json: &[u8]) -> Result<(), EngineError> {
         let stored: StoredProbe = serde_json::from_slice(json).map_err(EngineError::fatal)?;
         if self

@@ -1,7 +1,8 @@
-//! Has `torch.compile` see batches of two sizes while a worker loads.
+//! Runs batches of two different sizes through a `torch.compile`d model while the worker loads.
 //!
-//! The second size gets a dynamic graph, which then serves all sizes. Without this, that would
-//! stall the group in mid-training, and a replacement would use a static graph in the meantime.
+//! On seeing a second size, `torch.compile` builds a graph with dynamic shapes, which serves all
+//! sizes. If that compilation happened during training, it would stall all workers, and a
+//! replacement worker would use a static graph until it too had seen a second size.
 
 use convoy_common::ids::{Generation, Phase, Position, ShardIndex, StepIndex};
 use convoy_data::{BatchRequest, Split};
@@ -11,13 +12,13 @@ use crate::engine::ScriptEngine;
 use crate::interpreter::{call, invoke, module};
 
 impl ScriptEngine {
-    /// Call after the first batches of training and of evaluation were computed.
+    /// Triggers the dynamic compilation. Call after the first training and evaluation batches.
     pub(crate) fn compile_for_all_sizes(&self) -> Result<(), EngineError> {
         if !call::<bool>(&module("compilation")?, "has_compiled", ())? {
             return Ok(());
         }
         let first_size = self.plan.request(StepIndex(0), ShardIndex(0)).samples();
-        // With equal shards, the search would go through a whole epoch in vain.
+        // If all data shards have the same size, skip the search: it would scan a whole epoch.
         let has_sizes = !self.spec.has_equal_shards();
         if has_sizes && let Some(request) = self.other_size(Phase::Train, first_size) {
             let source = self.batches.load(request)?.source;
@@ -32,8 +33,8 @@ impl ScriptEngine {
         invoke(&self.checks, "reset_baseline", ())
     }
 
-    /// A batch of the first epoch's `phase` whose size is not `known`. A batch of one sample always
-    /// gets a graph of its own.
+    /// Finds a batch in the first epoch's `phase` whose size is not `known`. Batches of one sample
+    /// are ignored, because `torch.compile` always builds a separate graph for them.
     fn other_size(&self, phase: Phase, known: u64) -> Option<BatchRequest> {
         let is_training = phase == Phase::Train;
         let timeline = self.plan.timeline;

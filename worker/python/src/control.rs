@@ -1,4 +1,5 @@
-//! The last all-reduce of a step or an evaluation: its counters, and the values that a step logs.
+//! Runs the *control* all-reduce, the last one of a step or an evaluation. It sums the counters
+//! (samples, loss and so on) over all workers, together with any values that the script logged.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::link::Link;
 use crate::slot::Slot;
 
 impl ScriptEngine {
-    /// The reducer's index for [`ScriptEngine::control`].
+    /// The reducer's index for [`ScriptEngine::control`], which follows `sums` and `measured`.
     pub(crate) fn control_index(&self) -> usize {
         self.sums.len() + 1
     }
@@ -62,12 +63,14 @@ impl ScriptEngine {
     }
 }
 
+/// Sums `words` over the group through `slot`, and waits for all reductions of `link`.
 fn all_reduce(
     words: Vec<i64>,
     slot: &Slot,
     index: usize,
     link: &Link,
 ) -> Result<Vec<i64>, ReduceError> {
+    // With such a backend, this all-reduce confirms the earlier ones, so they must finish first.
     if link.needs_confirmation() {
         link.finish()?;
     }

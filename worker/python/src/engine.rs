@@ -1,4 +1,9 @@
-//! Implements [`Engine`] with a user's script.
+//! Implements [`Engine`], the interface through which the worker's training loop computes, for a
+//! user's PyTorch script. Most methods delegate to the other modules of this crate.
+//!
+//! Each batch is split into *data shards*, which the workers of a *group* share. A *spare* is a
+//! worker without a shard. A script *with ranks* uses `torch.distributed`, and has one model
+//! replica per data shard.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,7 +52,7 @@ pub(crate) struct ScriptEngine {
     /// A `convoy_worker.checks.Checks`.
     pub(crate) checks: Object,
     pub(crate) batches: Box<dyn Batches>,
-    /// The elements of the optimizer's parameters.
+    /// The total number of elements in the optimizer's parameters.
     pub(crate) trained_values: u64,
     /// The number of `training` and `requires_grad` flags.
     pub(crate) flag_count: usize,
@@ -55,16 +60,17 @@ pub(crate) struct ScriptEngine {
     /// The reductions that Python fills and submits: gradients and buffers.
     pub(crate) sums: Vec<Arc<TensorBuffer>>,
     pub(crate) idle_buckets: IdleBuckets,
-    /// The next reduction: each gradient's [`magnitude`](convoy_step::scales::magnitude). In a
-    /// group with spares the model's flags follow, because `loss` may change them.
+    /// The reduction after `sums`: each gradient's [`magnitude`](convoy_step::scales::magnitude).
+    /// If the group has spares, the model's flags are appended, because `loss` may change them and
+    /// spares don't call it.
     pub(crate) measured: Arc<HostBuffer<i32>>,
     /// The last reduction of a step: the [`Counts`](convoy_step::counts::Counts), and the sums of
     /// the logged values.
     pub(crate) control: Arc<Slot>,
-    /// `None` in a group that is too old to log values.
+    /// The names of the logged values; `None` if a member's release is too old to log values.
     pub(crate) logged_names: Option<LoggedNames>,
     pub(crate) has_dropped_values: bool,
-    /// With ranks, these take the place of `sums` and `measured`.
+    /// A script with ranks uses these instead of `sums` and `measured`.
     pub(crate) slots: Slots,
     /// The shards whose batches are being loaded.
     pub(crate) loaded_shards: Vec<ShardIndex>,
@@ -78,12 +84,13 @@ pub(crate) struct ScriptEngine {
     pub(crate) profiler: Option<Object>,
 }
 
+/// The results of the most recent step, which the training loop reads afterwards.
 #[derive(Default)]
 pub(crate) struct LatestStep {
     pub(crate) times: StepTimes,
     pub(crate) learning_rate: f64,
     pub(crate) logged_values: NamedValues,
-    /// Also set by an evaluation.
+    /// The number of broken samples in the latest step or evaluation.
     pub(crate) skipped_samples: u64,
     pub(crate) own_shards: OwnShards,
     pub(crate) outputs: Vec<ShardOutputs>,
@@ -300,7 +307,8 @@ impl Engine for ScriptEngine {
         self.receive_packed(incoming.digest, copy)
     }
 
-    /// Optimizers create their state in the first step, so its size is not known in advance.
+    /// Returns 0: optimizers create their state in the first step, so the size of a checkpoint
+    /// slice is not known in advance.
     fn slice_len(&self, _: Rank, _: u32) -> usize {
         0
     }

@@ -1,4 +1,5 @@
-//! Evaluates a script's model, and gathers the results of all members for Python to merge.
+//! Evaluates a script's model. Each worker evaluates its share of the samples; the partial results
+//! are then gathered from all workers, and Python merges them into named metrics.
 
 use std::sync::Arc;
 
@@ -25,15 +26,15 @@ use crate::state::to_tensor;
 use crate::tensor::TensorMemory;
 
 impl ScriptEngine {
-    /// Evaluates one batch to learn the names of the metrics. That also finds mistakes in the
-    /// evaluation before an epoch is spent.
+    /// Evaluates one batch to learn the names of the metrics. This also reveals mistakes in the
+    /// evaluation code before a whole epoch has been trained.
     pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
         let mut results = NamedValues::new();
         if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             let state: Object = call(&self.checks, "state_digests", ())?;
             results = match self.evaluate_alone([Ok(batch)]) {
-                // A metric computed from all outputs may fail on one batch, which can lack some
-                // classes.
+                // A metric that is computed from all outputs may fail on a single batch, which can
+                // lack some classes. In that case, retry with the whole validation set.
                 Err(_) if call(&self.replica, "evaluation.summarizes_outputs", ())? => {
                     let requests = self.validation_requests();
                     self.evaluate_alone(requests.map(|request| self.batches.load(request)))?
@@ -51,6 +52,7 @@ impl ScriptEngine {
         Ok(names)
     }
 
+    /// Evaluates `batches` on this worker only, without communicating with the group.
     fn evaluate_alone(
         &self,
         batches: impl IntoIterator<Item = Result<Batch, EngineError>>,
@@ -64,7 +66,7 @@ impl ScriptEngine {
         call(&self.replica, "merge_evaluations", ([export],))
     }
 
-    /// All validation samples, as those of one data shard.
+    /// Requests all validation samples, as if the job had a single data shard.
     fn validation_requests(&self) -> impl Iterator<Item = BatchRequest> {
         let sizes = self.plan.evaluation;
         evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch)
@@ -99,8 +101,8 @@ impl ScriptEngine {
         }
     }
 
-    /// Commands warn of a missing `training.best_is`, but don't know the metric if the spec names
-    /// none.
+    /// Warns if epochs are ranked by a custom metric for which higher is assumed to be better. The
+    /// CLI has the same warning, but can't give it when the spec does not name the metric.
     pub(crate) fn warn_of_default_ranking(&self) -> Result<(), EngineError> {
         let training = &self.spec.training;
         let Ok(ranking) = RankingMetric::from_spec(training, &self.metric_names) else {
@@ -128,7 +130,8 @@ impl ScriptEngine {
         for _ in 0..batch_count {
             self.reducer.check()?;
             let batch = self.batches.next()?;
-            // A shadow gets the batches of its rank, but evaluates none.
+            // A spare worker of a script with ranks loads the batches of the rank that it mirrors,
+            // but must not evaluate them.
             if group.shards.is_empty() {
                 continue;
             }
@@ -137,7 +140,8 @@ impl ScriptEngine {
             counts.samples += batch.samples();
             counts.skipped_samples += batch.skipped;
         }
-        // Before the reduction, so that an evaluation is repeated if its report was interrupted.
+        // Run the script's `report()` before the reduction, so that the evaluation is repeated if
+        // the report is interrupted.
         if split == Split::Test && group.shards.contains(&ShardIndex(0)) {
             self.report(tag.step)?;
         }
@@ -153,7 +157,7 @@ impl ScriptEngine {
         {
             tracing::warn!(
                 name,
-                "a metric is left out, because the first validation batch did not have it"
+                "ignoring a metric that the script did not report for the first validation batch"
             );
         }
         let custom = self.metric_names.iter().filter(|name| !is_reserved(name));
@@ -173,7 +177,8 @@ impl ScriptEngine {
         activity::during("running report()", report)
     }
 
-    /// Returns `None` without validation data. The loader's datasets are set to `epoch`.
+    /// Loads the first validation batch, with the datasets set to `epoch`. Returns `None` if there
+    /// is no validation data.
     pub(crate) fn first_validation_batch(
         &self,
         epoch: EpochIndex,
@@ -192,6 +197,7 @@ impl ScriptEngine {
         )
     }
 
+    /// Gathers every worker's partial results, which travel as i64 tensors, and merges them.
     fn merge_results(&self, group: &Group<'_>) -> Result<NamedValues, EngineError> {
         let own: TensorMemory = call(&self.replica, "evaluation.export", ())?;
         let mut exports = Vec::new();

@@ -1,6 +1,8 @@
-//! The all-reduces that the ranks of a script choose in the course of a step.
+//! Runs the all-reduces that a script *with ranks* (one that uses `torch.distributed`) requests
+//! during a step.
 //!
-//! Each operation has a [`Slot`], which holds the tensor that Python has submitted.
+//! Their number and sizes are not known in advance. So each operation, sum or maximum, has one
+//! [`Slot`], which holds the tensor that Python has submitted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,7 +16,7 @@ use crate::link::{Link, group_broken};
 use crate::slot::Slot;
 use crate::tensor::TensorBuffer;
 
-/// The positions in [`Slots::reductions`].
+/// `SUM`, `MAX` and `CONFIRMATION` are indexes into [`Slots::reductions`].
 const SUM: usize = 0;
 const MAX: usize = 1;
 const CONFIRMATION: usize = 2;

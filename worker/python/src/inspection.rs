@@ -1,4 +1,6 @@
-//! Computes a script's data shard again and observes it, through `convoy_worker.inspection`.
+//! Recomputes one data shard (part of a batch) of a script's step and records each operation, for
+//! replay and for diagnosing a NaN. The Python module `convoy_worker.inspection` does the
+//! observing; this file converts its results.
 
 use convoy_common::spec::Precision;
 use convoy_data::Drawing;
@@ -54,7 +56,7 @@ impl SampleResults {
     }
 }
 
-/// A `convoy_worker.observer.Operation`.
+/// A `convoy_worker.observer.Operation`. `output` and `gradient` are (RMS, largest absolute value).
 #[derive(FromPyObject)]
 struct ObservedOperation {
     name: String,
@@ -124,6 +126,8 @@ impl ScriptEngine {
             self.batches.annotate(&batch, &mut samples)?;
         }
 
+        // If the shard is not finite, gather evidence: which rows fail on their own, and how large
+        // the inputs and weights are.
         let failure = || {
             let failing_rows = find_failing_rows(samples.len(), |rows| {
                 (request.on_progress)();

@@ -1,4 +1,5 @@
-//! Loads the package `convoy_worker` into Python, and calls it.
+//! Loads the embedded Python package `convoy_worker` into the interpreter, and provides helpers
+//! that call it and convert its exceptions to `EngineError`.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -179,6 +180,7 @@ pub(crate) fn with_python<T>(
     })
 }
 
+/// Converts a Python exception to the `EngineError` that says who is at fault.
 fn classify(py: Python<'_>, error: &PyErr) -> PyResult<EngineError> {
     if error.is_instance_of::<crate::link::GroupBroken>(py) {
         return Ok(convoy_step::reduce::ReduceError(error.value(py).to_string()).into());

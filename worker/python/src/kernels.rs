@@ -1,20 +1,25 @@
-//! Adds a gradient to its sum on a CPU and measures it, in one pass where torch would need six.
+//! CPU kernels that accumulate gradients. One pass adds a gradient to its running sum and finds its
+//! largest absolute value, which would take six passes in torch.
+//!
+//! The sums are stored as `i32`. They hold either fixed-point integers, whose sum does not depend
+//! on the order of addition, or the bit patterns of floats.
 #![expect(
     unsafe_code,
     reason = "AVX2 is chosen at run time, and a checked conversion would not vectorize"
 )]
 
-/// How a gradient becomes integers.
+/// How a gradient is converted to fixed-point integers.
 #[derive(Clone, Copy)]
 pub(crate) struct Rounding {
-    /// A power of two.
+    /// The factor by which values are multiplied before rounding; a power of two.
     pub(crate) scale: f32,
     /// The largest integer that one shard may contribute.
     pub(crate) limit: f32,
 }
 
-/// Adds `gradient` to `sums`, or replaces them if it `is_first`. Without `rounding`, the sums are
-/// the bits of floats. Returns the largest absolute value of the gradient, which may be NaN.
+/// Adds `gradient` to `sums`, or overwrites them if `is_first`. Without `rounding`, `sums` holds
+/// the bit patterns of floats. Returns the largest absolute value of the gradient, which may be
+/// NaN.
 pub(crate) fn add_gradient(
     gradient: &[f32],
     sums: &mut [i32],
@@ -35,7 +40,8 @@ pub(crate) fn add_gradient(
     })
 }
 
-/// `keep` masks the earlier sums. The bits of absolute values sort like the values, with NaN last.
+/// `keep` is ANDed with the old sums: all ones keeps them, and 0 discards them. The maximum is
+/// taken over bit patterns, which sort like the absolute values, with NaN highest.
 #[inline(always)]
 fn add(gradient: &[f32], sums: &mut [i32], rounding: Option<Rounding>, keep: i32) -> u32 {
     let mut largest = 0;
@@ -58,7 +64,7 @@ fn add(gradient: &[f32], sums: &mut [i32], rounding: Option<Rounding>, keep: i32
     largest
 }
 
-/// Replaces integers by the bits of floats that are `factor` times as large.
+/// Converts each integer to a float, multiplies it by `factor`, and stores the bits in place.
 pub(crate) fn to_floats(sums: &mut [i32], factor: f32) {
     for sum in sums {
         *sum = (*sum as f32 * factor).to_bits().cast_signed();

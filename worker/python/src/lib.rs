@@ -1,9 +1,11 @@
-//! The worker as an extension module of the user's Python: `convoy_runtime` with an engine that
-//! runs a PyTorch script. Rust decides and reduces; the package `convoy_worker`, whose sources are
-//! embedded, calls the script and torch.
+//! The worker for Python jobs, built as an extension module that the user's Python loads. It
+//! combines `convoy_runtime` with an engine that runs a PyTorch script. Rust controls training and
+//! runs the all-reduces; the embedded Python package `convoy_worker` calls the script and torch.
 //!
-//! **Invariant:** the GIL is held only while Python computes, never while a group is waited for.
-//! **Absent:** libtorch and libpython; tensors are known by their addresses (`tensor`).
+//! **Invariant:** the GIL is held only while Python computes, never while waiting for other
+//! workers.
+//! **Absent:** this crate links neither libtorch nor libpython. It accesses tensors through their
+//! memory addresses (see `tensor`).
 
 mod batches;
 mod checks;
@@ -45,7 +47,7 @@ use pyo3::prelude::*;
 use crate::load::ScriptLoader;
 use crate::trial::TrialArguments;
 
-/// Enough for the exit handlers of a script, which may upload its logs.
+/// How long the process may take to exit. A script's exit handlers may need time to upload logs.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One worker of a Python job. It is started by an agent and is not meant to be run by hand.
@@ -60,9 +62,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check that a script keeps the rules.
+    /// Check that a script meets Convoy's requirements.
     Check(TrialArguments),
-    /// Compute steps of a job again.
+    /// Recompute steps of a job.
     Replay(ReplayArguments),
 }
 
@@ -77,7 +79,7 @@ fn convoy_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
 fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     let words: Vec<OsString> = py.import("sys")?.getattr("argv")?.extract()?;
-    // After `-c`, the path of this library stands where a program's name would.
+    // `argv` is `-c`, this library's path, then the flags. Clap takes the path as the program name.
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
     interpreter::install_package(module)?;
     let code = py.detach(|| convoy_runtime::report_exit(run(arguments)));
@@ -98,7 +100,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     match arguments.command {
         Some(Command::Check(trial)) => trial::run(&trial),
         Some(Command::Replay(replay)) => {
-            // This is the main thread already.
+            // Replay already runs on the main thread, so the channel to that thread is unused.
             let (on_gpu, main_thread) = (replay.gpu, mpsc::channel().0);
             convoy_runtime::serve_replay(
                 &replay,
@@ -115,7 +117,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// Runs the session on a new thread, and the script on this one: scripts expect Python's main
 /// thread, for example to set signal handlers.
 fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
-    // A GPU must be free when the agent learns of the exit, and its mappings would keep it busy.
+    // Deferred teardown is for CPU workers only: it would keep a GPU busy after the agent has seen
+    // the exit and considers the GPU free.
     let deferred = (!arguments.gpu).then(teardown::defer).transpose();
     let (main_thread, tasks) = mpsc::channel();
     let loader = Arc::new(ScriptLoader {
@@ -124,7 +127,7 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     });
     let prepare = move || {
         if let Err(error) = deferred {
-            tracing::warn!(%error, "peers will notice a little later if this worker is killed");
+            tracing::warn!(%error, "cannot set up fast exit; if this worker is killed, other workers will take slightly longer to notice");
         }
         Ok(loader as _)
     };
@@ -137,9 +140,10 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     result.unwrap_or_else(|_| anyhow::bail!("internal error: the session thread panicked"))
 }
 
-/// Ends the process even if the script goes on, or one of its exit handlers hangs.
+/// Ends the process after `EXIT_TIMEOUT`, even if the script is still running or an exit handler
+/// hangs.
 fn exit_soon() {
     if let Err(error) = convoy_process::force_exit_after(EXIT_TIMEOUT) {
-        tracing::warn!(%error, "cannot limit the time that this worker takes to exit");
+        tracing::warn!(%error, "cannot set a timeout for this worker's exit");
     }
 }

@@ -1,4 +1,5 @@
-//! The connection through which a backward pass in Python starts the reductions of its step.
+//! `Link` lets Python's backward pass start the all-reduces of a step as gradients become ready,
+//! and lets Rust wait for them afterwards.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +14,8 @@ pyo3::create_exception!(
     "Ends a backward pass whose group has failed."
 );
 
-/// The reductions of one run of a step. Clones share their state; autograd may use any thread.
+/// Tracks the all-reduces of one attempt at a step. Clones share their state, and autograd may use
+/// them from any thread.
 #[pyclass(frozen)]
 #[derive(Clone)]
 pub(crate) struct Link {
@@ -24,6 +26,7 @@ pub(crate) struct Link {
 
 #[pymethods]
 impl Link {
+    /// Raises `GroupBroken` if the group of workers has failed.
     pub(crate) fn check(&self) -> PyResult<()> {
         self.reducer.check().map_err(group_broken)
     }

@@ -1,4 +1,7 @@
-//! Loads a job's script, with its data, model and optimizer.
+//! Builds a `ScriptEngine`: imports the job's script, and sets up its data, model and optimizer.
+//!
+//! The data comes from the script's own datasets, or from Convoy's readers if the spec has a
+//! `[data]` section. A script *with ranks* uses `torch.distributed` and updates the model itself.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
@@ -32,7 +35,7 @@ use crate::watchdog::OPENING_DATA;
 
 pub(crate) struct ScriptLoader {
     pub(crate) on_gpu: bool,
-    /// Takes work for Python's main thread.
+    /// Sends tasks to Python's main thread, which runs them.
     pub(crate) main_thread: mpsc::Sender<Box<dyn FnOnce() + Send>>,
 }
 
@@ -57,7 +60,7 @@ impl EngineLoader for ScriptLoader {
             plan: engine.plan,
             dataset: engine.dataset.clone(),
             metric_names: engine.metric_names.clone(),
-            // Only reports need them, so a dataset that can't list them still trains.
+            // Only reports need class names, so a dataset that can't list them can still train.
             class_names: engine.batches.class_names().unwrap_or_default(),
             model_metadata: script
                 .map(|name| (SCRIPT_KEY.to_owned(), name.display().to_string()))
@@ -67,6 +70,7 @@ impl EngineLoader for ScriptLoader {
         Ok((Box::new(engine), description))
     }
 
+    /// Runs `replica` on Python's main thread, and blocks until it has finished.
     fn run(&self, replica: Box<dyn FnOnce() + Send>) {
         let (running, ended) = mpsc::channel::<()>();
         let task = move || {
@@ -120,7 +124,8 @@ struct OpenedScript {
 }
 
 impl ScriptEngine {
-    /// With 0 `processes`, the script's datasets are read in this one.
+    /// `processes` is the number of loader processes. With 0, the datasets are read in this
+    /// process.
     pub(crate) fn load(
         spec: Arc<JobSpec>,
         files: &Files,
@@ -141,7 +146,7 @@ impl ScriptEngine {
         let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
         let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
         let classes = Classes::from_spec(&spec);
-        // With ranks, Python scales, clips and skips by itself.
+        // With ranks, the Python side scales and clips gradients and skips steps by itself.
         let makes_update = !spec.has_ranks();
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
@@ -149,7 +154,8 @@ impl ScriptEngine {
             flags = call(&replica, "state.flags.current", ())?;
         }
         let mut bucket_members = Vec::new();
-        // On CPUs, a group may have workers of a release that reduces all buckets.
+        // Idle gradient buckets are skipped only on GPUs, because a CPU group may include workers
+        // of an older release that reduces all buckets.
         if on_gpu && makes_update {
             bucket_members = call(&replica, "bucket_members", ())?;
         }
@@ -203,7 +209,8 @@ fn open_with_datasets(
 ) -> Result<OpenedScript, EngineError> {
     let replica = import_script(spec, on_gpu, None)?;
     let [train_samples, test_samples] = call(&replica, "sample_counts", ())?;
-    // A script's datasets have no index. The canary covers the content of a batch.
+    // A script's datasets have no file index to hash. Instead, the startup check hashes the content
+    // of a batch.
     let dataset = Fingerprint {
         train_samples,
         test_samples,

@@ -1,4 +1,4 @@
-//! The functions that `convoy_worker` calls as `convoy_native`.
+//! The Rust functions that the Python package `convoy_worker` imports as `convoy_native`.
 
 use convoy_process::Signal;
 use convoy_step::activity;
@@ -25,7 +25,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(to_floats, module)?)
 }
 
-/// See [`kernels::add_gradient`]; `rounding` is scale and limit.
+/// See [`kernels::add_gradient`]; `rounding` is `(scale, limit)`.
 #[pyfunction]
 fn add_gradient(
     gradient: TensorMemory,
@@ -42,8 +42,9 @@ fn to_floats(mut sums: TensorMemory, factor: f32) {
     kernels::to_floats(sums.values_mut(), factor);
 }
 
-/// The offset and the bucket of each parameter, and the length of each bucket. Parameters with
-/// different `groups`, which count from 0, share no bucket.
+/// Groups parameters into buckets, which are all-reduced as a unit. Returns each parameter's
+/// offset, each parameter's bucket, and each bucket's length. `groups` gives each parameter a
+/// number from 0; parameters with different numbers never share a bucket.
 #[pyfunction]
 fn bucket_layout(
     sizes: Vec<usize>,

@@ -1,7 +1,9 @@
-//! The training step of a script with ranks. The script makes its own updates, on a replica for
-//! each data shard; see `convoy_worker.rank_replica`.
+//! The training step of a script *with ranks*: one that uses `torch.distributed`. Each data shard
+//! (part of a batch) acts as a rank with its own model replica, and the script makes its own
+//! updates; see `convoy_worker.rank_replica`.
 //!
-//! **Invariant:** the snapshot changes only after all reductions of the step are complete.
+//! **Invariant:** the *snapshot*, this worker's copy of the state after the last complete step,
+//! changes only after all reductions of the step are complete.
 
 use std::sync::Arc;
 
@@ -36,8 +38,8 @@ struct TrainedStep {
     trace: Vec<String>,
 }
 
-/// The shards whose batches a member needs. A spare follows the weights by repeating the step of
-/// one rank, as its *shadow*.
+/// The shards whose batches a worker needs. A spare owns no shard, so it keeps its weights current
+/// by repeating the step of one rank; it is that rank's *shadow*.
 pub(crate) fn computed_shards(owned: &[ShardIndex]) -> &[ShardIndex] {
     if owned.is_empty() {
         &[COMPARED_SHARD]
@@ -49,7 +51,7 @@ pub(crate) fn computed_shards(owned: &[ShardIndex]) -> &[ShardIndex] {
 impl ScriptEngine {
     pub(crate) fn train_ranks(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
         let ranks = Vec::from_iter(self.loaded_shards.iter().map(|shard| shard.0));
-        // Before the stopwatch starts: a worker that builds a rank is not slow.
+        // Build the ranks before the stopwatch starts, so that this does not count as a slow step.
         let prepare = || invoke(&self.replica, "own_ranks", (&ranks,));
         activity::during("preparing its ranks", prepare)?;
         let mut stopwatch = Stopwatch::start();
@@ -75,6 +77,8 @@ impl ScriptEngine {
         stopwatch.lap(|times| &mut times.reduction);
         self.conclude(request, &batches, step, &outcome)?;
         stopwatch.lap(|times| &mut times.update);
+        // The script waits for its all-reduces inside the forward lap; count that time as
+        // reduction.
         let mut times = stopwatch.times();
         times.forward = times.forward.saturating_sub(exchange.waited());
         times.reduction += exchange.waited();
@@ -146,6 +150,7 @@ impl ScriptEngine {
         Ok(outcome)
     }
 
+    /// Commits or skips the step, and records its results.
     fn conclude(
         &mut self,
         request: StepRequest,
@@ -163,7 +168,8 @@ impl ScriptEngine {
         self.state.accounting.add(counts.samples, counts.hash_sum);
         self.latest.skipped_samples = counts.skipped_samples;
         self.latest.learning_rate = step.learning_rate;
-        // A value that is not finite spreads to all ranks, so each member looks for its source.
+        // A NaN or infinity spreads to all ranks, so no worker can rule out its own shards as the
+        // source.
         self.latest.own_shards = OwnShards::Unknown;
         if !step.trace.is_empty() {
             self.pending.step_digests = Snapshot::from([("calls".to_owned(), step.trace.concat())]);

@@ -1,4 +1,5 @@
-//! Supplies the batches of a script whose spec has `[data]`, from Convoy's readers.
+//! Supplies batches to a script whose spec has a `[data]` section. Convoy's own readers load them
+//! in a background `Pipeline`, and Python copies their values into tensors.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(crate) struct ReaderBatches {
     readers: Readers,
     plan: JobPlan,
     pipeline: Option<Pipeline>,
-    /// The batch that Python reads ahead. It has left the pipeline.
+    /// The next batch, already taken from the pipeline so that Python can read it ahead.
     ahead: Option<Batch>,
     /// Batches whose buffers return to the pipeline once Python has dropped them.
     lent: Vec<Arc<convoy_data::Batch>>,
@@ -49,6 +50,8 @@ impl ReaderBatches {
         }
     }
 
+    /// Starts loading the batches of the probes (recomputed data shards, used as consistency
+    /// checks) that are due within the prefetch window.
     fn start_probes(&mut self, step: StepIndex) -> Result<(), EngineError> {
         self.probes.drop_before(step);
         let load = |request| self.readers.start_one(&self.plan, request);
@@ -56,6 +59,7 @@ impl ReaderBatches {
         steps.try_for_each(|step| self.probes.start(StepIndex(step), load))
     }
 
+    /// Recycles the buffers that Python has released, then waits for the next batch.
     fn take_next(&mut self) -> Result<Batch, EngineError> {
         let pipeline = self.pipeline.as_ref().ok_or_else(ended_early)?;
         for batch in std::mem::take(&mut self.lent) {
@@ -77,6 +81,7 @@ impl ReaderBatches {
         is_ready
     }
 
+    /// Wraps a batch in a Python function that returns it as tensors.
     fn wrap(&self, batch: Arc<convoy_data::Batch>) -> Result<Batch, EngineError> {
         let image = self.readers.splits.train.shape();
         let image_shape = [image.channels, image.height, image.width];

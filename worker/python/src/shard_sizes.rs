@@ -1,9 +1,11 @@
-//! Explains the sizes of data shards to a script that fails on them.
+//! Builds a hint for errors in scripts that may need equal or even batch sizes. Convoy splits each
+//! batch into data shards, whose sizes can be odd or differ by one.
 
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::JobSpec;
 
-/// Gives the sizes, and says how to make them equal and even. `None` if they are both already.
+/// States the shard sizes, and which settings make them equal and even. Returns `None` if they
+/// already are.
 pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
     if spec.has_equal_shards() {
         return None;
@@ -20,7 +22,7 @@ pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
         return None;
     };
     let global_batch = u64::from(spec.training.global_batch);
-    // A plan has at least two samples for each shard.
+    // Round the shard size down to an even number. A plan has at least two samples per shard.
     let shard_size = (global_batch.min(samples) / shards / 2).max(1) * 2;
     let batch = shard_size * shards;
     let mut cures = Vec::new();

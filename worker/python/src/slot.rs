@@ -1,11 +1,12 @@
-//! A reducer knows its buffers in advance, by their index. A *slot* takes the place of a buffer
-//! whose size changes from one all-reduce to the next.
+//! A `Slot` is a placeholder for an all-reduce buffer whose size changes from call to call. The
+//! reducer needs a fixed list of buffers in advance, so it is given the slot, which forwards to
+//! whichever buffer it currently holds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{Dtype, Elements, MemoryLocation, SharedBuffer};
 
-/// **Invariant:** its buffer changes only while the slot is not submitted.
+/// **Invariant:** the buffer is never replaced while an all-reduce of the slot is in progress.
 #[derive(Default)]
 pub(crate) struct Slot(Mutex<Option<Arc<dyn SharedBuffer>>>);
 

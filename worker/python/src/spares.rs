@@ -1,8 +1,12 @@
-//! Checks the members that are new to a group or to their data shards, since they lack whatever the
-//! script keeps outside the state. Stops the group for a probe only where that is needed.
+//! Checks workers that have just joined a group or taken over data shards (parts of each batch).
+//! Such a worker has the training state, but lacks anything that the script keeps outside it, and
+//! so might compute different results.
 //!
-//! **Invariant:** a member that has received the state contributes to no step before one of its
-//! results has been compared, as long as there is a member to compare it with.
+//! An *owner* is a member with data shards, and a *spare* is one without. A *probe* has all members
+//! compute the same shard and compare results. It pauses training, so it runs only where needed.
+//!
+//! **Invariant:** a member that has received the state contributes to no step until one of its
+//! results has been compared, provided that there is another member to compare it with.
 
 use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_engine::{EngineError, Group};
@@ -18,9 +22,9 @@ pub(crate) const COMPARED_SHARD: ShardIndex = ShardIndex(0);
 #[derive(Default)]
 pub(crate) struct PendingChecks {
     pub(crate) received_state: bool,
-    /// This member has missed calls of `loss`, and any side effects that they have.
+    /// This member was a spare, so it has missed calls of `loss` and their side effects.
     pub(crate) was_spare: bool,
-    /// Set on all members while the batch with which they compare new owners is being loaded.
+    /// Set on all members while they load the batch for the probe that checks new owners.
     pub(crate) has_new_owners: bool,
     /// Set on all members if the next step compares [`COMPARED_SHARD`].
     pub(crate) compares_step: bool,
@@ -28,7 +32,8 @@ pub(crate) struct PendingChecks {
     pub(crate) step_digests: Snapshot,
 }
 
-/// What a member of a new group is, and was before.
+/// A member's role in a new group. `New` means that it has just received the state, and
+/// `PromotedSpare` that a former spare now owns shards.
 #[derive(Clone, Copy)]
 enum Role {
     EarlierOwner,
@@ -53,6 +58,7 @@ impl Role {
 }
 
 impl ScriptEngine {
+    /// Counts the roles in a new group, and runs or schedules the checks that they call for.
     pub(crate) fn compare_new_members(
         &mut self,
         step: StepIndex,
@@ -73,7 +79,8 @@ impl ScriptEngine {
             return Ok(());
         }
         if has(Role::NewOwner) {
-            // Ahead of the first step's batches: a sample that hangs there must do so in its step.
+            // Request the probe's batch before those of the first step. If one of that step's
+            // samples hangs a loader, the hang must show in the step and not in this check.
             self.pending.has_new_owners = true;
             return self.batches.start_probe(self.latest_request(step));
         }
@@ -98,6 +105,7 @@ impl ScriptEngine {
         self.compare_after_handover(step, group)
     }
 
+    /// After a step, compares new spares' results for `COMPARED_SHARD` with those of its owner.
     pub(crate) fn compare_new_spares(
         &mut self,
         step: StepIndex,
@@ -107,8 +115,10 @@ impl ScriptEngine {
             return Ok(());
         }
         if disagree(group, &self.pending.step_digests)? {
-            // Only probes can tell the cause.
-            tracing::warn!("a new spare got another result for a data shard than its owner");
+            // Run a full probe to find the cause.
+            tracing::warn!(
+                "a new spare worker's result for a data shard differs from that of the worker that owns the shard"
+            );
             self.compare_after_handover(step, group)?;
         }
         self.pending.received_state = false;

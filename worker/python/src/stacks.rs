@@ -1,7 +1,8 @@
-//! Collects the Python stacks of the worker and of its loaders.
+//! Collects the Python stack traces of the worker and of its data loader processes, for `convoy
+//! stack` and for reports of hangs.
 //!
-//! A sandbox forbids tracing, so each loader has a thread that answers the worker with the loader's
-//! activity and stacks.
+//! The sandbox forbids tracing another process. So each loader has a thread that, on request, sends
+//! the worker the loader's stacks and its *activity* (a short description of its current work).
 
 mod dump;
 
@@ -22,14 +23,15 @@ use pyo3::prelude::*;
 use crate::interpreter::with_python;
 use dump::{Dumper, END};
 
-/// For all loaders together. The leader waits a little longer for the worker.
+/// The time that all loaders together have to answer. The leading coordinator waits slightly longer
+/// than this for the worker.
 const LOADER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// More than `faulthandler` prints for a hundred threads of usual depth.
+/// Limits a loader's answer. This is more than `faulthandler` prints for 100 typical threads.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
-/// Lines beyond this are shown without their code.
+/// Source lines beyond this offset in a file are shown without their code.
 const MAX_SOURCE_BYTES: u64 = 4 << 20;
 
-/// The activity of a loader without a request.
+/// The activity shown for a loader that is not loading a batch.
 const IDLE: &str = "idle";
 
 /// This process's dumper and the folder of the job's code, once loading has begun.
@@ -75,7 +77,8 @@ pub(crate) fn collect(activity: String) -> Vec<ProcessStack> {
         }
     }
     stacks.sort_by_key(|stack| stack.activity == IDLE);
-    // A worker outside the script's code is probably waiting for a loader that is busy.
+    // List the most telling stack first. A worker outside the script's code is probably waiting for
+    // a busy loader, so that loader goes before it.
     let has_busy_loader = stacks.first().is_some_and(|first| first.activity != IDLE);
     let index = usize::from(has_busy_loader && !own.is_in_job_code);
     stacks.insert(index, process_stack(false, activity, own));
@@ -102,10 +105,11 @@ fn parse(dump: &str, folder: &Path) -> PythonStack {
     parse_dump(dump, &folder.to_string_lossy(), read_line)
 }
 
-/// Discards any late answer to an earlier request first. Never blocks.
+/// Asks a loader for its stacks, after discarding any late answer to an earlier request. Never
+/// blocks.
 fn ask(mut loader: &UnixStream) -> io::Result<()> {
     loader.set_nonblocking(true)?;
-    // This ends with `WouldBlock`.
+    // This read is expected to end with `WouldBlock`.
     let _ = loader.take(MAX_ANSWER_BYTES).read_to_end(&mut Vec::new());
     loader.write_all(&[END])
 }
@@ -138,14 +142,14 @@ impl StackChannel {
         })
     }
 
-    /// Call in the worker.
+    /// Adds this loader to those that are asked for stacks. Call in the worker process.
     fn register(&self, py: Python<'_>) -> PyResult<()> {
         let connection = self.worker_end.try_clone()?;
         py.detach(|| locked(&LOADERS).push(connection));
         Ok(())
     }
 
-    /// Call in the loader. Starts the thread that answers.
+    /// Starts the thread that answers requests. Call in the loader process.
     fn serve(&self, py: Python<'_>) -> PyResult<()> {
         let mut worker = self.loader_end.try_clone()?;
         let mut dumper = Dumper::install(py)?;

@@ -28,7 +28,7 @@ use crate::tensor::{TensorBuffer, TensorMemory};
 /// verify a restore, and is not part of the training state.
 const PROBE_NAME: &str = "state.probe";
 
-/// The part of the replicated state that Rust holds.
+/// The part of the training state that is kept in Rust. It is identical on all workers.
 pub(crate) struct EngineState {
     pub(crate) updates: u64,
     pub(crate) accounting: Accounting,
@@ -134,6 +134,8 @@ impl ScriptEngine {
         )
     }
 
+    /// Receives the state from another worker and returns its digest. The state is loaded only if
+    /// the digest matches `announced`.
     pub(crate) fn receive_packed(
         &mut self,
         announced: StateDigest,
@@ -170,6 +172,8 @@ impl ScriptEngine {
         Ok(actual)
     }
 
+    /// Copies this rank's share of the checkpoint tensors into `copy`, to be written in the
+    /// background.
     pub(crate) fn copy_checkpoint(
         &self,
         step: StepIndex,

@@ -1,5 +1,8 @@
-//! The training step of a script without ranks. It follows the rules of `convoy_step`, like that of
-//! a graph.
+//! The training step of a script that defines `loss` and leaves the update to Convoy (a script
+//! without ranks). It follows the same rules, from `convoy_step`, as the libtorch engine.
+//!
+//! A *run* is one attempt at the step: each worker computes its data shards (parts of the batch),
+//! and the gradients are all-reduced. A step is run again if its gradients did not fit their scale.
 //!
 //! **Invariant:** the state changes only after all reductions of the step are complete.
 
@@ -78,6 +81,8 @@ impl ScriptEngine {
     /// Computes and reduces the step once. Returns `None` if it must be run again.
     fn run(&mut self, step: &mut Step) -> Result<Option<StepOutcome>, EngineError> {
         let scales = Scales::new(self.spec.data_shards());
+        // Choose each gradient's fixed-point scale: on a retry from the magnitudes just measured,
+        // otherwise from those of recent steps.
         let mut exponents = vec![0; self.state.magnitudes.len()];
         let has_scales = if step.runs.is_retry() {
             scales.set_exponents(
@@ -120,8 +125,8 @@ impl ScriptEngine {
         Ok(step.runs.finish_run(counts, status)?)
     }
 
-    /// Computes this member's shards, and submits all reductions but the last. Returns its terms:
-    /// the counts, and what each shard logged.
+    /// Computes this worker's shards, and submits all reductions but the last. Returns the inputs
+    /// of that last one: the counts, and what each shard logged.
     fn compute_shards(
         &mut self,
         step: &mut Step,
@@ -162,7 +167,8 @@ impl ScriptEngine {
         Ok((counts, logged))
     }
 
-    /// Call after the magnitudes were submitted. Waits for them if any bucket was skipped.
+    /// Submits the buckets that were skipped as idle but turn out to have gradients. Call after the
+    /// magnitudes were submitted; this waits for them if any bucket was skipped.
     fn submit_resumed_buckets(&self, link: &Link) -> Result<(), ReduceError> {
         if self.idle_buckets.current().is_empty() {
             return Ok(());
@@ -172,10 +178,11 @@ impl ScriptEngine {
         resumed.into_iter().try_for_each(|index| link.submit(index))
     }
 
-    /// A spare's part in a step.
+    /// Takes part in the step as a spare (a worker without shards), by adding zeros to every sum.
     fn contribute_zeros(&mut self, step: &mut Step, link: &Link) -> Result<(), EngineError> {
         let number = step.request.tag.step;
         self.pending.was_spare = true;
+        // A new spare also computes one shard, only to compare the result with the owner's.
         if self.pending.received_state && self.pending.compares_step {
             let request = self.plan.request(number, COMPARED_SHARD);
             step.batches = vec![self.batches.load(request)?];
@@ -185,6 +192,8 @@ impl ScriptEngine {
         invoke(&self.replica, "contribute_zeros", (number.0, link.clone()))
     }
 
+    /// Fills the `measured` buffer with the gradient magnitudes and the model's flags. A spare
+    /// sends zeros as flags, so that the maximum is that of the other workers.
     fn set_measured(&self, magnitudes: &[f32], request: StepRequest) -> Result<(), EngineError> {
         let mut values = self.measured.values();
         let (measured, flags) = values.split_at_mut(magnitudes.len());
@@ -227,6 +236,7 @@ impl ScriptEngine {
         Ok(())
     }
 
+    /// Applies the optimizer update unless the step was skipped, and updates the counters.
     fn apply(&mut self, request: StepRequest, outcome: &StepOutcome) -> Result<(), EngineError> {
         let (values, state) = (self.measured.values(), &mut self.state);
         let (measured, flags) = values.split_at(state.magnitudes.len());
@@ -234,6 +244,7 @@ impl ScriptEngine {
             invoke(&self.replica, "state.flags.set", (flags,))?;
         }
         let loss_scale = outcome.scale.factor();
+        // A negative magnitude means that no worker had a gradient for the parameter.
         let has_gradient =
             (!outcome.skipped).then(|| Vec::from_iter(measured.iter().map(|bits| *bits >= 0)));
         self.latest.learning_rate = call(

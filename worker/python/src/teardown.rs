@@ -1,8 +1,9 @@
 //! Lets peers and the agent notice at once when this worker is killed.
 //!
-//! Linux frees the memory of a dying process before it closes its sockets and tells its parent.
-//! With PyTorch loaded, that takes longer than the rest of a recovery. So an idle process shares
-//! the worker's address space, but not its files, and exits after it: the memory is freed then.
+//! Linux frees a dying process's memory before it closes the sockets and notifies the parent. With
+//! PyTorch loaded, that takes longer than the rest of a recovery. So an idle helper process shares
+//! the worker's address space, but not its files, and exits after the worker. The memory is then
+//! freed when the helper exits, and no longer delays the worker's exit.
 #![expect(
     unsafe_code,
     reason = "only clone(2) makes a process that shares its parent's memory"
@@ -13,12 +14,13 @@ use std::{io, ptr};
 
 use convoy_process::python::TEARDOWN_PROCESS_NAME;
 
-/// Far more than a few system calls need.
+/// The helper's stack size; far more than its few system calls need.
 const STACK_BYTES: usize = 64 << 10;
-/// The recovery of the other workers goes first, but a busy node still frees the memory soon.
+/// Lowers the helper's priority, so that the recovery of other workers goes first. It stays high
+/// enough for a busy node to free the memory soon.
 const NICENESS: c_int = 10;
 
-/// Starts that process. Call it before any socket is opened, since it gets copies of open files.
+/// Starts the helper. Call before any socket is opened, since the helper inherits open files.
 pub(crate) fn defer() -> io::Result<()> {
     let stack = Vec::leak(vec![0_u128; STACK_BYTES / size_of::<u128>()]);
     let top = stack.as_mut_ptr_range().end.cast();
@@ -31,7 +33,7 @@ pub(crate) fn defer() -> io::Result<()> {
     }
 }
 
-/// Returns when the process with the pid `worker` has ended.
+/// The helper's main function. Returns when the process with the pid `worker` has ended.
 extern "C" fn outlive(worker: *mut c_void) -> c_int {
     let (all_signals, none) = (&u64::MAX, ptr::null::<c_void>());
     // SAFETY: the pointers are valid for these calls. They are plain system calls, because this
@@ -47,7 +49,8 @@ extern "C" fn outlive(worker: *mut c_void) -> c_int {
         libc::prctl(libc::PR_SET_NAME, TEARDOWN_PROCESS_NAME.as_ptr());
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGHUP as libc::c_ulong);
         libc::nice(NICENESS);
-        // The signal also comes when only one of the worker's threads has ended.
+        // The parent-death signal also arrives when just one of the worker's threads ends, so check
+        // that the whole process is gone.
         while libc::getppid() as usize == worker.addr() {
             libc::syscall(
                 libc::SYS_rt_sigtimedwait,

@@ -1,4 +1,5 @@
-//! Access to the memory of torch's tensors, through their Python methods alone.
+//! Gives Rust access to the memory of torch tensors. It uses only their Python methods, such as
+//! `data_ptr()`, so that this crate need not link libtorch.
 #![expect(unsafe_code, reason = "a tensor's memory is known only by its address")]
 
 use bytemuck::Pod;
@@ -9,11 +10,11 @@ use pyo3::prelude::*;
 
 use crate::interpreter::Object;
 
-/// The memory of a contiguous tensor, which this keeps alive.
+/// The memory of a contiguous tensor. Holds a reference that keeps the tensor alive.
 ///
-/// `convoy_worker` upholds that a tensor which it passes to Rust is not resized, and that it is not
-/// used while Rust reads or writes it: during a call, or from its submission to a reducer until the
-/// reducer has been waited for.
+/// `convoy_worker` guarantees that a tensor passed to Rust is not resized, and is not used while
+/// Rust reads or writes it. Rust does so during a call, or from the tensor's submission to a
+/// reducer until the wait for that reducer returns.
 pub(crate) struct TensorMemory {
     _tensor: Object,
     address: usize,

@@ -1,5 +1,6 @@
-//! The check of `convoy new` and `convoy validate`. It trains the last step of the first epoch and
-//! the step after it, then repeats the second in a fresh process; see `convoy_worker.trial`.
+//! The script check that `convoy new` and `convoy validate` run. It trains the last step of the
+//! first epoch and the step after it. It then repeats the second of these in a fresh process, from
+//! the saved state, and compares the results; see `convoy_worker.trial`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,13 +30,13 @@ pub(crate) struct TrialArguments {
     /// Compute on a GPU.
     #[arg(long)]
     gpu: bool,
-    /// End early if the script needs a value for this key of the spec. May be repeated.
+    /// Stop early if the script needs a value for this key of the spec. May be repeated.
     #[arg(long, value_name = "KEY")]
     choose: Vec<String>,
     /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
-    /// In the fresh process, the file descriptor with the state and results of the first.
+    /// In the fresh process, the file descriptor that holds the first process's state and results.
     #[arg(long, hide = true)]
     earlier_results: Option<i32>,
 }
@@ -44,10 +45,10 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
     watchdog::start().context("cannot start the timeout watchdog for the script check")?;
     let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
     let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
-    // Without loader processes, changes of the dataset's attributes can be seen.
+    // Use no loader processes, so that changes to the dataset's attributes are visible here.
     let loaded = ScriptEngine::load(spec, &files, arguments.gpu, 0);
     let started = loaded.and_then(|mut engine| Ok((engine.numerics_class()?.description, engine)));
-    // A wrong key may also be why the start has failed.
+    // Report needed keys before a startup error, since a wrong key may have caused that error.
     let needed_keys = needed_keys(&arguments.choose)?;
     if !needed_keys.is_empty() {
         let report = ScriptReport {
@@ -60,7 +61,7 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
     write_report(arguments, &try_steps(engine, arguments, environment)?)
 }
 
-/// The values that the script has asked for, for those of `keys` that it has.
+/// The values that the script needs for keys of the spec, limited to `keys`.
 fn needed_keys(keys: &[String]) -> Result<BTreeMap<String, String>, EngineError> {
     let mut needed: BTreeMap<String, String> = call(&module("needed_keys")?, "needed_keys", ())?;
     needed.retain(|key, _| keys.contains(key));
@@ -72,7 +73,7 @@ fn write_report(arguments: &TrialArguments, report: &ScriptReport) -> anyhow::Re
         .with_context(|| format!("cannot write {}", arguments.report.display()))
 }
 
-/// Returns only in the fresh process.
+/// Runs the trial steps. The first process hands over to a fresh one, so this returns only there.
 fn try_steps(
     mut engine: ScriptEngine,
     arguments: &TrialArguments,
@@ -80,7 +81,7 @@ fn try_steps(
 ) -> anyhow::Result<ScriptReport> {
     let trial: Object = call(&module("trial")?, "Trial", (&engine.checks,))?;
     let timeline = engine.plan.timeline;
-    // A job of one epoch has no step after it.
+    // The first step of the second epoch, or the last step if the job has only one epoch.
     let second = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps() - 1));
     match arguments.earlier_results {
         Some(file) => engine
@@ -148,7 +149,7 @@ fn train_up_to(engine: &mut ScriptEngine, step: StepIndex) -> Result<(), EngineE
     engine.finish_epoch(step, 0, &metrics)
 }
 
-/// Returns whether the step was finite.
+/// Trains `step` on the first data shard. Returns whether its loss and gradients were finite.
 fn train_one_shard(engine: &mut ScriptEngine, step: StepIndex) -> Result<bool, EngineError> {
     let (generation, phase) = (Generation(0), Phase::Train);
     engine.prefetch(

@@ -1,4 +1,6 @@
-//! Aborts the script check if it hangs, and reports where. In a job, the leader detects hangs.
+//! Aborts the script check of `convoy new` and `convoy validate` if it hangs, and reports where. It
+//! watches the *activity*, a short description of the current work. A running job does not need
+//! this, because the leading coordinator detects its hangs.
 #![expect(
     unsafe_code,
     reason = "std can't exit without running the handlers of libraries"
@@ -15,14 +17,14 @@ use convoy_step::activity;
 
 use crate::stacks;
 
-/// The activity of Convoy's readers while they list a dataset, which may take any time.
+/// The activity while Convoy's readers list a dataset. It is exempt from the timeout.
 pub(crate) const OPENING_DATA: &str = "opening the data";
 
 /// The check runs a single worker.
 const WORKER: WorkerId = WorkerId(0);
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// After this, a note names the line that the check is at.
+/// After this long without progress, a note shows the line of code that is running.
 const NOTE_DELAY: Duration = Duration::from_secs(30);
 
 /// Starts a thread that ends this process once one activity has lasted for [`STARTUP_TIMEOUT`].
@@ -39,7 +41,8 @@ pub(crate) fn start() -> std::io::Result<()> {
             STARTUP_TIMEOUT.name
         );
         let code = convoy_runtime::report_exit(Err(error));
-        // SAFETY: it has no preconditions. Exit handlers could wait for what hangs.
+        // SAFETY: `_exit` has no preconditions. It skips exit handlers, which could wait for the
+        // code that hangs.
         unsafe { libc::_exit(code.into()) }
     };
     let builder = thread::Builder::new().name("watchdog".to_owned());

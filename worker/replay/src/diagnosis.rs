@@ -1,4 +1,6 @@
-//! Explains a step that is not finite, from the evidence about one of its data shards.
+//! Explains why a step produced a NaN or infinity. From the observations of one recomputed data
+//! shard (part of the batch), it finds the operation at fault, picks the likely cause, and words a
+//! summary and a fix for the user.
 
 use std::fmt;
 
@@ -8,14 +10,15 @@ use crate::inspection::{
     LargestValue, MAX_FAILING_SAMPLES, Operation, SampleDescription, ShardFailure, ShardInspection,
 };
 
-/// Normalised images and targets in pixels stay far below this. Markers of missing data, such as
-/// -3.4e38, lie above.
+/// Larger inputs count as bad data. Normalised images and pixel coordinates stay far below this,
+/// while markers of missing data, such as -3.4e38, lie above.
 const MAX_PLAUSIBLE_INPUT: f64 = 1e9;
-/// The weights of trained networks stay below about 100.
+/// Larger weights suggest divergence. The weights of trained networks stay below about 100.
 const MAX_PLAUSIBLE_WEIGHT: f64 = 300.0;
 /// At this weight magnitude, even a single failing sample is attributed to divergence.
 const DIVERGED_WEIGHT: f64 = 1e5;
-/// In a deep network, weights that are each plausible can still multiply up to an overflow.
+/// Larger activations also suggest divergence: in a deep network, plausible weights can still
+/// multiply up to an overflow.
 const MAX_PLAUSIBLE_ACTIVATION: f64 = 1e12;
 
 /// The operations with which attention masks are applied.
@@ -24,7 +27,7 @@ const MASKING: [&str; 4] = ["add", "masked_fill", "where", "baddbmm"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// Single samples fail, and the others are finite.
+    /// A few samples fail on their own, and the others are finite.
     BadSample,
     /// The weights have grown so large that ordinary samples overflow.
     Diverged,
@@ -50,13 +53,13 @@ impl Cause {
 pub struct Diagnosis {
     pub step: u64,
     pub cause: Cause,
-    /// Samples that fail alone. Unless the cause is a bad sample, only one, as an example.
+    /// Samples that fail on their own. Unless the cause is `BadSample`, at most one is listed.
     pub samples: Vec<SampleDescription>,
     /// The first layer whose output or gradient is not finite.
     pub layer: Option<String>,
     /// The line of the user's code.
     pub source: Option<String>,
-    /// One sentence with all of the above but the step.
+    /// One sentence that states the cause, the samples, the layer and the source line.
     pub summary: String,
     /// The suggested fix.
     pub hint: String,
@@ -92,7 +95,7 @@ impl Diagnosis {
         }
     }
 
-    /// `None` if the shard is finite.
+    /// Diagnoses a recomputed shard. Returns `None` if its results are finite.
     pub fn from_shard(step: u64, shard: &ShardInspection) -> Option<Self> {
         let failure = shard.failure.as_ref()?;
         let origin = find_origin(&shard.operations, failure);
@@ -125,8 +128,8 @@ impl Diagnosis {
     }
 }
 
-/// Follows a loss that is not finite back to where that began. The first such value of the whole
-/// pass may be harmless, like the minus infinity of a mask before a softmax.
+/// Traces a non-finite loss back to the operation where it began. Taking the first non-finite value
+/// of the pass would be wrong, since that may be harmless, like a mask's minus infinity.
 fn find_origin<'a>(operations: &'a [Operation], failure: &ShardFailure) -> Option<Origin<'a>> {
     let is_bad = |index: &usize| {
         operations
@@ -137,12 +140,14 @@ fn find_origin<'a>(operations: &'a [Operation], failure: &ShardFailure) -> Optio
         let reads = operations[*index].reads.iter().copied();
         reads.filter(|read| read < index).filter(is_bad).min()
     };
+    // The operations with non-finite outputs that lead to the loss, from the loss backwards.
     let chain = Vec::from_iter(std::iter::successors(
         failure.bad_loss.filter(is_bad),
         earlier,
     ));
     let has_nan = |one: &Operation| one.output.is_some_and(|size| size.largest.is_nan());
-    // A mask's infinity is meant to reach a softmax, which fails only on a fully masked row.
+    // A mask's infinity is meant to reach a softmax, which fails only on a fully masked row. In
+    // that case, blame the softmax and not the mask.
     let is_mask = |index: &usize| {
         MASKING.contains(&operations[*index].name.trim_end_matches('_'))
             && !has_nan(&operations[*index])
@@ -183,9 +188,10 @@ fn implausible(inputs: &[(String, f64)]) -> impl Iterator<Item = &(String, f64)>
         .filter(|(_, value)| exceeds(*value, MAX_PLAUSIBLE_INPUT))
 }
 
-/// An implausible input of the failing row. One that other rows have too is taken as intended, like
-/// a mask or a missing target. Numbers in names may be those of rows, so they are not compared.
+/// Finds an implausible input of the failing row. An input that is implausible in other rows too is
+/// taken as intended, like a mask or a missing target.
 fn bad_input(failure: &ShardFailure) -> Option<LargestValue> {
+    // Digits after the first index of a name may be row numbers, so drop them before comparing.
     let path = |name: &str| match name.split_once("][") {
         Some((first, rest)) => first.to_owned() + &rest.replace(|c: char| c.is_ascii_digit(), ""),
         None => name.to_owned(),
@@ -200,6 +206,8 @@ fn has_bad_input(failure: &ShardFailure) -> bool {
     bad_input(failure).is_some()
 }
 
+/// Picks the likely cause. A few failing samples point to bad data, huge weights or activations to
+/// divergence, and anything else to the operation itself.
 fn find_cause(failure: &ShardFailure, origin: Option<&Origin<'_>>, rows: usize) -> Cause {
     let failing = failure.failing_rows.len();
     let are_few = failing > 0 && failing < MAX_FAILING_SAMPLES.min(rows.max(2));

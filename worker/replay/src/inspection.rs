@@ -1,4 +1,5 @@
-//! What an engine observes when it computes a data shard again, operation by operation.
+//! The observations that a worker makes when it recomputes a data shard (part of a batch) one
+//! operation at a time, and functions that analyse them. Replay and NaN diagnosis use them.
 
 use std::ops::Range;
 
@@ -11,13 +12,13 @@ use crate::picture::Picture;
 /// The search for failing samples stops at this many, which bounds its time.
 pub const MAX_FAILING_SAMPLES: usize = 4;
 
-/// The [`Operation::layer`] of all that computes the loss.
+/// The [`Operation::layer`] of every operation that computes the loss.
 pub const LOSS_LAYER: &str = "loss";
 
 /// Selects the data shard to compute again.
 #[derive(Clone, Copy)]
 pub struct InspectionRequest<'a> {
-    /// The completed steps before it.
+    /// The number of steps completed before the one to inspect.
     pub step: StepIndex,
     pub shard: ShardIndex,
     pub with_pictures: bool,
@@ -25,7 +26,7 @@ pub struct InspectionRequest<'a> {
     pub on_progress: &'a dyn Fn(),
 }
 
-/// A training sample, as users know it.
+/// Identifies a training sample to the user.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SampleDescription {
     /// The index in the training split.
@@ -38,7 +39,7 @@ pub struct SampleDescription {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InspectedSample {
     pub description: SampleDescription,
-    /// `None` if the job's loss has no value for each sample.
+    /// `None` if the job's loss function gives no per-sample values.
     pub loss: Option<Number>,
     pub label: Option<u32>,
     pub prediction: Option<u32>,
@@ -55,7 +56,7 @@ impl InspectedSample {
     }
 }
 
-/// A float that passes through JSON, where it is null unless it is finite.
+/// A float for JSON, which has no NaN or infinity: such values become null.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Number {
     pub finite: Option<f64>,
@@ -68,7 +69,7 @@ impl From<f64> for Number {
     }
 }
 
-/// The size of a tensor's values. Both are NaN or infinite if any value is.
+/// How large a tensor's values are. Both fields are NaN or infinite if any value is.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Magnitude {
     /// The root mean square.
@@ -84,7 +85,7 @@ pub struct Operation {
     pub name: String,
     /// The module that it belongs to or follows, such as `layer1.0.conv1`, or `loss`.
     pub layer: String,
-    /// Whether it only follows `layer`.
+    /// True if the operation runs after `layer` and not inside it.
     pub follows_layer: bool,
     /// The line of the user's code, such as ``train.py:12, `x.log()` ``.
     pub source: Option<String>,
@@ -110,7 +111,7 @@ pub struct ShardInspection {
     pub samples: Vec<InspectedSample>,
     /// In the order of the forward pass.
     pub operations: Vec<Operation>,
-    /// Present if the shard would make its step not finite.
+    /// Present if the shard produces a NaN or infinity.
     pub failure: Option<ShardFailure>,
 }
 
@@ -127,7 +128,7 @@ impl ShardInspection {
 pub struct ShardFailure {
     /// The operation that returned the loss, if that is not finite.
     pub bad_loss: Option<usize>,
-    /// A buffer, such as a running variance, that became not finite.
+    /// A buffer, such as a running variance, that became NaN or infinite.
     pub bad_buffer: Option<String>,
     /// The result of [`find_failing_rows`].
     pub failing_rows: Vec<usize>,
@@ -159,9 +160,9 @@ impl LargestValue {
     }
 }
 
-/// Finds, by bisection, up to [`MAX_FAILING_SAMPLES`] rows of a failing shard that also fail alone.
-/// `fails` computes a range of rows as a batch of its own. Values alone can't tell the row, because
-/// BatchNorm and mixing spread a NaN over the shard.
+/// Finds, by bisection, up to [`MAX_FAILING_SAMPLES`] rows of a failing shard that also fail on
+/// their own. `fails` computes a range of rows as a separate batch. The shard's outputs can't
+/// identify the row, because BatchNorm and sample mixing spread a NaN over the whole shard.
 ///
 /// # Errors
 /// Those of `fails`.
@@ -174,6 +175,7 @@ pub fn find_failing_rows<E>(
     while found.len() < MAX_FAILING_SAMPLES
         && let Some(range) = pending.pop()
     {
+        // The whole shard is already known to fail, so only smaller ranges are computed.
         if range.len() < rows && !fails(range.clone())? {
             continue;
         }
@@ -205,8 +207,8 @@ pub struct LayerSizes {
     pub gradient_largest: Option<Number>,
 }
 
-/// Sums up the shards of a step by layer. A layer's output is that of its last operation, or of
-/// the last one with a gradient if there is any.
+/// Summarizes the shards of a step by layer. A layer's output is taken from its last operation that
+/// has a gradient, or else from its last operation.
 pub fn layer_sizes(shards: &[ShardInspection]) -> Vec<LayerSizes> {
     let mut layers: Vec<(&str, Vec<&Operation>)> = Vec::new();
     for shard in shards {
@@ -239,7 +241,7 @@ fn combine(sizes: impl Iterator<Item = Magnitude> + Clone) -> Option<Magnitude> 
     let largest = sizes.clone().map(|size| size.largest.abs());
     let squares: f64 = sizes.clone().map(|size| size.rms * size.rms).sum();
     Some(Magnitude {
-        // A positive NaN is the largest in this order.
+        // `total_cmp` sorts a positive NaN last, so any NaN becomes the maximum.
         largest: largest.max_by(f64::total_cmp)?,
         rms: (squares / sizes.count() as f64).sqrt(),
     })

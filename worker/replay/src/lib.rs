@@ -1,7 +1,8 @@
-//! What workers record of their steps, and what they find when they compute one again.
+//! Data types for debugging a job after the fact: the per-sample losses that workers record, and
+//! the results of recomputing (replaying) a step.
 //!
-//! Steps are numbered from 1 here, as in everything that users read: step N leads to the state
-//! after N steps. **Absent:** libtorch, Python, sockets and files.
+//! Steps are numbered from 1 here, as in all user-facing output: step N produces the state after N
+//! steps. **Absent:** this crate uses no libtorch, Python, sockets or files.
 
 pub mod diagnosis;
 pub mod inspection;

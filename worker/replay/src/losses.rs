@@ -1,8 +1,10 @@
-//! The *loss files*, to which each worker appends the losses of its samples after every step.
+//! The format of the *loss files*, to which each worker appends the losses of its samples after
+//! every step.
 //!
-//! A file is the magic of its [`Version`], followed by length-delimited [`StepLosses`] messages. A
-//! step that was repeated is in the files several times; the record with the highest generation
-//! counts.
+//! A file starts with the magic bytes of its [`Version`], followed by length-delimited
+//! [`StepLosses`] messages. A step that was repeated after a failure is recorded several times. The
+//! record with the highest *generation* counts; that number increases whenever the job's set of
+//! workers changes.
 
 use convoy_common::ids::{Generation, WorkerRef};
 use half::f16;
@@ -15,7 +17,8 @@ const MAGIC_WITH_VALUES: &[u8; 8] = b"CVYLOSS2";
 const FILE_PREFIX: &str = "losses-g";
 const FILE_SUFFIX: &str = ".bin";
 
-/// A worker writes the oldest version that holds its records, so that older commands can read them.
+/// The format version. A worker writes the oldest one that can hold its records, so that older
+/// releases of the CLI can read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     Plain,
@@ -43,7 +46,7 @@ pub fn file_name(generation: Generation, worker: &WorkerRef, version: Version) -
     format!("{FILE_PREFIX}{generation}-worker-{id}.i{incarnation}{marker}{FILE_SUFFIX}")
 }
 
-/// Never true for a name with a folder.
+/// Whether `name` is the name of a loss file. A name that contains a folder never is.
 pub fn is_file_name(name: &str) -> bool {
     name.starts_with(FILE_PREFIX) && name.ends_with(FILE_SUFFIX) && !name.contains(['/', '\0'])
 }
@@ -55,15 +58,15 @@ pub struct StepLosses {
     pub generation: u64,
     #[prost(uint64, tag = "2")]
     pub step: u64,
-    /// The mean over the samples of all workers, with all its bits.
+    /// The mean loss over the samples of all workers, at full precision.
     #[prost(double, tag = "3")]
     pub loss: f64,
     #[prost(bool, tag = "4")]
     pub is_skipped: bool,
-    /// Empty if the job's loss has no value for each sample.
+    /// Empty if the job's loss function gives no per-sample values.
     #[prost(message, repeated, tag = "5")]
     pub shards: Vec<ShardLosses>,
-    /// Over the samples of all workers; `None` unless the network is a classifier.
+    /// The accuracy over the samples of all workers; `None` unless the network is a classifier.
     #[prost(float, optional, tag = "6")]
     pub accuracy: Option<f32>,
     #[prost(double, tag = "7")]
@@ -92,7 +95,8 @@ impl StepLosses {
     }
 }
 
-/// The samples of a data shard. Labels and predictions are empty unless the network classifies.
+/// The per-sample results of one data shard (part of a batch). Labels and predictions are empty
+/// unless the network is a classifier.
 #[derive(Clone, PartialEq, Message)]
 pub struct ShardLosses {
     #[prost(uint32, tag = "1")]
@@ -166,7 +170,7 @@ pub struct NotALossFile;
 /// may be killed while it writes.
 ///
 /// # Errors
-/// If the file begins with something else than the magic of a [`Version`].
+/// If the file does not begin with the magic bytes of a [`Version`].
 pub fn read(file: &[u8]) -> Result<impl Iterator<Item = StepLosses>, NotALossFile> {
     let (header, mut rest) = file.split_at(MAGIC.len().min(file.len()));
     if !MAGIC.starts_with(header) && header != MAGIC_WITH_VALUES {
@@ -189,7 +193,7 @@ pub struct ShardOutputs {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Scores {
-    /// A classifier's logits by sample. Its loss is taken as the plain cross-entropy.
+    /// A classifier's logits, one row per sample. The loss is computed as plain cross-entropy.
     Logits(Vec<f32>),
     /// `predictions` is empty unless the network classifies.
     Losses {
@@ -199,7 +203,7 @@ pub enum Scores {
 }
 
 impl Scores {
-    /// Without predictions.
+    /// Creates scores that have losses but no predictions.
     pub fn losses(losses: Vec<f32>) -> Self {
         let predictions = Vec::new();
         Self::Losses {
@@ -210,7 +214,7 @@ impl Scores {
 }
 
 impl ShardOutputs {
-    /// In the order of `samples`.
+    /// The result for each sample, in the order of `samples`.
     pub fn losses(&self) -> Vec<SampleLoss> {
         let class = |classes: &[i64], row: usize| u32::try_from(*classes.get(row)?).ok();
         let sample_loss = |(row, sample): (usize, &u64)| {

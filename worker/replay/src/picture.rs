@@ -1,14 +1,14 @@
-//! Small pictures of a network's input images, for reports. Boxes and masks are kept apart from
-//! the pixels, so that a page can name and hide them.
+//! Thumbnails of a network's input images, for HTML reports. Boxes and masks are stored separately
+//! from the pixels, so that a page can label or hide them.
 
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
-/// Keeps a page with hundreds of pictures at a few megabytes.
+/// The longest side of a thumbnail, in pixels. Keeps a page with hundreds of them to a few MB.
 const MAX_SIDE: usize = 160;
-/// Magenta, which photographs rarely have.
+/// Marks NaN or infinite pixels. Magenta is rare in photographs.
 const NOT_FINITE_COLOUR: [u8; 3] = [255, 0, 255];
 const TRANSPARENT: [u8; 4] = [0; 4];
 
@@ -28,19 +28,19 @@ pub struct Picture {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LabelledBox {
-    /// Left, top, right and bottom, as shares of the image's width and height.
+    /// Left, top, right and bottom, as fractions of the image's width and height.
     pub edges: [f64; 4],
     pub class: usize,
 }
 
-/// A PNG file, in base64 if a worker made it. It has passed through another process, so
-/// [`Png::data_url`] checks it.
+/// A PNG file in base64. The text may come from another process, so [`Png::data_url`] checks that
+/// it really is base64.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Png(String);
 
 impl Picture {
-    /// Draws planar `values` of this shape, from black for the lowest to white for the highest.
-    /// Unless there are three channels or more, it shows the first in grey.
+    /// Draws `values`, given channel by channel, scaled so that the lowest is black and the highest
+    /// is white. With fewer than three channels, the first is shown in grey.
     pub fn from_planes(values: &[f32], [channels, height, width]: [usize; 3]) -> Option<Self> {
         let area = height * width;
         if values.is_empty() || values.len() != channels * area {
@@ -49,6 +49,8 @@ impl Picture {
         let finite = || values.iter().copied().filter(|value| value.is_finite());
         let low = finite().fold(f32::MAX, f32::min);
         let range = (finite().fold(f32::MIN, f32::max) - low).max(f32::MIN_POSITIVE);
+        // Shrink by a whole factor. `target` maps each input pixel to its thumbnail pixel, which is
+        // the mean of all pixels that map to it.
         let factor = height.max(width).div_ceil(MAX_SIDE);
         let (rows, columns) = (height.div_ceil(factor), width.div_ceil(factor));
         let target = |pixel: usize| pixel / width / factor * columns + pixel % width / factor;
@@ -91,8 +93,8 @@ impl Picture {
         }
     }
 
-    /// Adds a mask that has a value for each pixel of a plane. One of another size, or without any
-    /// colour, is left out.
+    /// Adds a mask with one value per pixel of the original image. The mask is ignored if its size
+    /// is wrong, or if `colour` leaves all of it transparent.
     pub fn add_mask(&mut self, values: &[f32], colour: impl Fn(f32) -> Option<[u8; 3]>) {
         if !self.fits(values) {
             return;
@@ -145,7 +147,7 @@ impl Picture {
         self.image.data_url()
     }
 
-    /// The same for each mask.
+    /// Like `data_url`, for each mask.
     pub fn mask_urls(&self) -> impl Iterator<Item = String> {
         self.masks.iter().filter_map(Png::data_url)
     }

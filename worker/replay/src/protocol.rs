@@ -1,4 +1,5 @@
-//! The messages between a command and a worker in `replay` mode, one JSON value on each line.
+//! The messages between the CLI and a worker in `replay` mode, which recomputes steps of a job for
+//! debugging. Each message is one line of JSON.
 //!
 //! The worker first sends [`Reply::Loaded`]. It then answers each [`Request`] on its standard
 //! input, and exits at the end of that input or after [`Reply::Failed`].
@@ -16,8 +17,8 @@ pub const METRIC_PREFIX: &str = "the metric ";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Takes the state after `step` steps from a safetensors file with all tensors of a
-    /// checkpoint. Until then, the worker has the state with which the job began.
+    /// Loads the state after `step` steps from a safetensors file with all tensors of a checkpoint.
+    /// Before this request, the worker has the job's initial state.
     Restore { state: PathBuf, step: u64 },
     /// Trains until `until` steps are complete. Sends [`Reply::Stepped`] after each.
     Train { until: u64 },
@@ -30,9 +31,9 @@ pub enum Request {
     /// Runs a script's next step in a debugger, which stops in `shard` and reads its commands from
     /// the file `terminal`. The state is undefined afterwards.
     Debug { shard: u32, terminal: PathBuf },
-    /// Records what a script computes until [`Request::FinishProfile`].
+    /// Profiles the script until [`Request::FinishProfile`].
     StartProfile,
-    /// Writes the record to `trace`.
+    /// Writes the profile to the file `trace`.
     FinishProfile { trace: PathBuf },
     /// Describes these samples of the training split, without augmentation where possible.
     Describe {
@@ -54,7 +55,7 @@ pub enum Reply {
     Done,
     Inspected(Box<StepInspection>),
     Compared(StateComparison),
-    /// The weights come first, and the metrics of a new evaluation last.
+    /// The digests of the weights come first, and those of a new evaluation's metrics last.
     Digested(Vec<PartDigest>),
     Profiled(Vec<OperatorCost>),
     Described(Vec<SampleDescription>),
@@ -70,15 +71,15 @@ pub struct LoadedJob {
     pub steps_per_epoch: u64,
     /// The libraries, hardware and settings, for users.
     pub numerics: String,
-    /// Equal on workers that compute the same bits.
+    /// A hash that is equal on workers that compute bit-identical results.
     pub canary: [u8; 16],
-    /// In label order; empty if the data have no names.
+    /// The class names in label order; empty if the dataset has none.
     pub class_names: Vec<String>,
-    /// `None` for a graph.
+    /// `None` if the job runs a graph on libtorch and not a Python script.
     pub script: Option<ScriptFingerprint>,
 }
 
-/// All calls of one operator. Its times exclude the operators that it calls.
+/// The total cost of all calls of one operator, excluding the operators that it calls.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OperatorCost {
     pub name: String,
@@ -87,7 +88,7 @@ pub struct OperatorCost {
     pub gpu_us: f64,
 }
 
-/// A tensor, or another part of the state.
+/// The hash of one tensor, or of another part of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartDigest {
     pub name: String,

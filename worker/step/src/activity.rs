@@ -1,25 +1,29 @@
-//! What this process is doing at the moment, in words, for `convoy stack` and reports of stalls.
+//! Keeps a process-wide *activity*: a short description of what the process is doing right now.
+//! `convoy stack` and reports of stalls show it.
 
 use std::borrow::Cow;
 use std::sync::Mutex;
 
-/// A constant text is noted without an allocation, which a graph's step must not make.
+/// A `Cow`, so that setting a constant text allocates nothing. The libtorch engine's step must not
+/// allocate.
 pub type Activity = Cow<'static, str>;
 
-/// Never waited for: a forked process may inherit it locked, and a lost note does no harm.
+/// Accessed only with `try_lock`: a forked process may inherit it locked, and a lost update does no
+/// harm.
 static ACTIVITY: Mutex<Activity> = Mutex::new(Cow::Borrowed(""));
 
-/// A data shard may have thousands of samples.
+/// Limits the sample indexes in an activity, since a batch may have thousands.
 const MAX_LISTED_SAMPLES: usize = 32;
 
-/// Continues "it is", such as "waiting for a batch". Empty if nothing is noted.
+/// The current activity, worded to follow "it is", such as "waiting for a batch". Empty if none is
+/// set.
 #[must_use]
 pub fn current() -> String {
     let activity = ACTIVITY.try_lock();
     activity.map(|text| text.to_string()).unwrap_or_default()
 }
 
-/// Notes a new activity, and returns the previous one.
+/// Sets the activity, and returns the previous one.
 pub fn replace(activity: Activity) -> Activity {
     match ACTIVITY.try_lock() {
         Ok(mut current) => std::mem::replace(&mut *current, activity),
@@ -27,7 +31,7 @@ pub fn replace(activity: Activity) -> Activity {
     }
 }
 
-/// Notes `activity` while `work` runs.
+/// Sets `activity` while `work` runs, then restores the previous one.
 pub fn during<T>(activity: impl Into<Activity>, work: impl FnOnce() -> T) -> T {
     let previous = replace(activity.into());
     let result = work();
@@ -35,7 +39,7 @@ pub fn during<T>(activity: impl Into<Activity>, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Such as "training samples 3, 17, 8".
+/// Formats sample indexes, as in "training samples 3, 17, 8".
 #[must_use]
 pub fn list_samples(is_training: bool, indexes: &[u64]) -> String {
     let split = if is_training {

@@ -1,4 +1,6 @@
-//! The counters that a group's members all-reduce at the end of each step or evaluation.
+//! The counters that the members (workers) of a group all-reduce at the end of each step or
+//! evaluation. Besides samples and loss, they carry the flags from which all members make the same
+//! decisions, such as when to save a checkpoint or switch to a new group.
 
 use convoy_common::ids::Generation;
 
@@ -20,9 +22,9 @@ const RECENT_SHIFT: u32 = 48;
 /// What a member tells the others in each step, so that all decide alike whether to save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointStatus {
-    /// Whether it is still writing a checkpoint.
+    /// Whether the member is still writing a checkpoint.
     pub is_writing: bool,
-    /// Whether it knows of one that is younger than `checkpoints.every_minutes`.
+    /// Whether the member knows of a checkpoint newer than `checkpoints.every_minutes`.
     pub is_recent: bool,
 }
 
@@ -43,9 +45,11 @@ pub struct Counts {
     pub recent_checkpoints: u64,
     /// Corrupt samples; 0 in a group that is too old to count them.
     pub skipped_samples: u64,
-    /// Sums to 0 if two cross-checking members agree.
+    /// When two members compute the same data to check each other, one adds its hash and the other
+    /// subtracts its own. The total is 0 if they agree.
     pub comparison: u64,
-    /// The next generation's number, summed over the members that are ready to switch to it.
+    /// The number of the next generation (set of workers), summed over the members that are ready
+    /// to switch to it.
     pub next_generation_sum: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The order of a tensor's elements in the two memory formats, and the conversion between them.
+//! The order of a tensor's elements in PyTorch's contiguous and channels-last memory formats, and
+//! the conversion between them.
 
 use convoy_common::spec::MemoryFormat;
 

@@ -1,5 +1,6 @@
-//! The rules of a training step that hold whatever computes it: the counters and fixed-point scales
-//! that members reduce, when a step is repeated or skipped, and the copy for a checkpoint.
+//! The rules of a training step that the libtorch and Python engines share: the counters that
+//! workers all-reduce, the scales for summing gradients in fixed point, when a step is repeated or
+//! skipped, and how the state is copied for a checkpoint.
 //!
 //! **Absent:** libtorch, Python and sockets.
 

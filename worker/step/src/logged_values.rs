@@ -1,8 +1,8 @@
-//! Averages the values that a script logs over the data shards of a step, in the all-reduce of the
-//! step's [counters](crate::counts).
+//! Averages the values that a script logs over the data shards (parts of the batch) of a step. The
+//! sums travel in the same all-reduce as the step's [counters](crate::counts).
 //!
-//! The members of a group share a list of names, whose order is that of the sums. A step that logs
-//! a new name takes three further all-reduces to extend the list.
+//! The members (workers) of a group share a list of names, which gives the order of the sums. A
+//! step that logs a new name takes three extra all-reduces to extend the list.
 //!
 //! **Invariant:** the sums are integers, so no mean depends on which member has which shard.
 
@@ -16,10 +16,12 @@ use crate::reduce::ReduceError;
 const FIXED_ONE: f64 = (1_u64 << 60) as f64;
 /// A value times its samples is clamped to this, which keeps the sum of all shards within i128.
 const MAX_WEIGHTED_VALUE: f64 = 1e16;
-/// A sum is reduced in three parts of this size, so that no word overflows.
+/// Each i128 sum is split into three *limbs* of this many bits, so that adding them over all
+/// members can't overflow an i64.
 const LIMB_BITS: u32 = 42;
+/// The words per name: three limbs, the sample count, and the count of non-finite values.
 const SUM_WORDS: usize = 5;
-/// Names are printable, so they don't contain this.
+/// Separates names in a broadcast. Names are printable, so they never contain it.
 const SEPARATOR: &str = "\n";
 
 /// Names with their values, in the order in which they were first logged.
@@ -36,7 +38,8 @@ pub struct ShardValues {
     pub values: NamedValues,
 }
 
-/// The names that a group has agreed on. All members must start with a new one in each group.
+/// The names that a group has agreed on. Each member must start with an empty list in each new
+/// group.
 #[derive(Debug)]
 pub struct LoggedNames {
     names: Vec<String>,
@@ -70,6 +73,8 @@ impl LoggedNames {
             for name in &self.names {
                 words.extend(Sum::from_shards(name, shards).to_words());
             }
+            // The word after the counters says whether any member has new names. If so, extend the
+            // list and reduce again.
             let words = all_reduce(words)?;
             if words[CONTROL_ELEMENTS] == 0 {
                 let means = self.means(&words[CONTROL_ELEMENTS + 1..]);
@@ -79,7 +84,8 @@ impl LoggedNames {
         }
     }
 
-    /// The first name of `shards` that the list had no capacity for. Call after [`Self::reduce`].
+    /// The first name in `shards` that was dropped because the list is full. Call after
+    /// [`Self::reduce`].
     #[must_use]
     pub fn first_dropped<'a>(&self, shards: &'a [ShardValues]) -> Option<&'a str> {
         let mut names = shards.iter().flat_map(|shard| self.unknown_names(shard));
@@ -98,7 +104,8 @@ impl LoggedNames {
         Vec::from_iter(self.unknown_names(shard).take(capacity)).join(SEPARATOR)
     }
 
-    /// The lowest shard that has new names broadcasts them, with one byte in each word.
+    /// Extends the list with the new names of the lowest shard that has any. That shard's member
+    /// broadcasts them through an all-reduce, one byte per word.
     fn add_names_of_first_shard(
         &mut self,
         shards: &[ShardValues],
@@ -168,7 +175,7 @@ impl Sum {
         self.fixed as f64 / FIXED_ONE / self.samples as f64
     }
 
-    /// Only the highest limb has a sign.
+    /// Splits the sum into words. Only the highest limb is signed.
     fn to_words(&self) -> [i64; SUM_WORDS] {
         let mask = (1 << LIMB_BITS) - 1;
         [

@@ -10,7 +10,8 @@ const GROWTH_INTERVAL: u64 = 2_000;
 const INITIAL_EXPONENT: u32 = 16;
 const MAX_EXPONENT: u32 = 24;
 
-/// The factor by which the loss is multiplied. Part of the replicated state.
+/// The factor by which the loss is multiplied. It is part of the training state, and so identical
+/// on all workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LossScale {
     /// The scale is `2^exponent`; `None` unless gradients are f16.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use convoy_common::ids::{Generation, Phase, StepIndex};
 
-/// Identifies the step or evaluation that a reduction belongs to. Members with different tags must
+/// Identifies the step or evaluation that a reduction belongs to. Workers with different tags must
 /// not combine their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReduceTag {
-    /// The running generation.
+    /// The number of the current set of workers.
     pub generation: Generation,
     /// Completed optimizer updates.
     pub step: StepIndex,
@@ -22,11 +22,11 @@ pub struct ReduceTag {
 #[error("{0}")]
 pub struct ReduceError(pub String);
 
-/// All-reduces regions across a group's members. A region is identified by its index in the list
-/// that the reducer was made for.
+/// All-reduces *regions* (buffers) across the members, or workers, of a group. A region is
+/// identified by its index in the list with which the reducer was created.
 pub trait Reducer: Send + Sync {
-    /// Starts the reduction of a region that was lent; every member submits the same regions in the
-    /// same order.
+    /// Starts the reduction of a region, which the caller must not touch until `wait` returns.
+    /// Every member submits the same regions in the same order.
     ///
     /// # Errors
     /// If the group is broken.
@@ -55,7 +55,7 @@ pub trait Reducer: Send + Sync {
     }
 }
 
-/// For a single worker, whose values are already the result.
+/// A reducer that does nothing, for a single worker, whose values are already the result.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoopReducer;
 

@@ -1,8 +1,10 @@
-//! What a step and an evaluation return.
+//! The results of a training step and of an evaluation, as an engine returns them to the worker's
+//! training loop. Totals are summed over the *members*, the workers that train together.
 
 use crate::counts::Counts;
 
-/// What one member knows of its own shards before they are reduced.
+/// Whether one member's own data shards (parts of the batch) gave finite values, before the
+/// all-reduce. It tells which member should diagnose a NaN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OwnShards {
     #[default]
@@ -15,7 +17,8 @@ pub enum OwnShards {
 }
 
 impl OwnShards {
-    /// `counts` and the verdict on the gradients are this member's own.
+    /// Both arguments describe this member alone. `are_gradients_finite` is `None` if the gradients
+    /// were not measured.
     pub fn new(counts: &Counts, are_gradients_finite: Option<bool>) -> Self {
         match are_gradients_finite {
             _ if counts.not_finite > 0 => Self::BadLoss,
@@ -42,7 +45,8 @@ pub struct StepReport {
     pub writers: u64,
     /// Members that knew of a recent checkpoint when the step began.
     pub recent_checkpoints: u64,
-    /// The sum of the generations that the members are ready to switch to.
+    /// The number of the next generation (set of workers), summed over the members that are ready
+    /// to switch to it.
     pub next_generation_sum: u64,
 }
 

@@ -1,6 +1,8 @@
-//! Decides whether a step that was computed and reduced is applied, skipped or run again.
+//! Decides, after a step has been computed and all-reduced, whether it is applied, skipped or
+//! computed again. Each computation of the step is a *run*.
 //!
-//! **Invariant:** only reduced values enter, so all members decide the same.
+//! **Invariant:** the decision depends only on all-reduced values, so all workers make the same
+//! one.
 
 use convoy_common::ids::StepIndex;
 

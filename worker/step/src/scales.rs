@@ -1,4 +1,6 @@
-//! Chooses the power-of-two scales that convert gradients to fixed-point integers. Pure.
+//! Chooses the power-of-two scales that convert gradients to fixed-point integers. Integer sums
+//! don't depend on the order of addition, so the result is the same however the *data shards*
+//! (parts of each batch) are spread over workers.
 //!
 //! A parameter's scale is derived from its largest gradient magnitude in recent steps, as in FP8
 //! training (Micikevicius et al., "FP8 Formats for Deep Learning", 2022, section 4: delayed
@@ -6,7 +8,7 @@
 
 use crate::runs::GradientStatus;
 
-/// Gradients may grow eightfold from one step to the next.
+/// The factor by which a gradient may grow from one step to the next without overflowing.
 const HEADROOM: f64 = 8.0;
 
 /// The per-step decay of a running magnitude, which halves it in 11 steps.
@@ -71,7 +73,7 @@ impl Scales {
         f64::from(magnitude) * f64::from(self.data_shards) <= f64::from(f32::MAX)
     }
 
-    /// Whether gradients of this magnitude were not clamped.
+    /// Whether gradients of this magnitude, scaled by `2^exponent`, stay within the limit.
     pub fn fits(self, magnitude: f32, exponent: i32) -> bool {
         f64::from(magnitude) * power_of_two(exponent) <= f64::from(self.limit)
     }
@@ -94,8 +96,8 @@ impl Scales {
         finite
     }
 
-    /// Judges sums from their all-reduced [`magnitude`]s. `has_scales` is what
-    /// [`Scales::set_exponents`] returned.
+    /// Judges whether the gradient sums are usable, from their all-reduced [`magnitude`]s.
+    /// `has_scales` is the result of [`Scales::set_exponents`].
     pub fn status(self, measured: &[i32], exponents: &[i32], has_scales: bool) -> GradientStatus {
         let magnitudes = || measured.iter().map(|bits| magnitude(*bits));
         let finite = magnitudes().all(|magnitude| self.sum_is_finite(magnitude));
@@ -117,8 +119,9 @@ impl Scales {
     }
 }
 
-/// Decodes a measured magnitude. It is reduced as the bits of its f32, which sort like its value.
-/// Negative bits stand for a parameter without a gradient, and give 0.
+/// Decodes a measured magnitude (a gradient's largest absolute value). It is all-reduced as the
+/// bits of its f32, which sort like its value. Negative bits mean that the parameter has no
+/// gradient, and give 0.
 pub fn magnitude(bits: i32) -> f32 {
     f32::from_bits(bits.max(0).cast_unsigned())
 }

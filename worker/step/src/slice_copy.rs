@@ -26,7 +26,7 @@ pub struct SliceCopy {
 pub struct SliceContent<'c> {
     /// The tensors to write to the slice.
     pub tensors: Vec<TensorView<'c>>,
-    /// Covers the whole model.
+    /// The hash of the whole model's weights, not only of those in the slice.
     pub weights_sha256: [u8; 32],
 }
 
@@ -56,7 +56,8 @@ pub struct Selected<T> {
     pub in_slice: bool,
 }
 
-/// Selects what `rank` (of `world` ranks) copies of the state's named `items`.
+/// Selects the named `items` of the state that `rank` (of `world` ranks) copies: those of its
+/// slice, and all model tensors.
 ///
 /// # Panics
 /// If `world` is 0.
@@ -94,10 +95,10 @@ impl SliceCopy {
         self.reserve(values);
     }
 
-    /// Adds a tensor. Only one of f32 may be in another `order` than row-major.
+    /// Adds a tensor. Only an f32 tensor may have an `order` other than row-major.
     ///
     /// # Panics
-    /// If there are more floats than [`SliceCopy::begin`] was told.
+    /// If there are more floats than [`SliceCopy::begin`] made room for.
     pub fn push(&mut self, tensor: TensorView<'_>, order: ElementOrder, in_slice: bool) {
         let values = if tensor.dtype == Dtype::F32 {
             let range = self.filled..self.filled + tensor.bytes.len() / size_of::<f32>();

@@ -1,4 +1,5 @@
-//! The counters of the state that is replicated on all members.
+//! The counters in the training state, which is identical on all workers of a job, and the check
+//! that each epoch uses every sample exactly once.
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::sample_plan::SamplePlan;
@@ -17,7 +18,7 @@ pub struct StateCounts {
     pub loss_scale: u64,
 }
 
-/// The samples that all members have consumed in the current epoch.
+/// The samples that all workers together have consumed in the current epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Accounting {
     pub samples: u64,

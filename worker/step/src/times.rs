@@ -31,8 +31,8 @@ impl AddAssign for StepTimes {
 }
 
 impl StepTimes {
-    /// Substitutes the GPU's forward and backward times. The remaining time until the sums arrived
-    /// counts as reduction.
+    /// Replaces the forward and backward times with those measured on the GPU. The rest of the time
+    /// until the summed gradients arrived counts as reduction.
     pub fn with_gpu_times(self, [forward, backward]: [Duration; 2]) -> Self {
         let total = self.forward + self.backward + self.reduction;
         Self {

@@ -1,5 +1,5 @@
-//! Appends records to event files on the background thread. If a write fails, its scalars are
-//! dropped and later writes are still tried.
+//! Appends records to TensorBoard event files on the background thread. If a write fails, its
+//! scalars are dropped and later writes are still tried.
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};

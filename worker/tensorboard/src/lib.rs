@@ -6,7 +6,7 @@
 //! **Invariant:** the caller never waits for the disk. Values that can't be written are dropped,
 //! with a single warning.
 //!
-//! **Absent:** libtorch, and the meaning of the values.
+//! **Absent:** this crate does not use libtorch, and does not know what the values mean.
 
 mod event;
 mod file_writer;

@@ -1,7 +1,7 @@
 //! Prints the Python stacks of this process, whatever its threads are doing.
 //!
-//! `faulthandler` needs no GIL, but can be called only through a signal. A thread of ours sends
-//! that to itself, so that no system call of the script is interrupted.
+//! Python's `faulthandler` can do this without the GIL, but only from a signal handler. A helper
+//! thread sends the signal to itself, so that none of the script's system calls is interrupted.
 #![expect(unsafe_code, reason = "std can't signal the calling thread")]
 
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
-/// Python code yields the GIL within milliseconds. After this, C code is holding it.
+/// How long to wait for the GIL. Python code yields it within milliseconds, so a longer wait means
+/// that C code is holding it.
 const GIL_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Ends a dump. `faulthandler` escapes it.
+/// The byte that ends a dump. It can't occur inside one, because `faulthandler` escapes it.
 pub(super) const END: u8 = 0;
 
 /// The signal that triggers a dump. It skips the first real-time signals, which libraries use.
@@ -26,12 +27,12 @@ fn signal() -> i32 {
 pub(super) struct Dumper {
     reader: PipeReader,
     writer: PipeWriter,
-    /// A thread that waits for the GIL holds a clone.
+    /// A thread that is still waiting for the GIL holds a clone, so that no second one is started.
     gil_waiter: Arc<()>,
 }
 
 impl Dumper {
-    /// Replaces any earlier one, such as that of a parent process.
+    /// Registers the signal handler, replacing any earlier one, such as that of a parent process.
     pub(super) fn install(py: Python<'_>) -> PyResult<Self> {
         let (reader, writer) = io::pipe()?;
         py.import("faulthandler")?
@@ -43,14 +44,14 @@ impl Dumper {
         })
     }
 
-    /// The text of `faulthandler`, which limits its threads, calls and names. Call it without the
-    /// GIL.
+    /// Returns the output of `faulthandler`, which limits the number of threads and frames and the
+    /// length of names. Call without holding the GIL.
     pub(super) fn dump(&mut self) -> io::Result<String> {
         let _pause = self.pause_python()?;
         let mut writer = &self.writer;
         let mut reader = BufReader::new(&self.reader);
         let mut text = Vec::new();
-        // The text may be longer than the pipe, so it is read meanwhile.
+        // The text may exceed the pipe's capacity, so read it while another thread writes it.
         thread::scope(|scope| {
             thread::Builder::new().spawn_scoped(scope, move || {
                 // SAFETY: `install` has set a handler, which only reads Python's frames.
@@ -63,8 +64,8 @@ impl Dumper {
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Keeps frames from changing until the result is dropped, by holding the GIL. If that can't
-    /// be had, the C code that holds it has the same effect.
+    /// Holds the GIL until the result is dropped, so that Python's frames can't change. If the GIL
+    /// can't be acquired, C code is holding it, which also keeps the frames still.
     fn pause_python(&self) -> io::Result<mpsc::Sender<()>> {
         let (resume, resumed) = mpsc::channel();
         if Arc::strong_count(&self.gil_waiter) > 1 {
