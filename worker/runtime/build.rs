@@ -1,4 +1,4 @@
-//! Lets this package's tests find libtorch, which only they link.
+//! Adds libtorch's folder to the run-time library path. Only this package's tests link libtorch.
 
 fn main() {
     println!("cargo::rerun-if-env-changed=LIBTORCH");

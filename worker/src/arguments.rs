@@ -36,11 +36,12 @@ pub(crate) enum HiddenCommand {
     /// Estimate the memory of a job.
     #[command(hide = true)]
     Estimate,
-    /// Compute steps of a job again.
+    /// Recompute steps of a job.
     #[command(hide = true)]
     Replay(ReplayArguments),
 }
 
+/// Makes the required flags optional when `--check` is given.
 fn optional_with_check(flag: clap::Arg) -> clap::Arg {
     match flag.is_required_set() {
         true => flag.required(false).required_unless_present("check"),
@@ -49,7 +50,7 @@ fn optional_with_check(flag: clap::Arg) -> clap::Arg {
 }
 
 impl Arguments {
-    /// The process with which this one must die, in any mode.
+    /// The pid of the process whose exit must also end this one, whatever the subcommand.
     pub(crate) fn parent_pid(&self) -> Option<u32> {
         match &self.hidden {
             Some(HiddenCommand::Bench(bench)) => bench.member().parent_pid,

@@ -1,4 +1,5 @@
-//! `--check`: whether the program can run here, before a job depends on it.
+//! Implements `convoy-worker --check`, which tests that the worker can run on this machine before a
+//! job depends on it.
 
 use convoy_output::print_line;
 use convoy_runtime::BUILD;

@@ -1,5 +1,6 @@
-//! The worker program for built-in and exported networks: `convoy_runtime` with the engine of
-//! `convoy_graph`. Other commands also run it to predict, estimate memory, replay and benchmark.
+//! `convoy-worker`, the worker program for built-in and exported networks. It combines
+//! `convoy_runtime` with the libtorch engine of `convoy_graph`. Other Convoy commands also run it
+//! to predict, estimate memory, replay and benchmark.
 
 mod arguments;
 mod bench;

@@ -1,5 +1,5 @@
-//! The computation behind `convoy predict` and `convoy evaluate`: runs a trained model over
-//! samples, and reports a line of JSON for each.
+//! The computation behind `convoy predict` and `convoy evaluate`, which start this worker as a
+//! child process. It runs a trained model over samples, and prints one line of JSON per sample.
 
 mod decoding;
 mod divergence;
@@ -37,7 +37,7 @@ pub(crate) struct PredictArguments {
     /// A model that `convoy checkpoint export` wrote.
     #[arg(long)]
     model: PathBuf,
-    /// Images, folders or manifests. With --evaluate, a file in which `convoy` names a split.
+    /// Images, folders or manifests. With --evaluate, a JSON file that selects a dataset split.
     #[arg(long)]
     data: Vec<PathBuf>,
     /// Read the targets too, and report metrics.
@@ -52,7 +52,7 @@ pub(crate) struct PredictArguments {
     /// Exchange tensors with `convoy export` in this mode.
     #[arg(long)]
     exchange: Option<Exchange>,
-    /// Only check that the outputs are finite.
+    /// Only check that the model's outputs are finite.
     #[arg(long)]
     probe: bool,
     /// The folder for drawings of masks, boxes and Grad-CAM.
@@ -61,13 +61,13 @@ pub(crate) struct PredictArguments {
     /// The folder for masks, saved as class indexes.
     #[arg(long)]
     masks: Option<PathBuf>,
-    /// Refuse a network that predicts no boxes.
+    /// Fail if the model does not predict boxes.
     #[arg(long)]
     needs_boxes: bool,
     /// Draw Grad-CAM.
     #[arg(long)]
     explain: bool,
-    /// Boxes with a lower score are left out.
+    /// Omit boxes whose score is below this.
     #[arg(long, default_value_t = 0.0)]
     min_score: f32,
     /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
@@ -225,7 +225,8 @@ impl<'a> Predictor<'a> {
         let Inference { rows, not_finite } = self.infer(&readable)?;
         let not_finite = Vec::from_iter(not_finite.into_iter().map(|row| readable[row].0));
         if let Some(index) = not_finite.first() {
-            // If noise overflows too, the model has diverged. Otherwise this sample is at fault.
+            // If random input also gives non-finite outputs, the model has diverged. Otherwise this
+            // sample is at fault.
             self.check_on_noise()?;
             ensure!(
                 !self.arguments.evaluate,

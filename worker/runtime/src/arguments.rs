@@ -19,7 +19,8 @@ pub struct WorkerArguments {
     /// the others.
     #[arg(long, required = true)]
     coordinator: Option<Endpoints>,
-    /// Coordinators of a lower epoch are ignored: their cluster was replaced by a recovered one.
+    /// Ignore coordinators with a lower cluster epoch, since a recovered cluster has replaced
+    /// theirs.
     #[arg(long, default_value_t = 0)]
     cluster_epoch: u64,
     /// The job's id.
@@ -68,7 +69,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) spec: JobSpec,
     /// The address to which other workers connect.
     pub(crate) advertised_host: IpAddr,
-    /// Where the ring listens.
+    /// The address on which to listen for the ring: the all-reduce connections between workers.
     pub(crate) listen_host: IpAddr,
     /// The ports on which the ring may listen; 0 means any.
     pub(crate) data_ports: RangeInclusive<u16>,

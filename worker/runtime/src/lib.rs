@@ -1,7 +1,9 @@
-//! One worker of a job, for any engine: its session with the coordinator and its training loop.
+//! Runs one worker of a job: its session with the coordinator and its training loop. The
+//! computation itself is left to an *engine*, which the caller supplies.
 //!
-//! `session` talks to the coordinator, `convoy_membership` makes the decisions (pure), and
-//! `replica` trains on its own thread. **Absent:** libtorch and Python.
+//! `session` talks to the coordinator, the pure `convoy_membership` crate decides which group of
+//! workers to join, and `replica` trains on its own thread. **Absent:** this crate does not depend
+//! on libtorch or Python.
 
 mod arguments;
 mod convert;

@@ -1,5 +1,6 @@
-//! Explains a script's errors that its node's limits or sandbox have probably caused. The script
-//! sees only a failed system call, and reports it before the agent has noticed anything.
+//! Adds a hint to script errors that were probably caused by the node's process limit or sandbox.
+//! The script sees only a failed system call, and reports it before the node's agent has noticed
+//! anything.
 
 use convoy_process::PROCESS_LIMIT_VARIABLE;
 use convoy_session::{OUTPUT_VARIABLE, SANDBOX_VARIABLE};
@@ -21,10 +22,11 @@ fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String
             "the job probably exceeded this node's worker_process_limit of {limit} processes and threads"
         ),
         _ if is_sandboxed && reason.contains(WRITE_ERROR) => {
-            format!("a member's job can write only under ${OUTPUT_VARIABLE} and $TMPDIR")
+            format!("a non-admin user's job can write only under ${OUTPUT_VARIABLE} and $TMPDIR")
         }
         _ if is_sandboxed && reason.contains(READ_ERROR) => {
-            "a member's job sees only its uploads and the agent's member_folders".to_owned()
+            "a non-admin user's job can read only its uploads and the agent's member_folders"
+                .to_owned()
         }
         _ => return reason,
     };

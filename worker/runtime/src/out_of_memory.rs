@@ -1,10 +1,11 @@
-//! A worker that can't allocate memory reports that to its agent by its exit code.
+//! Recognizes out-of-memory errors and panics, so that the worker can report them to its node's
+//! agent through a special exit code.
 
 use std::sync::OnceLock;
 
 use convoy_common::exit::MemoryLimit;
 
-/// The first limit that any thread ran into.
+/// The first memory limit that any thread ran into.
 static REACHED_LIMIT: OnceLock<MemoryLimit> = OnceLock::new();
 
 /// Installs a hook that records allocation failures that surface as panics, as in tch's infallible

@@ -1,4 +1,5 @@
-//! The worker's `replay` mode: serves [`convoy_replay::protocol`] on its standard input and output.
+//! The worker's `replay` mode, in which it recomputes steps of a job for the CLI. It serves
+//! [`convoy_replay::protocol`] on its standard input and output.
 
 use std::fs::File;
 use std::io::stdout;
@@ -37,7 +38,7 @@ pub struct ReplayArguments {
 /// If the replies can't be written.
 pub fn serve_replay(arguments: &ReplayArguments, loader: &dyn EngineLoader) -> anyhow::Result<()> {
     let mut replies = File::from(stdout().as_fd().try_clone_to_owned()?);
-    // What a script prints must not get between the replies.
+    // Redirect stdout to stderr, so that a script's output can't get mixed into the replies.
     rustix::stdio::dup2_stdout(std::io::stderr()).context("cannot redirect the output")?;
     let mut send = |reply: &Reply| json_lines::send_to(&mut replies, reply);
     match serve(arguments, loader, &mut send) {

@@ -41,8 +41,8 @@ use groups::GroupHandle;
 use loading::LoadingMonitor;
 use ring_keys::RingKeys;
 
-/// Long, because training continues without a coordinator. The agent decides when to give up, and
-/// then terminates this process.
+/// How long to retry connecting to the coordinators. It is long because training continues without
+/// them; the node's agent decides when to give up, and then terminates this process.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A manifest and the result of writing it: its path, or an error.
@@ -139,7 +139,8 @@ fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
         worker: Some(common_wire::worker_ref(&args.me)),
         pid: std::process::id(),
         data_address: data_address.to_string(),
-        // A script may rely on side effects of `loss`, which a spare misses, unless it opts in.
+        // Spare workers don't call `loss`, whose side effects a script may rely on. So a script
+        // supports spares only if its spec asks for them.
         supports_spares: args.spec.python.is_none() || args.spec.elastic.spares > 0,
         supports_shortcuts: true,
         supports_encryption: true,
@@ -179,7 +180,7 @@ struct Worker<'a> {
     checkpoint_root: PathBuf,
     manifest_writes: JoinSet<WrittenManifest>,
     loader: Arc<dyn EngineLoader>,
-    /// At most one.
+    /// The task that is reading the stacks, if any.
     stack_reads: JoinSet<Vec<ProcessStack>>,
     /// Sends reports in the latest session, which may have been lost.
     reporter: Reporter<WorkerSide>,
@@ -264,7 +265,10 @@ impl Worker<'_> {
                     self.report_progress().await;
                 }
             }
-            LinkEvent::Lost { reason } => tracing::warn!(reason, "session lost, trying again"),
+            LinkEvent::Lost { reason } => tracing::warn!(
+                reason,
+                "lost the connection to the coordinator; reconnecting"
+            ),
             LinkEvent::Failed { reason } => {
                 return Ok(ControlFlow::Break(ExitReason::SessionLost { reason }));
             }
@@ -314,8 +318,8 @@ impl Worker<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Reports a failure, if any, closes the session and then stops the replica, so that the
-    /// coordinator doesn't have to wait for the failure's reason.
+    /// Reports a failure, if any, closes the session and then stops the replica. In this order, the
+    /// coordinator learns the reason without waiting for the replica to stop.
     async fn finish(
         mut self,
         exit_reason: ExitReason,

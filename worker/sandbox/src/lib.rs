@@ -1,10 +1,12 @@
 //! Runs a program in a sandbox that needs neither root nor a container engine.
 //!
 //! A program that calls [`run_if_requested`] first in `main` can be started again as a sandbox's
-//! *launcher*. That creates user, mount, PID and IPC namespaces, and starts their *init*, which
-//! builds the file system of a [`Policy`], applies Landlock and seccomp, and starts the program.
+//! *launcher*. The launcher creates user, mount, PID and IPC namespaces, and starts the *init*
+//! process (pid 1) inside them. The init builds the file system that a [`Policy`] describes,
+//! applies Landlock and seccomp, and starts the sandboxed program.
 //!
-//! **Invariant:** no process in the sandbox outlives its init, and the init not its launcher.
+//! **Invariant:** no process in the sandbox outlives the init, and the init does not outlive the
+//! launcher.
 //!
 //! **Absent:** limits on resources, and any restriction of the network.
 
@@ -28,9 +30,9 @@ pub use processes::run_if_requested;
 /// What to do if [`check`] fails.
 pub const REQUIREMENTS: &str = "sandboxing needs Linux 5.14 or newer with Landlock and unprivileged user namespaces; see docs/how-to/isolate-jobs.md";
 
-/// The command that starts `program` as a launcher, and the socket on which it expects
-/// [`Policy::message`]. The socket gives one byte once the policy's program runs. The caller
-/// appends [`PARENT_PID_FLAG`] and its pid.
+/// Returns the command that starts `program` as a launcher, and the socket to which the caller
+/// writes [`Policy::message`]. One byte arrives on the socket once the sandboxed program runs. The
+/// caller must append [`PARENT_PID_FLAG`] and its own pid to the command.
 ///
 /// # Errors
 /// If no socket can be created.
@@ -44,20 +46,22 @@ pub fn launcher(program: &Path) -> std::io::Result<(Command, UnixStream)> {
     Ok((command, ours))
 }
 
-/// Builds an empty sandbox with `program` as its launcher. Blocks for some milliseconds.
+/// Checks that sandboxes work here, by building an empty one with `program` as its launcher. Blocks
+/// for a few milliseconds.
 ///
 /// # Errors
-/// The step that this machine does not allow.
+/// If this machine does not allow one of the steps; the error names it.
 pub fn check(program: &Path) -> anyhow::Result<()> {
     let (mut command, mut socket) = launcher(program)?;
     command
         .args([PARENT_PID_FLAG, &std::process::id().to_string()])
         .stderr(Stdio::piped());
     let spawned = command.spawn();
-    // The command holds the other end of the socket.
+    // Close our copy of the socket's other end, which `command` holds, so that the read below ends
+    // if the launcher fails.
     drop(command);
     let child = spawned.with_context(|| format!("cannot start {}", program.display()))?;
-    // A launcher that has failed reads nothing, and its output says why.
+    // Ignore a write error: it means that the launcher has failed, and its output says why.
     let _ = socket.write_all(&Policy::system().message()?);
     let is_ready = socket.read_exact(&mut [0]).is_ok();
     let output = child.wait_with_output()?;

@@ -1,7 +1,8 @@
 //! Builds a sandbox's file system: an empty root with the granted paths mounted into it.
 //!
-//! Only paths without links are mounted. The links that a granted path leads through are
-//! created again. Read-only mounts protect what Landlock does not, such as modes and times.
+//! Only fully resolved paths are mounted. Any symlinks that a granted path leads through are
+//! recreated in the sandbox. Read-only mounts protect what Landlock does not, such as file modes
+//! and timestamps.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,17 +18,17 @@ use rustix::process::{chdir, pivot_root};
 
 use crate::policy::{Access, Policy};
 
-/// Where the host's root and the sandbox's root lie while the latter is built.
+/// Where the host's root and the sandbox's root are mounted while the sandbox is being built.
 const HOST_ROOT: &str = "/host";
 const NEW_ROOT: &str = "/sandbox";
 
 pub(crate) const PROC: &str = "/proc";
 const TMP: &str = "/tmp";
 const TERMINALS: &str = "/dev/pts";
-/// All sandboxes share the kernel's limit, which is 4,096 by default.
+/// Limits each sandbox's pseudo-terminals, because all share the kernel's limit (4,096 by default).
 const MAX_TERMINALS: u32 = 64;
 
-/// Folders in the host's root that a grant of the whole root leaves out.
+/// Folders that are excluded even if the host's whole root is granted.
 const NEVER_GRANTED: [&str; 3] = ["/dev", PROC, "/run"];
 
 const DEVICE_LINKS: [(&str, &str); 5] = [
@@ -40,10 +41,11 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 
 const NONE: Option<&str> = None;
 
-/// Both maps have paths in the sandbox as keys, so parents come first.
+/// The mounts and symlinks to create. Both maps are keyed by the path in the sandbox, so parents
+/// sort before their children.
 #[derive(Default)]
 struct Layout {
-    /// The access to a real path of the host.
+    /// Each mount's access and its resolved source on the host.
     mounts: BTreeMap<PathBuf, (Access, PathBuf)>,
     links: BTreeMap<PathBuf, PathBuf>,
 }
@@ -60,6 +62,7 @@ impl Layout {
         Ok(layout)
     }
 
+    /// Records each symlink among `path` and its ancestors, with its resolved target.
     fn add_links(&mut self, path: &Path) {
         let resolve = |link: &Path| {
             let location = link.parent()?.canonicalize().ok()?.join(link.file_name()?);
@@ -69,11 +72,13 @@ impl Layout {
         self.links.extend(links.filter_map(resolve));
     }
 
+    /// Adds a grant. A missing source is an error only if the grant is writable.
     fn add(&mut self, source: &Path, target: Option<&Path>, access: Access) -> Result<()> {
         let real = match source.canonicalize() {
             Err(_) if !access.is_writable() => return Ok(()),
             real => real.with_context(|| format!("cannot find {}", source.display()))?,
         };
+        // A grant of `/` is expanded into grants of its entries.
         if real.parent().is_none() {
             let entries = fs::read_dir(real)?.flatten().map(|entry| entry.path());
             return entries
@@ -112,7 +117,7 @@ pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
         mounted.with_context(|| format!("cannot mount {}", source.display()))?;
         paths.insert(target, access);
     }
-    // Training needs no terminals, so a host that forbids them still has sandboxes.
+    // Training needs no terminals, so the sandbox still works on a host that forbids this mount.
     if mount_terminals().is_ok() {
         paths.insert(TERMINALS.into(), Access::Device);
     }
@@ -122,7 +127,7 @@ pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
     umount2(".", MntFlags::MNT_DETACH)?;
     chdir("/")?;
     for (link, target) in layout.links {
-        // A granted folder may have the link already.
+        // Ignore errors, since a granted folder may already contain the link.
         let _ = fs::create_dir_all(link.with_file_name("")).and_then(|()| symlink(target, link));
     }
     for info in Process::myself()?.mountinfo()? {
@@ -138,7 +143,7 @@ pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
 
 /// Changes to a temporary root that holds [`HOST_ROOT`] and an empty [`NEW_ROOT`].
 fn move_host_root() -> Result<()> {
-    // Nothing that is mounted here reaches the host.
+    // Keep the mounts made here from propagating to the host.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     let host_root = below(TMP, Path::new(HOST_ROOT));
     mount_tmpfs(Path::new(TMP), "mode=755")?;
@@ -148,8 +153,8 @@ fn move_host_root() -> Result<()> {
     mount_tmpfs(Path::new(NEW_ROOT), "mode=755")
 }
 
-/// Only the folders of processes stay writable, because CUDA names its threads there. The other
-/// entries get mounts of their own, which become read-only.
+/// Mounts `/proc`. Only the per-process folders stay writable, because CUDA names its threads
+/// there. Every other entry is bind-mounted onto itself, so that `enter` makes it read-only.
 fn mount_proc() -> Result<()> {
     let folder = below(NEW_ROOT, Path::new(PROC));
     fs::create_dir(&folder)?;
@@ -164,7 +169,7 @@ fn mount_proc() -> Result<()> {
     Ok(())
 }
 
-/// A new set of pseudo-terminals, which has none of the host's.
+/// Mounts a private `/dev/pts`, which shows none of the host's pseudo-terminals.
 fn mount_terminals() -> Result<()> {
     let folder = below(NEW_ROOT, Path::new(TERMINALS));
     fs::create_dir_all(&folder)?;
@@ -192,7 +197,7 @@ fn bind(source: &Path, target: &Path) -> Result<()> {
     Ok(mount(Some(source), target, NONE, flags, NONE)?)
 }
 
-/// Covers `path`, if an earlier mount has made it appear.
+/// Hides `path` under an empty mount, if an earlier mount has made it visible.
 fn hide(path: &Path) -> Result<()> {
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => mount_tmpfs(path, "mode=755"),
@@ -201,13 +206,13 @@ fn hide(path: &Path) -> Result<()> {
     }
 }
 
-/// Does nothing for a mount that is covered or inaccessible.
+/// Remounts `path` read-only. Does nothing if the mount is covered by another or is inaccessible.
 fn make_read_only(path: &Path) -> Result<()> {
     let Ok(status) = rustix::fs::statvfs(path) else {
         return Ok(());
     };
     let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-    // The kernel refuses to drop restrictions that come from the host.
+    // Repeat the existing flags, because the kernel refuses to drop restrictions set by the host.
     for (found, kept) in [
         (StatVfsMountFlags::NOSUID, MsFlags::MS_NOSUID),
         (StatVfsMountFlags::NODEV, MsFlags::MS_NODEV),

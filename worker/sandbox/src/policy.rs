@@ -1,4 +1,5 @@
-//! What a sandbox contains and runs.
+//! Defines a sandbox's `Policy`: which paths of the host it can access and how, its limits, and the
+//! program that it runs.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Programs and libraries, and the description of the hardware.
+/// The folders with programs, libraries and hardware information.
 const SYSTEM_FOLDERS: [&str; 8] = [
     "/bin",
     "/lib",
@@ -54,7 +55,7 @@ pub enum Access {
     Read,
     /// Read and write devices.
     Device,
-    /// Nothing: it appears empty, although a folder above it is granted.
+    /// No access: the path appears empty, even though a folder above it is granted.
     Hidden,
     /// Also create and change files and folders, but no links, pipes or sockets. Those could
     /// mislead or block a process outside the sandbox that uses the folder.
@@ -69,7 +70,8 @@ impl Access {
     }
 }
 
-/// A path of the host that appears in the sandbox. Only a writable one must exist.
+/// A path of the host that appears in the sandbox. A missing path is ignored unless the grant is
+/// writable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Grant {
     pub source: PathBuf,
@@ -79,7 +81,8 @@ pub struct Grant {
     pub access: Access,
 }
 
-/// The program in a sandbox, whose parent has pid 1. It inherits only stdout and stderr.
+/// The program to run in a sandbox. Its parent is the sandbox's init process (pid 1), and it
+/// inherits only stdout and stderr.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Program {
     pub path: PathBuf,
@@ -93,18 +96,18 @@ pub struct Program {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Policy {
     pub grants: Vec<Grant>,
-    /// The links that these paths lead through appear too, which grants nothing.
+    /// Paths whose symlinks are recreated in the sandbox. This grants no access to their targets.
     pub linked_paths: Vec<PathBuf>,
     /// The capacity of `/tmp`, which is in memory.
     pub tmp_bytes: u64,
-    /// A limit on processes and threads that needs no cgroup. It does not bind root.
+    /// A limit on processes and threads that needs no cgroup. The kernel does not apply it to root.
     pub max_processes: u64,
-    /// Without one, the sandbox ends as soon as it is built.
+    /// If `None`, the sandbox exits as soon as it is built.
     pub program: Option<Program>,
 }
 
 impl Policy {
-    /// The system's libraries, public settings and harmless devices.
+    /// A policy that grants only the system's libraries, public settings and harmless devices.
     #[must_use]
     pub fn system() -> Self {
         let mut policy = Self {
@@ -122,7 +125,7 @@ impl Policy {
         policy
     }
 
-    /// Makes absolute `paths` appear where they are.
+    /// Makes the absolute `paths` appear at the same locations in the sandbox.
     pub fn grant(&mut self, access: Access, paths: impl IntoIterator<Item: Into<PathBuf>>) {
         self.grants.extend(paths.into_iter().map(|path| Grant {
             source: path.into(),
@@ -140,7 +143,8 @@ impl Policy {
         });
     }
 
-    /// One byte that lets the launcher begin, and a line with the policy for its init.
+    /// Encodes the policy for the launcher's socket: one byte that tells the launcher to begin,
+    /// then a line of JSON that the init process reads.
     ///
     /// # Errors
     /// If a path is not valid UTF-8.

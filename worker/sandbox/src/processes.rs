@@ -1,5 +1,7 @@
-//! A sandbox's launcher and init. They pass the parent's `SIGTERM` in, and the program's exit
-//! status out. Both have a single thread, which `unshare` requires.
+//! The two helper processes of a sandbox. The *launcher* creates the namespaces; the *init* is pid
+//! 1 inside them and starts the program. Together they forward the parent's `SIGTERM` to the
+//! program, and the program's exit status to the parent. Both are single-threaded, as `unshare`
+//! requires.
 
 use std::ffi::c_int;
 use std::io::stdin;
@@ -27,12 +29,13 @@ const INIT_ARGUMENT: &str = "sandbox-init";
 
 pub(crate) const ERROR_PREFIX: &str = "error: the sandbox failed: ";
 
-/// An init can't die of its own signal, so it exits with this plus the program's, as shells do.
+/// If a signal kills the program, the init exits with this plus the signal's number, as shells do.
+/// Pid 1 can't kill itself with the signal.
 const SIGNAL_EXIT_BASE: c_int = 128;
-/// The standard signals.
+/// The highest standard (not real-time) signal.
 const MAX_SIGNAL: c_int = 31;
 
-/// The id of a program that root starts. With id 0, it would keep its capabilities.
+/// The user and group id of a program that root starts. With id 0, it would keep its capabilities.
 const NOBODY: u32 = 65_534;
 
 /// Runs the launcher or the init if this process was started as one, and returns its exit code.
@@ -78,14 +81,16 @@ fn launch(parent: u32) -> Result<c_int> {
             break status;
         }
         for origin in signals.wait() {
-            // Inside, all senders from outside look alike. So the parent's request to stop becomes
-            // another signal, and what is sent to the whole process group is left to the parent.
+            // Inside the PID namespace, all outside senders look alike. So forward only the
+            // parent's SIGTERM, as SIGUSR1. A signal sent to the whole process group is left to the
+            // parent.
             let sender = origin.process.map(|process| process.pid.unsigned_abs());
             if origin.signal == SIGTERM && sender == Some(parent) {
                 signal_process(init.id(), Signal::USR1)?;
             }
         }
     };
+    // If a signal killed the program, die of the same signal so that the parent sees it.
     let code = status.code().unwrap_or(1);
     let signal = status.signal().unwrap_or(code - SIGNAL_EXIT_BASE);
     if (1..=MAX_SIGNAL).contains(&signal) {
@@ -94,7 +99,7 @@ fn launch(parent: u32) -> Result<c_int> {
     Ok(code)
 }
 
-/// Returns only if `signal` does not terminate the process.
+/// Raises `signal` with its default action. Returns only if that does not terminate the process.
 fn die_of(signal: c_int) {
     let stops = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
     if !stops.contains(&signal) {
@@ -117,7 +122,8 @@ fn init(user: u32, group: u32) -> Result<c_int> {
     lower_limit(Resource::Nproc, policy.max_processes)?;
     restrictions::apply(&paths)?;
     let program = policy.program.as_ref().map(start).transpose()?;
-    // This fails if the launcher's parent died before the launcher and this process were tied.
+    // Report readiness. This fails if the launcher's parent died before this process had set its
+    // parent-death signal, so no orphan is left running.
     rustix::io::write(stdin(), b"\n").context("the parent process has exited")?;
     let Some(program) = program else {
         return Ok(0);
@@ -144,7 +150,7 @@ fn start(program: &Program) -> Result<u32> {
     Ok(child.id())
 }
 
-/// Reaps the processes that have ended, orphans too. Returns the exit code if `program` is one.
+/// Reaps all ended children, including orphans. Returns the exit code of `program` if it has ended.
 fn reap_children(program: u32) -> Result<Option<c_int>> {
     while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
         if pid.as_raw_nonzero().get().unsigned_abs() == program {
@@ -171,7 +177,8 @@ fn enter_user_namespace(user: u32, group: u32) -> Result<()> {
     Ok(())
 }
 
-/// Closes what the parent itself inherited, and so did not mark as close-on-exec.
+/// Closes inherited file descriptors. The parent may itself have inherited some that are not marked
+/// close-on-exec.
 fn close_inherited_files() -> Result<()> {
     let entries = fs::read_dir("/proc/self/fd").context("cannot list open file descriptors")?;
     let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());

@@ -17,7 +17,7 @@ use crate::mounts::PROC;
 use crate::policy::Access;
 
 /// Kernels with an older ABI enforce the subset that they support. Newer ABIs add rights for
-/// devices and sockets, which the mounts decide here.
+/// devices and sockets, which are not needed because the sandbox's mounts control those.
 const LANDLOCK_ABI: ABI = ABI::V3;
 
 /// Calls that reach state shared with the host, or parts of the kernel that training does not need.
@@ -77,7 +77,7 @@ fn restrict_files(paths: &BTreeMap<PathBuf, Access>) -> Result<()> {
         .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
         .create()?
         .add_rules(path_beneath_rules([PROC], rights(Access::Device)))?
-        // Drivers list the devices.
+        // Drivers need to list `/dev`.
         .add_rules(path_beneath_rules(["/dev"], AccessFs::ReadDir))?;
     for (path, access) in paths {
         if *access != Access::Hidden {
@@ -96,7 +96,7 @@ fn restrict_calls() -> Result<()> {
     let new_user = u64::from(libc::CLONE_NEWUSER.unsigned_abs());
     let has_flag = SeccompCmpOp::MaskedEq(new_user);
     let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, has_flag, new_user)?;
-    // A call without rules always matches.
+    // A call with no rules is always denied. `clone` is denied only with `CLONE_NEWUSER`.
     let mut calls = BTreeMap::from(DENIED_CALLS.map(|call| (call, Vec::new())));
     calls.insert(libc::SYS_clone, vec![SeccompRule::new(vec![condition])?]);
     let x32_calls = calls.clone().into_iter().chain([(X32_PTRACE, Vec::new())]);

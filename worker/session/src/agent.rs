@@ -1,5 +1,6 @@
-//! The pure logic of a node's agent: which workers it runs, what it reports about them and about
-//! checkpoint copies, and when it may exit after a drain.
+//! The decision logic, without I/O, of a node's *agent* (the daemon that starts its workers): which
+//! workers it runs, what it reports about them and about checkpoint copies, and when it may exit
+//! after a drain (a graceful shutdown).
 
 mod copies;
 mod drain;

@@ -9,7 +9,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 use convoy_wire::{MalformedMessage, parse_attempt, parse_phase, parse_worker_ref};
 
-/// Far more than a job may have. Members allocate tables of their group's size.
+/// Far more workers than a job may have. It bounds the tables that a worker allocates per group.
 const MAX_WORLD_SIZE: u32 = 1 << 16;
 
 /// A parsed directive. `C` is a checkpoint location.
@@ -92,7 +92,8 @@ fn parse_start<C, E: From<MalformedMessage>>(
     if !receivers.iter().chain(&source).all(is_member) {
         return Err(invalid_ranks().into());
     }
-    // With shortcuts, a source implies receivers, although none of them may be listed.
+    // A nonzero `world_size` marks a group of which only some members are listed. There, a source
+    // implies receivers even if none of them is listed.
     let has_receivers = !receivers.is_empty() || (wire.world_size > 0 && source.is_some());
     let state = match (&wire.restore, source) {
         (Some(manifest), Some(source)) => StateSource::Checkpoint {
@@ -152,6 +153,7 @@ fn sorted_ranks(wire: &[u32]) -> Vec<Rank> {
     ranks
 }
 
+/// A `world_size` of 0 means that `members` lists the whole group.
 fn group_size(members: &[v1::Member], world_size: u32) -> usize {
     match world_size {
         0 => members.len(),

@@ -1,6 +1,6 @@
 //! A worker's session with the coordinator, without the connection itself: parsing directives,
-//! encoding reports, and resending them after a reconnect. [`agent`] has the equivalent for agents,
-//! and their local decisions.
+//! encoding reports, and resending them after a reconnect. [`agent`] has the same for a node's
+//! agent (the daemon that starts its workers), along with the agent's local decisions.
 //!
 //! **Absent:** sockets, clocks, disks and libtorch, so simulations run this code unchanged.
 
@@ -16,11 +16,11 @@ pub use sent_reports::{SentReports, needs_progress_first};
 
 use std::time::Duration;
 
-/// How often rank 0 reports the job's progress and every worker its position. This is enough for a
-/// display.
+/// How often rank 0 reports the job's progress, and every worker its position. This is frequent
+/// enough for a live display.
 pub const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 
-/// Names the folder for a script's own files in its worker's environment.
+/// The environment variable that names the folder for a script's own output files.
 pub const OUTPUT_VARIABLE: &str = "CONVOY_OUTPUT_DIR";
 
 /// Set in the environment of a worker that runs in a sandbox.

@@ -1,4 +1,5 @@
-//! Parses the leader's description of a committed checkpoint, for workers and agents.
+//! Parses the coordinator's protobuf description of a committed checkpoint into a `Manifest`, which
+//! lists its files (*slices*) and the nodes that hold copies. Workers and agents both use this.
 
 use convoy_checkpoint::{Digest, FORMAT_VERSION, Holder, Manifest, SliceRecord};
 use convoy_common::ids::{EpochIndex, Generation, NodeId, Rank, StepIndex};

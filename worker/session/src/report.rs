@@ -1,4 +1,6 @@
-//! Converts the reports of a worker's membership state machine to protobuf messages.
+//! Converts the reports of a worker's membership state machine to protobuf messages. They tell the
+//! coordinator how far the worker is in joining or leaving a *generation* (a fixed set of workers
+//! that train together). An *attempt* is one try to form a generation.
 
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex};
 use convoy_membership::Report;

@@ -21,8 +21,8 @@ use crate::report::encode_report;
 /// but fewer than the checkpoints that the coordinator remembers, so that it recognises each.
 const MAX_SLICES: usize = 16;
 
-/// Matches the coordinator's limit. No later report replaces a lost evaluation, and the job's audit
-/// needs all of them.
+/// How many evaluations are resent; the same as the coordinator's limit. No later report replaces a
+/// lost evaluation, and the job's audit needs all of them.
 const MAX_EVALUATIONS: usize = 1_000;
 
 /// The newest reports that must not be lost.
@@ -40,7 +40,7 @@ pub struct SentReports {
     evaluations: VecDeque<Report>,
     /// From all generations, oldest first.
     slices: VecDeque<Report>,
-    /// The heartbeats that explain steps which were not finite, oldest first.
+    /// The heartbeats that diagnose steps with a NaN or infinity, oldest first.
     not_finite: VecDeque<Report>,
 }
 

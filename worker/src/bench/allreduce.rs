@@ -16,7 +16,7 @@ use super::ring;
 struct AllreduceRequest {
     /// The number of elements in the buffer.
     elements: usize,
-    /// The number of parts that are reduced on their own.
+    /// The number of parts of the buffer, each with its own all-reduce.
     buckets: NonZeroUsize,
     /// The number of timed all-reduces.
     iterations: u64,

@@ -7,10 +7,10 @@ use super::train::TrainArguments;
 /// Started by `convoy bench`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// All-reduces of given sizes.
+    /// Time all-reduces of given sizes.
     #[command(hide = true)]
     BenchAllreduce(MemberArguments),
-    /// Timed training steps.
+    /// Time training steps.
     #[command(hide = true)]
     BenchTrain(TrainArguments),
 }
@@ -33,7 +33,7 @@ pub(crate) struct MemberArguments {
     /// The number of processes.
     #[arg(long)]
     pub(crate) world: u32,
-    /// Connect no shortcuts.
+    /// Use only the ring, without the extra connections that speed up larger groups.
     #[arg(long)]
     pub(crate) ring_only: bool,
     /// Encrypt all links, as if each process had a node of its own.

@@ -20,7 +20,7 @@ struct Addresses {
     peers: Vec<String>,
 }
 
-/// Members start together; this allows for the slowest to load libtorch.
+/// How long to wait for the other members. They start together, but each must first load libtorch.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints this member's address, reads those of its peers and builds the ring. Returns `None` if
@@ -28,7 +28,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> {
     let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
     if member.tls {
-        // No secret: the links stay on loopback and carry no user's data.
+        // This fixed key is no secret, which is fine: the links stay on loopback and carry no user
+        // data.
         listener.ring_key().set(ClusterKey::derive(b"bench"));
     }
     json_lines::send(&json!({ "listening": listener.local_addr().to_string() }))?;
@@ -74,7 +75,8 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
     Ok(Some(ring))
 }
 
-/// A made-up incarnation that every member can derive from the rank alone.
+/// A made-up incarnation (the id of a worker's process) that every member can derive from the rank
+/// alone.
 fn incarnation(rank: u32) -> Incarnation {
     Incarnation(u64::from(rank) + 1)
 }

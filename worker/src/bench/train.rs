@@ -117,10 +117,11 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The default for jobs.
+/// The memory format that jobs use by default.
 const FORMAT: MemoryFormat = MemoryFormat::ChannelsLast;
 
-/// The default for jobs. It allows for selecting and compiling kernels in the first steps.
+/// The step timeout that jobs use by default. It allows for selecting and compiling kernels in the
+/// first steps.
 const STEP_TIMEOUT_S: u32 = 60;
 
 impl Config {

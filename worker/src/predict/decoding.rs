@@ -102,7 +102,7 @@ impl Predictor<'_> {
                 let input = &self.metadata.images;
                 let drawing = Drawing::from_normalised(values, shape, &input.mean, &input.std);
                 return Ok((
-                    PredictedValue::Text("an image: --draw writes it".to_owned()),
+                    PredictedValue::Text("an image (add --draw to save it)".to_owned()),
                     Some(drawing),
                 ));
             }

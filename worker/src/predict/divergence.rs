@@ -1,5 +1,5 @@
-//! Recognises a model whose training diverged. Its weights may all be finite and still overflow,
-//! so it has to be run.
+//! Detects a model whose training diverged, by running it on random input. Checking the weights is
+//! not enough: they may all be finite and still overflow in the forward pass.
 
 use anyhow::ensure;
 use convoy_common::order::SplitMix64;
@@ -16,7 +16,8 @@ use super::{PredictArguments, Predictor};
 )]
 struct Diverged;
 
-/// Fails only for a model that diverged: one that can't be run here may still be exported.
+/// Implements `--probe`. Fails only if the model has diverged; any other error becomes a note,
+/// since a model that can't run here may still be exported.
 pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
     match Predictor::load(arguments).and_then(|predictor| predictor.check_on_noise()) {
         Err(error) if error.is::<Diverged>() => return Err(error),

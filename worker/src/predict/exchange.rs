@@ -14,9 +14,11 @@ use serde_json::json;
 use super::Predictor;
 use super::samples::Samples;
 
-/// Enough to estimate activation ranges, yet quick to read.
+/// How many samples are sent for calibration: enough to estimate activation ranges, yet quick to
+/// read.
 const CALIBRATION_SAMPLES: usize = 128;
-/// Both differ from the batch size with which the export is traced.
+/// The batch sizes of the random test inputs. Both differ from the size with which the export is
+/// traced.
 const NOISE_BATCH_SIZES: [usize; 2] = [1, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -37,7 +39,8 @@ impl Predictor<'_> {
         random: &mut SplitMix64,
     ) -> (Vec<f32>, Vec<Vec<f32>>) {
         let task = &self.model.task;
-        // Integers are 0 or 1, and valid classes. Other values are in [-1, 1).
+        // Integers are 0 or 1, or always 0 if there is only one class, so that they are valid class
+        // indexes. Other values are in [-1, 1).
         let mut random_values = |count: usize, is_integer: bool| -> Vec<f32> {
             let value = |_| match random.draw() {
                 draw if is_integer => {

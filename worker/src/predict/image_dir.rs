@@ -8,7 +8,7 @@ use anyhow::Context;
 
 pub(super) struct ImageDir {
     folder: PathBuf,
-    /// Needed because input images in different folders may have the same name.
+    /// The names handed out so far. Input images in different folders may have the same name.
     used_names: BTreeSet<String>,
 }
 

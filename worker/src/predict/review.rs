@@ -11,12 +11,13 @@ use convoy_metrics::{Confusions, boxes, confident_detections, confusions};
 use super::samples::Sample;
 use super::spatial::{class_label, draw_boxes};
 
-/// Fills a few screens, and keeps a report within some megabytes.
+/// How many mistakes are drawn. This fills a few screens, and keeps a report to a few megabytes.
 const MAX_MISTAKES: usize = 24;
 /// Drawings are scaled so that their longer side has this length.
 const SIDE_PX: u32 = 320;
 
-/// Reviews the first prediction that has classes.
+/// Collects the confusions and worst mistakes for the first of the model's predictions that has
+/// classes.
 pub(super) struct Reviewer {
     kind: FieldKind,
     /// The prediction's range within a row.
@@ -59,7 +60,7 @@ impl Reviewer {
         })
     }
 
-    /// `row` has all predictions of the sample.
+    /// Adds one sample. `row` holds all of the model's predictions for it.
     pub(super) fn add(&mut self, file_name: &str, sample: &Sample, row: &[f32]) {
         let (predicted, target) = (&row[self.range.clone()], &sample.fields[self.field]);
         let cells =

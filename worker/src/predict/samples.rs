@@ -15,7 +15,7 @@ use convoy_data::{
 
 use super::PredictArguments;
 
-/// Larger batches are no faster on CPUs.
+/// The batch size for classifiers. Larger batches are no faster on CPUs.
 const BATCH_SIZE: usize = 32;
 
 pub(super) struct Sample {
@@ -26,7 +26,7 @@ pub(super) struct Sample {
 }
 
 pub(super) enum Samples {
-    /// Files for a classifier, in an evaluation with their labels.
+    /// A classifier's image files. In an evaluation, each has its label.
     Images(Box<ImageReader>, Vec<(PathBuf, Option<u32>)>),
     /// A dataset, in any layout, with the fields that a network declares.
     Table(Box<TaskDataset>),
@@ -79,7 +79,7 @@ impl Samples {
         }
     }
 
-    /// None for a classifier.
+    /// The dataset, or `None` for a classifier.
     pub(super) fn table(&self) -> Option<&TaskDataset> {
         match self {
             Self::Images(..) => None,
@@ -91,7 +91,7 @@ impl Samples {
     pub(super) fn batches(&self) -> impl Iterator<Item = Vec<(usize, Result<Sample, String>)>> {
         let size = match self {
             Self::Images(..) => BATCH_SIZE,
-            // The images and outputs of other tasks may be large.
+            // Read other tasks one sample at a time, since their images and outputs may be large.
             Self::Table(_) => 1,
         };
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
@@ -139,7 +139,8 @@ impl Samples {
     }
 }
 
-/// Omits the hint for a broken file, which refers to a job spec key.
+/// Formats a read error. For a broken file it omits the usual hint, which names a job spec key that
+/// does not apply here.
 fn error_message(error: DataError) -> String {
     if let DataError::Images(ImagesError::Broken { path, defect }) = &error {
         return format!("{path:?} can't be used: {defect}");
@@ -147,7 +148,7 @@ fn error_message(error: DataError) -> String {
     error.to_string()
 }
 
-/// Reads the file in which the command has named the split to evaluate.
+/// Reads the JSON file in which the CLI has described the dataset split to evaluate.
 fn read_selection(file: &Path) -> anyhow::Result<SelectedSplit> {
     let json = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(SelectedSplit::from_json(&json)?)

@@ -30,7 +30,7 @@ impl OriginalSizeMetrics {
         }
     }
 
-    /// `row` has all predictions of sample `index`.
+    /// Adds sample `index` to the metrics. `row` holds all of the model's predictions for it.
     pub(super) fn add(
         &mut self,
         dataset: &TaskDataset,
@@ -93,7 +93,7 @@ impl Predictor<'_> {
         for detection in &mut boxes {
             detection.edges = inverse_transform.map_box(detection.edges);
         }
-        // A box in the padding is not in the image.
+        // A box that lay entirely in the padding has no area in the original image, so drop it.
         let has_area = |[left, top, right, bottom]: [f64; 4]| left < right && top < bottom;
         boxes.retain(|detection| {
             detection.score >= self.arguments.min_score && has_area(detection.edges)

@@ -1,5 +1,6 @@
-//! Builds the reports with which the coordinator compares workers: the dataset fingerprint, and
-//! digests of the training state and of computed shards.
+//! Builds the protobuf reports that let the coordinator check that workers agree: the dataset
+//! fingerprint, the numerics class (equal on workers that compute bit-identical results), and
+//! hashes of the training state and of computed data shards.
 
 use convoy_common::script::ScriptFingerprint;
 use convoy_data::Fingerprint;

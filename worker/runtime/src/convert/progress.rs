@@ -55,7 +55,8 @@ pub(crate) fn data_wait(reason: String) -> WireReport {
     })
 }
 
-/// Sent in a heartbeat, like [`unwritten`], and truncated, since a long one would end the session.
+/// Reports the diagnosis of a NaN or infinity. It is sent in a heartbeat, like [`unwritten`], and
+/// is truncated because an oversized message would end the session.
 pub(crate) fn not_finite(diagnosis: Diagnosis) -> WireReport {
     let mut step = NotFiniteStep {
         step: StepIndex(diagnosis.step),
@@ -68,7 +69,8 @@ pub(crate) fn not_finite(diagnosis: Diagnosis) -> WireReport {
         node: None,
     };
     for sample in diagnosis.samples {
-        // All viewers read this, and the address of streamed data may have a signature.
+        // Redact file names: every viewer of the job can read this report, and the URL of streamed
+        // data may contain a signature.
         let (index, file) = (sample.index, sample.file.as_deref().map(redacted));
         if let Some((original, file)) = sample.file.zip(file.as_ref()) {
             step.summary = step.summary.replace(&original, file);

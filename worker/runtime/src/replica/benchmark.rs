@@ -18,11 +18,12 @@ use super::next_group::GroupBuilder;
 /// The duration of one measurement, unless a single all-reduce takes longer.
 const TARGET_TIME: Duration = Duration::from_millis(200);
 const MAX_ITERATIONS: u64 = 300;
-/// Enough to fill a link of 400 Gbit/s.
+/// The largest message for measuring a pair of hosts; enough to saturate a 400 Gbit/s link.
 const MAX_LINK_BYTES: u64 = 64 << 20;
-/// Enough that each host is also paired with a host that is not slow.
+/// The most hosts that each host is paired with; enough that one of them should be healthy.
 const MAX_PARTNERS: usize = 5;
-/// Marks the attempt counters of pair rings. A leader's counter never gets this high.
+/// Set in the attempt counter that identifies a pair's ring, so that it can't collide with the
+/// counters that the coordinator assigns.
 const PAIR_ATTEMPT: u64 = 1 << 63;
 
 /// One worker's side of the benchmark.
@@ -105,6 +106,7 @@ impl Benchmark<'_> {
         &self,
         exchange: &mut GroupExchange<'_>,
     ) -> Result<Vec<Member>, CollectiveError> {
+        // In a group with shortcut connections, a member's list is incomplete, so gather the rest.
         if !self.joined.members.has_shortcuts {
             return Ok(self.joined.members.listed.clone());
         }

@@ -1,23 +1,25 @@
-//! Times the checkpoints of `checkpoints.every_minutes`.
+//! Decides when a checkpoint is due under `checkpoints.every_minutes`.
 //!
-//! In each step, every member says whether it knows of a recent checkpoint, and the group saves
-//! when none does. So clocks need not agree, and a new member needs to know nothing.
+//! In each step, every worker reports whether it knows of a recent checkpoint, and the group saves
+//! when no worker does. The workers' clocks therefore need not agree, and a new worker needs no
+//! history.
 
 use std::time::{Duration, Instant};
 
 use convoy_common::spec::CheckpointSpec;
 use convoy_step::report::StepReport;
 
-/// A checkpoint protects against the loss of all machines only once it is uploaded, so it begins
-/// this much early. That carries 20 GB at 10 Gbit/s, with the time to write them.
+/// How much earlier a checkpoint starts if it goes to a bucket, since it protects against the loss
+/// of all machines only once it is uploaded. This is enough to write 20 GB and upload it at 10
+/// Gbit/s.
 const UPLOAD_ALLOWANCE: Duration = Duration::from_secs(60);
 
 pub(super) struct CheckpointTimer {
-    /// `None` if the job has no checkpoints by time.
+    /// `None` if the job has no time-based checkpoints.
     interval: Option<Duration>,
     /// When this member last had a state that is known to be saved.
     saved_at: Option<Instant>,
-    /// When the checkpoint began that some member may still be writing.
+    /// The start time of a checkpoint that some worker may still be writing.
     pending_since: Option<Instant>,
 }
 
@@ -36,8 +38,9 @@ impl CheckpointTimer {
         }
     }
 
-    /// Call when a group was formed anew, as after a loss, which may have left the pending
-    /// checkpoint incomplete. `is_saved` says that it begins at a checkpoint or at the job's start.
+    /// Call when a group is formed anew, for example after a worker was lost, which may have left
+    /// the pending checkpoint incomplete. `is_saved` is true if the group starts from a checkpoint
+    /// or from the start of the job.
     pub(super) fn on_group_formed(&mut self, is_saved: bool, now: Instant) {
         self.pending_since = None;
         if is_saved {
@@ -49,7 +52,7 @@ impl CheckpointTimer {
         self.pending_since = Some(now);
     }
 
-    /// This member's answer for the next step.
+    /// Whether this worker knows of a checkpoint within the interval. It reports this in each step.
     pub(super) fn is_recent(&self, now: Instant) -> bool {
         match (self.interval, self.pending_since.or(self.saved_at)) {
             (Some(interval), Some(last)) => now.duration_since(last) < interval,
@@ -58,6 +61,7 @@ impl CheckpointTimer {
     }
 
     pub(super) fn on_step_completed(&mut self, report: &StepReport) {
+        // Once no worker is writing any more, the pending checkpoint counts as saved.
         if report.writers == 0 {
             self.saved_at = self.pending_since.take().or(self.saved_at);
         }

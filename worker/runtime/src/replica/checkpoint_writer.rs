@@ -59,7 +59,7 @@ pub(super) struct CheckpointWriter {
     job: JobId,
     attempt: Attempt,
     storage_mode: StorageMode,
-    /// Describes how to use the model.
+    /// Metadata that describes how to use the model, stored in each slice.
     metadata: BTreeMap<String, String>,
     /// Whether slices include `metadata`. This depends on the group's version, since both copies of
     /// a checkpoint must be identical.
@@ -235,8 +235,8 @@ impl CheckpointWriter {
             newest_step = last_step,
             still_writing = due.writers,
             skipped = self.skipped,
-            "a checkpoint is left out: the one before is still being written; a faster checkpoints.folder, or a longer time \
-             between two checkpoints, would help"
+            "checkpoint skipped because the previous one is still being written: use a faster \
+             disk for checkpoints.folder, or save less often"
         );
     }
 
@@ -293,7 +293,7 @@ fn write_with_retry(
         };
         let Some(pause) = retry.backoff_after(&error) else {
             let reason = format!(
-                "rank {} could not write its slice of the checkpoint of step {}: {error}",
+                "rank {} could not write its part of the checkpoint of step {}: {error}",
                 identity.rank, identity.step
             );
             return Some(Event::Failed { reason });

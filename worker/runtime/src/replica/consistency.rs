@@ -1,10 +1,11 @@
-//! Consistency checks between the members of a group, which detect a machine that stores or
-//! computes wrong bits.
+//! Consistency checks between the members (workers) of a group, which detect a machine that
+//! silently corrupts data or miscomputes.
 //!
-//! Every member periodically reports its state digest, and the coordinator compares them. Less
-//! often, a second member recomputes one data shard before its step. The two digests are compared
-//! through the step's reduction, so on a mismatch all members notice in the same step and skip the
-//! update. Each member then computes the shard again and reports its digest.
+//! Every member periodically reports a digest (hash) of its training state, and the coordinator
+//! compares them. Less often, two members compute the same data shard (part of the batch) before a
+//! step: its owner and a *verifier*. Their digests are compared through the step's all-reduce, so
+//! on a mismatch all members notice in the same step and skip the update. Each member then computes
+//! the shard again and reports its digest.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -34,7 +35,7 @@ pub(crate) struct ShardDigestReport {
     pub(crate) step: StepIndex,
     pub(crate) shard: ShardIndex,
     pub(crate) digest: StateDigest,
-    /// Its original digest, if this member was one of the two.
+    /// This member's original digest of the shard, if it was the owner or the verifier.
     pub(crate) first_digest: Option<StateDigest>,
     pub(crate) verified_step: StepIndex,
 }
@@ -143,8 +144,10 @@ impl Training {
         Ok(contribution)
     }
 
-    /// After a step: reports the state digest if one is due. Before that and before a checkpoint,
-    /// whose digests the coordinator compares too, the engine may blame the user's code.
+    /// After a step: reports the state digest if one is due. The engine first compares the members'
+    /// states itself, so that it can blame a difference on the user's code before the coordinator
+    /// blames a machine. It does the same before an evaluation, and before a checkpoint, whose
+    /// digests the coordinator also compares.
     pub(super) fn check_state(
         &mut self,
         group: &JoinedGroup,
@@ -172,7 +175,9 @@ impl Training {
         Ok(())
     }
 
-    /// Returns the fault of the user's code that explains `dispute`, or else `dispute` itself.
+    /// `dispute` says that two members computed different results for a shard. Returns an error
+    /// that blames the user's code if the engine finds such a cause, and otherwise `dispute`
+    /// itself.
     pub(super) fn explain_dispute(
         &mut self,
         group: &JoinedGroup,
@@ -214,7 +219,7 @@ impl Training {
             shard = shard.0,
             %digest,
             before = ?first_digest,
-            "two members computed different results for a data shard"
+            "two workers computed different results for a data shard"
         );
         sender.send(Event::ShardDigest(ShardDigestReport {
             generation,

@@ -2,7 +2,8 @@
 //!
 //! The training thread only passes on values it already has; `convoy_tensorboard` writes the files
 //! on another thread. Each worker that becomes rank 0 starts a new file, named so that TensorBoard
-//! reads the files in generation order.
+//! reads the files in order of *generation* (a number that increases whenever the job's set of
+//! workers changes).
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -46,7 +47,7 @@ pub(super) struct CurveWriter {
     file: Option<String>,
     /// [`Progress::step_totals`] at the last recorded point.
     last_totals: (u64, Duration),
-    /// The step of that point.
+    /// The step of the last recorded point.
     last_step: StepIndex,
 }
 
@@ -123,8 +124,8 @@ impl CurveWriter {
         self.record_logged_values(progress);
     }
 
-    /// A script may log a value only in steps that get no point, so a point has the latest value
-    /// since the previous one.
+    /// Records the latest value of each name that the script has logged since the previous point.
+    /// Not every step gets a point, and the script may log only in steps that don't.
     fn record_logged_values(&mut self, progress: &Progress) {
         let mut names = Vec::new();
         let mut values = Vec::new();
@@ -173,8 +174,8 @@ impl CurveWriter {
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
-    /// Convoy measures the training accuracy only of graphs that classify. All other curves always
-    /// exist.
+    /// Whether the job has this curve. Only `train/accuracy` can be missing: Convoy measures it for
+    /// classifiers, but not for Python scripts.
     fn has_curve(&self, curve: &str) -> bool {
         let has_accuracy = !self.is_script && self.metrics.iter().any(|name| name == ACCURACY);
         curve != "train/accuracy" || has_accuracy

@@ -1,8 +1,10 @@
-//! Keeps a worker responsive while it waits for streamed data, which may take any time.
+//! Keeps a worker responsive while it waits for streamed data, since the *store* (the remote
+//! storage that holds the dataset) may be slow or down for any length of time.
 //!
-//! A pause or another switch of groups happens after a step. If the store holds up that step or
-//! an evaluation, the waiting member breaks the group. The next group waits for the store *before*
-//! its first step or evaluation, where it can switch.
+//! A pause, or any other switch to a new group of workers, normally happens after a step. If the
+//! store stalls that step or an evaluation, the waiting worker aborts the group, which *postpones*
+//! the task to the next group. That group waits for the store *before* its first step or
+//! evaluation, at a point where it can still switch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,22 +19,23 @@ use convoy_membership::{Successor, WorkerTask, all_ready_to_switch};
 use super::group::JoinedGroup;
 use super::training::Training;
 
-/// Outlasts a few failed requests, and is well within the grace period of a shutdown.
+/// How long a wait for the store may delay a switch. This outlasts a few failed requests, and is
+/// well within the grace period of a shutdown.
 const MAX_SWITCH_DELAY: Duration = Duration::from_secs(3);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct DataWaits {
-    /// Owned here, because pipelines hold it weakly.
+    /// The callback that data pipelines run while they wait. Owned here, since they hold it weakly.
     check: Option<Arc<WaitCheck>>,
     /// Whether the current task may be left to the next group.
     can_postpone: Arc<AtomicBool>,
 }
 
 impl Training {
-    /// The agenda's next task, with a checkpoint ahead of an evaluation of streamed data that can't
-    /// be postponed.
+    /// Returns the agenda's next task. With streamed data, it inserts a checkpoint before an
+    /// evaluation that may stop the job early, because such an evaluation can't be postponed.
     pub(super) fn next_task(
         &self,
         successor: Option<Successor>,
@@ -50,7 +53,7 @@ impl Training {
         due.map_or(task, WorkerTask::Save)
     }
 
-    /// Call before each task.
+    /// Tells the wait callback whether `task` may be postponed. Call before each task.
     pub(super) fn allow_postponing(&self, task: WorkerTask, group: &JoinedGroup) {
         let reads_data = matches!(task, WorkerTask::Step { .. } | WorkerTask::Evaluate { .. });
         let can_postpone = reads_data && self.can_postpone(group);
@@ -72,7 +75,8 @@ impl Training {
         }
     }
 
-    /// Makes waits for data end with `group`, and reports those that the store causes.
+    /// Installs the callback that runs during waits for data. It records waits for the store, and
+    /// ends a wait if `group` fails or a switch has been delayed for too long.
     pub(super) fn watch_data_waits(&mut self, group: &JoinedGroup) {
         let (liveness, builder) = (Arc::clone(&self.liveness), Arc::clone(&self.builder));
         let files = self.loaded.files.clone();
@@ -82,7 +86,8 @@ impl Training {
             if store_wait.is_some() {
                 liveness.record_store_wait();
             }
-            // A disputed shard is computed after leaving the group.
+            // The group may be gone: after a mismatch, a worker leaves it and then recomputes the
+            // disputed data shard.
             let Some(ring) = ring.upgrade() else {
                 return Ok(());
             };

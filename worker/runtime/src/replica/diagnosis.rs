@@ -1,5 +1,6 @@
-//! Explains a step that was not finite. Such a step leaves the weights as they were, so each member
-//! computes its own shards again, without the group.
+//! Finds the cause of a step that was skipped because of a NaN or infinity. Such a step leaves the
+//! weights unchanged, so each worker can recompute its own data shards (parts of the batch) without
+//! the other workers.
 
 use convoy_common::ids::StepIndex;
 use convoy_engine::EngineError;
@@ -11,16 +12,19 @@ use super::group::JoinedGroup;
 use super::training::Training;
 use super::{Event, EventSender};
 
-/// After this many skipped steps, only those whose count is a power of two are explained. That
-/// bounds the cost in a job that has diverged, and still finds a second cause.
+/// The first skipped steps are always diagnosed. Later ones are diagnosed only when their count is
+/// a power of two, which bounds the cost in a job that has diverged but still finds a second cause.
 const ALWAYS_EXPLAINED: u64 = 4;
 
 impl Training {
-    /// Reports why the step after `step` steps was skipped, if this member's shards are to blame.
+    /// Reports why the step that follows `step` completed steps was skipped, if this worker's
+    /// shards are to blame.
     pub(super) fn diagnose(&mut self, step: StepIndex, group: &JoinedGroup, sender: &EventSender) {
         let (skipped, own) = (self.progress.skipped, self.loaded.engine.own_shards());
         let is_due = skipped <= ALWAYS_EXPLAINED || skipped.is_power_of_two();
-        // If another member's loss is to blame, the loss scale stayed, and may overflow here.
+        // Bad gradients count only if the overall loss was finite. If another worker's loss was
+        // bad, the loss scale was not lowered, so gradients may overflow here without being the
+        // cause.
         let is_to_blame = own == OwnShards::BadLoss
             || (own == OwnShards::BadGradients && self.progress.loss.is_finite());
         if !is_due || !(is_to_blame || own == OwnShards::Unknown) {
@@ -31,9 +35,10 @@ impl Training {
             Ok(Some(diagnosis)) => diagnosis,
             Ok(None) if is_to_blame => Diagnosis::not_reproduced(number),
             Ok(None) => return,
-            // Training does not depend on the explanation, which may need more memory than a step.
+            // Only warn: the diagnosis may need more memory than a step, and training does not
+            // depend on it.
             Err(error) => {
-                return tracing::warn!(step = number, %error, "cannot explain a step that is not finite");
+                return tracing::warn!(step = number, %error, "cannot find the cause of the NaN or infinity in this step");
             }
         };
         tracing::warn!("{diagnosis}");
@@ -46,7 +51,8 @@ impl Training {
         group: &JoinedGroup,
     ) -> Result<Option<Diagnosis>, EngineError> {
         for &shard in &group.own_member.shards {
-            // A recovery must not wait for all shards.
+            // Stop early if the group has failed, so that its recovery need not wait for all
+            // shards.
             group.ring.check()?;
             let inspection = self.loaded.engine.inspect(InspectionRequest {
                 step,

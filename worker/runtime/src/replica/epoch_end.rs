@@ -1,4 +1,5 @@
-//! The results of a finished epoch.
+//! The results of a finished epoch: its evaluation, and the counts of its trained and skipped
+//! samples.
 
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::EpochSums;
@@ -6,8 +7,9 @@ use convoy_common::metrics::{ACCURACY, LOSS, Metric};
 use convoy_common::skipped::SkippedSamples;
 use convoy_step::report::EvaluationCounts;
 
-/// An epoch's evaluation and sample accounting. The latest one is handed over with the state,
-/// because the workers that evaluated may be lost before a coordinator receives their report.
+/// An epoch's evaluation and sample counts. The latest one is copied to new workers along with the
+/// training state, because the workers that evaluated may be lost before a coordinator receives
+/// their report.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct EpochEnd {
     /// The number of completed steps.
@@ -21,7 +23,8 @@ pub(crate) struct EpochEnd {
     pub(crate) sums: EpochSums,
 }
 
-/// Skipped samples of the running epoch, over all members. Checkpoints don't hold them.
+/// The broken samples that all workers have skipped in the current epoch. Checkpoints don't store
+/// these counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EpochSkips {
     /// The total samples in the steps that were counted.
@@ -46,7 +49,7 @@ impl EpochEnd {
     /// Accuracy and loss have their own fields; the other names take their values from `metrics`,
     /// in order.
     pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
-        // A group with an older worker measures only a prefix of `names`.
+        // A group with a worker of an older release measures only a prefix of `names`.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {
             let mut remaining = counts.metrics.iter().copied();
             let value = |name: &String| match name.as_str() {

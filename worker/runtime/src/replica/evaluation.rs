@@ -31,8 +31,9 @@ impl Training {
         let skipped = self.skipped_samples(epoch, validation_skipped);
         let classes = self.with_group(group, |engine, group| engine.class_results(group))?;
         self.record_time(Activity::Evaluation);
-        // The group is not needed from here on, so the sample accounting is reset together with the
-        // position: equal positions have equal state, and any member can report the totals.
+        // Nothing below needs the other workers, so it can't be interrupted halfway. The epoch's
+        // sample counts are reset together with the position, so workers at the same position
+        // always have the same state, and any of them can report the totals.
         let Accounting { samples, hash_sum } = self.loaded.engine.state_counts().accounting;
         self.progress.epoch_skips = EpochSkips::default();
         let end = EpochEnd {

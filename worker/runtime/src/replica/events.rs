@@ -1,5 +1,5 @@
-//! The channels from a worker's training threads to its session: a queue for events, and a watch
-//! channel for the latest progress.
+//! The channels from a worker's training threads to its *session*, the task that talks to the
+//! coordinator: a queue for events, and a watch channel for the latest progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,8 @@ use crate::write_retry::WriteErrors;
 pub(crate) struct EventQueue {
     queue: mpsc::Sender<Event>,
     blocked_sends: Arc<AtomicU64>,
-    /// Reported for as long as they persist, rather than as events.
+    /// Failing checkpoint writes. They are not events, since they are reported for as long as they
+    /// persist.
     pub(crate) write_errors: WriteErrors,
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct WeakEventQueue {
 }
 
 impl WeakEventQueue {
-    /// None once the replica's thread has ended.
+    /// Returns `None` once the training thread has ended.
     pub(crate) fn upgrade(&self) -> Option<EventQueue> {
         self.queue.upgrade().map(|queue| EventQueue {
             queue,

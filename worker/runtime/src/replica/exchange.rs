@@ -1,4 +1,6 @@
-//! Exchanges small vectors of integers between the members of a group, outside training steps.
+//! Exchanges small vectors of integers between the members (workers) of a group, outside training
+//! steps. Gathering is built on a `Max` all-reduce: each member fills in its own part of the
+//! vector, and leaves zeros elsewhere.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -10,10 +12,12 @@ use convoy_common::ids::Rank;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Distinguishes these collective operations from others; see `super::handover`.
+/// The phase in these operations' tags, which tells them from other collective operations; see
+/// `super::handover`.
 const TAG_PHASE: u8 = 253;
 
-/// The longest list, of the slices of a checkpoint, has about 200 bytes for each worker.
+/// Limits a gathered list. The longest, that of a checkpoint's slices, takes about 200 bytes per
+/// worker.
 const MAX_LIST_BYTES: usize = 4 << 20;
 
 /// Reduces `values` element by element over all members, and waits for the result.
@@ -95,6 +99,8 @@ impl<'g> GroupExchange<'g> {
             let cause = format!("{total} bytes exceed the limit of {MAX_LIST_BYTES}");
             return Err(invalid(&cause));
         }
+        // Each member writes its JSON at its own offset, one byte per element, with zeros
+        // elsewhere.
         let mut values = vec![0; sum(&lengths[..self.rank().0 as usize])];
         values.extend(json.into_iter().map(i64::from));
         values.resize(total, 0);

@@ -18,7 +18,7 @@ use convoy_common::ids::{Attempt, JobId, Rank};
 
 use super::exchange::{GroupExchange, Topic};
 
-/// How often members check for the probe file, which a network file system may show late.
+/// How many times members look for the probe file, since a network file system may show it late.
 const MAX_POLLS: u32 = 10;
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
@@ -172,7 +172,8 @@ impl FolderDetector {
 /// machine. `None` if the folder is inaccessible.
 fn folder_id(root: &Path, job: &JobId) -> Option<i64> {
     let metadata = fs::create_dir_all(root).and_then(|()| fs::metadata(root));
-    // In a sandbox the root is in memory, and only the job's folder is the real one.
+    // In a sandbox, `root` is an in-memory folder and only the job's folder is mounted from the
+    // host, so identify that mount.
     let metadata = metadata.map(
         |parent| match fs::symlink_metadata(root.join(job.as_str())) {
             Ok(mounted) if mounted.dev() != parent.dev() => mounted,

@@ -4,8 +4,8 @@
 //! Losing a member breaks the group and stops everyone. A planned join or departure instead
 //! switches between two steps, to a group built in advance (see `next_group`).
 //!
-//! **Invariant:** the old group's connections stay open until all members have reached the new one,
-//! because some may still be finishing its last step.
+//! **Invariant:** the old group's connections stay open until all members have reached the new
+//! group, because some may still be finishing the old group's last step.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -238,10 +238,12 @@ impl Training {
             Err(error) => error,
         };
         if matches!(error, Interruption::Training(EngineError::Script(_))) {
-            // The job ends at once, often in the evaluation right after a checkpoint. If that can't
-            // be completed, the script's error is still the one to report.
+            // A script error ends the job at once, often in the evaluation right after a
+            // checkpoint, so let that checkpoint finish. If it can't, still report the script's
+            // error.
             let _ = self.checkpoints.finish(&group.abort);
         }
+        // A dispute means that two members computed different results for the same data shard.
         let is_disputed = matches!(&error, Interruption::Training(error) if error.is_dispute());
         if is_disputed && group.ring.needs_confirmation() {
             // Let the others finish receiving the sum, from which they also learn of the mismatch.

@@ -1,5 +1,7 @@
-//! Joins a worker to a group: connects the ring and gives every member the same training state.
-//! This happens either after a `Stop` or alongside the running group.
+//! Joins a worker to a *group* (the workers that train together): connects the all-reduce ring and
+//! gives every member the same training state, from a checkpoint or by a *handover* from another
+//! member. This happens either after a `Stop` command, or while the previous group is still
+//! training.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ use super::restore::{Checkpoint, restore};
 use super::roles::Roles;
 use super::training::Training;
 
-/// Distinguishes the sums of an engine from other operations; see `super::handover`.
+/// The phase in the tags of an engine's sums, which tells them from other operations; see
+/// `super::handover`.
 const TAG_PHASE: u8 = 252;
 
 /// Describes a group to join.
@@ -340,14 +343,14 @@ impl Training {
                 None => false,
                 Some(Ok(())) => true,
                 Some(Err(JoinError::Restore { step, cause })) => {
-                    tracing::warn!(step = step.0, why = %cause, "the copy of a checkpoint can't be read here; others may have one");
+                    tracing::warn!(step = step.0, why = %cause, "cannot read this worker's copy of the checkpoint; trying another worker's copy");
                     false
                 }
                 Some(Err(error)) => return Err(error),
             };
             let results = match has_shortcuts {
                 true => exchange.all_reduce_max(vec![was_read.into()])?,
-                // As older members expect.
+                // Older workers expect an all-gather here.
                 false => exchange.all_gather(was_read.into())?,
             };
             if results.contains(&1) {

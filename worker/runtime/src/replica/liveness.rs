@@ -28,18 +28,21 @@ pub(crate) struct Liveness {
     progress_ticks: AtomicU64,
     reductions: AtomicU64,
     has_step_times: AtomicBool,
-    /// The time per data shard, then that of each part of a step, in the order of [`StepTimes`].
+    /// The compute time per data shard, followed by the time of each phase in [`StepTimes`].
     means: [MovingAverage; 6],
     was_spare: AtomicBool,
-    /// If set, the time for data says more about the store than about this worker's speed.
+    /// Whether the data is streamed. If so, the loading time reflects the remote store's speed, and
+    /// is not counted as this worker's compute time.
     is_streamed: bool,
     has_waited_for_store: AtomicBool,
-    /// Behind a lock, because the leader divides one total by the other.
+    /// Behind a lock so that both totals are read together: the coordinator divides one by the
+    /// other.
     computed: Mutex<ComputeTotals>,
 }
 
-/// The data shards that this process has computed in completed steps, and their time. Steps that
-/// fill the feature cache don't count, or every new worker would be replaced as slow.
+/// The number of data shards (parts of a batch) that this process has computed in completed steps,
+/// and the time that they took. Steps that fill the feature cache are excluded, or every new worker
+/// would look slow and be replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ComputeTotals {
     pub(crate) time: Duration,
@@ -65,7 +68,8 @@ pub(crate) struct LivenessSample {
     /// Reductions completed in this generation, counting the initial rendezvous as the first.
     /// Comparable across members.
     pub(crate) reductions: u64,
-    /// The worker's compute time per data shard; 0 for a spare, or if not yet known.
+    /// The worker's compute time per data shard; 0 for a spare (which has none), or if not yet
+    /// known.
     pub(crate) shard_us: u64,
     pub(crate) computed: ComputeTotals,
     /// Moving averages of the step phases, once a step has completed.
@@ -99,7 +103,8 @@ impl Liveness {
         }
     }
 
-    /// Counts as progress, because no other worker would do better.
+    /// Records a wait for the remote data store. This counts as progress, because a replacement
+    /// worker would wait just as long.
     pub(super) fn record_store_wait(&self) {
         self.has_waited_for_store.store(true, Ordering::Relaxed);
         self.tick();
@@ -134,7 +139,7 @@ impl Liveness {
         DiskWait(self)
     }
 
-    /// Runs `work` that is no part of training, and so has no timeout.
+    /// Runs `work` that is not part of training, and so is exempt from the step timeout.
     pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
         let was_training = self.is_training.swap(false, Ordering::AcqRel);
         let result = work();
@@ -171,6 +176,7 @@ impl Liveness {
             reduction,
             update,
         ];
+        // Restart the averages when the worker becomes a spare or stops being one.
         let has_new_role = self.was_spare.swap(is_spare, Ordering::Relaxed) != is_spare;
         let is_first = has_new_role || !self.has_step_times.load(Ordering::Relaxed);
         for (mean, latest) in self.means.iter().zip(latest) {
@@ -242,15 +248,15 @@ impl Liveness {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Waits for the others in a reduction that all members count.
+    /// Runs `wait`, marked as waiting for other members, and counts it as a completed reduction.
     fn wait<T>(&self, wait: impl FnOnce() -> T) -> T {
         let result = self.wait_uncounted(wait);
         self.reductions.fetch_add(1, Ordering::Relaxed);
         result
     }
 
-    /// Waits for the others in a reduction that older workers don't count. The wait must still be
-    /// reported, or the leader would take this member for one that hangs.
+    /// Like `wait`, but for a reduction that older workers don't count. The wait must still be
+    /// reported, or the coordinator would conclude that this worker hangs.
     pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.is_waiting.store(true, Ordering::Relaxed);
         let result = wait();

@@ -1,4 +1,5 @@
-//! Loads a job into an engine, so that the worker is ready to join a group.
+//! Loads a job's data and model into an *engine* (the part of a worker that computes steps), so
+//! that the worker is ready to join a group of workers.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,15 +23,15 @@ pub(crate) struct LoadedJob {
     pub(crate) job: JobDescription,
     /// The metric that selects the best epoch.
     pub(crate) ranking: RankingMetric,
-    /// The expected sample count and hash sum of the first epoch. They take seconds for a billion
-    /// samples, which the first step should not wait for.
+    /// The expected sample count and hash sum of the first epoch. Computed on first use, because
+    /// that takes seconds for a billion samples and should not delay the first step.
     first_epoch: OnceLock<Accounting>,
     pub(crate) numerics: NumericsClass,
     pub(crate) engine: Box<dyn Engine>,
 }
 
 impl LoadedJob {
-    /// Loads the job. A fork also gets its parent's state.
+    /// Loads the job. A forked job also gets its parent's state.
     pub(super) fn load(
         spec: JobSpec,
         files: &Files,
@@ -39,8 +40,9 @@ impl LoadedJob {
     ) -> Result<Self, EngineError> {
         let spec = Arc::new(spec);
         let (mut engine, mut job) = loader.load(&spec, files)?;
-        // A job that continues this one pins the data again, so only the fingerprint can tell that
-        // an image has changed. That of streamed data has their versions already.
+        // A job that continues this one from the bucket lists the data files anew, so only the
+        // fingerprint can reveal that a file has changed: include the contents in it. The
+        // fingerprint of streamed data already includes the objects' versions.
         if spec.checkpoints.bucket.is_some() && !files.is_streamed() {
             job.dataset.index_hash = files.hash_with_contents(job.dataset.index_hash);
         }
@@ -70,7 +72,7 @@ impl LoadedJob {
         })
     }
 
-    /// What the samples of `epoch` must add up to.
+    /// The sample count and hash sum that `epoch` must reach if no sample is lost or repeated.
     pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
         let plan = &self.job.plan.samples;
         let planned = || Accounting::planned(plan, epoch);
@@ -89,7 +91,8 @@ impl LoadedJob {
         Ok(metrics)
     }
 
-    /// The agenda at the start of the job. A fork starts at its parent's step.
+    /// The agenda (the order of steps, evaluations and checkpoints) at the start of the job. A
+    /// forked job starts at its parent's step.
     pub(super) fn agenda(&self) -> Agenda {
         let mut agenda = Agenda::new(self.job.plan.timeline);
         if let Some(fork) = &self.spec.fork {

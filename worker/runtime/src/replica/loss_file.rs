@@ -18,9 +18,9 @@ use prost::Message;
 
 use super::load::LoadedJob;
 
-/// Outlasts a disk that is busy with a checkpoint.
+/// The longest queue of records; enough to outlast a disk that is busy with a checkpoint.
 const MAX_QUEUED_STEPS: usize = 256;
-/// Limits the queue if steps have many logits.
+/// Shortens the queue if each step has many logits, to bound its memory.
 const MAX_QUEUED_LOGITS: u64 = 16 << 20;
 /// How long an exiting worker waits for pending writes.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +75,9 @@ impl LossFile {
     pub(super) fn append(&mut self, record: StepRecord) {
         let is_dropped = self.records.try_send(record).is_err();
         if is_dropped && !std::mem::replace(&mut self.has_dropped, true) {
-            tracing::warn!("checkpoints.folder is too slow: some losses are not recorded");
+            tracing::warn!(
+                "writing to checkpoints.folder is too slow, so the losses of some steps will not be recorded"
+            );
         }
     }
 
@@ -93,8 +95,8 @@ struct Writer {
     me: WorkerRef,
     file: Option<File>,
     version: Version,
-    /// A failed write may leave half a record, which ends the file. The next generation starts
-    /// another.
+    /// The generation (set of workers) in which a write failed. The failure may have left half a
+    /// record, at which readers stop, so writing resumes in a new file in the next generation.
     failed_in: Option<Generation>,
 }
 
@@ -119,6 +121,7 @@ impl Writer {
             shards: record.shards.iter().map(encode).collect(),
             values: Vec::from_iter(values.map(|(name, value)| StepValue { name, value })),
         };
+        // A record that needs a newer format starts a new file.
         if message.required_version() > self.version {
             self.version = message.required_version();
             self.file = None;

@@ -1,9 +1,12 @@
-//! The *replica*: the worker thread that owns the model. It receives commands from the session,
-//! trains, and sends back events.
+//! The *replica*: the worker thread that owns the model. It receives commands from the *session*
+//! (the task that talks to the coordinator), trains, and sends back events.
 //!
-//! **Boundary:** the only thread of a worker that calls the engine. It reads no commands while it
-//! trains, so training is interrupted through the collective's abort handle, and the next group is
-//! passed through [`GroupBuilder`].
+//! A *group* is the workers that train together, and each new group of a job is a numbered
+//! *generation*. An *attempt* is one try to form a group.
+//!
+//! **Boundary:** this is the only thread of a worker that calls the engine. It reads no commands
+//! while it trains, so training is interrupted through the collective's abort handle, and the next
+//! group is passed through [`GroupBuilder`].
 
 mod background;
 mod benchmark;
@@ -118,7 +121,8 @@ pub(crate) enum Event {
     ShardDigest(ShardDigestReport),
     /// This worker's slice of a checkpoint is durable.
     SliceWritten(WrittenSlice),
-    /// Why a step was not finite, from a member that owns one of its failing shards.
+    /// The diagnosis of a NaN or infinity, from a worker that computed one of the failing data
+    /// shards.
     NotFinite(Box<convoy_replay::diagnosis::Diagnosis>),
     /// A fatal error.
     Failed { reason: String },
@@ -149,7 +153,7 @@ pub(crate) struct EvaluationReport {
     pub(crate) classes: Vec<ClassResult>,
 }
 
-/// A slice that is durable.
+/// A slice (one worker's part of a checkpoint) that has been written durably.
 #[derive(Clone, Debug)]
 pub(crate) struct WrittenSlice {
     pub(crate) generation: Generation,
@@ -205,7 +209,8 @@ impl Replica {
             WorkerGpus::new(
                 spec.training.gpus_per_worker() as usize,
                 GpuTimeouts {
-                    // The leader tells a wait for the store from a deadlock.
+                    // With streamed data a rank may lag for any time. The coordinator, and not a
+                    // timeout here, then tells a wait for the store from a deadlock.
                     allows_lag: files.is_streamed(),
                     ..gpu_timeouts(spec.elastic.step_timeout_s)
                 },
@@ -249,7 +254,7 @@ impl Replica {
     /// Queues a command. If the thread has exited, it has already reported why in an event.
     pub(crate) fn send(&self, command: Command) {
         if let Err(error) = self.commands.try_send(command) {
-            tracing::warn!(%error, "cannot send a command to the replica");
+            tracing::warn!(%error, "cannot send a command to the training thread");
         }
     }
 
@@ -257,12 +262,14 @@ impl Replica {
     /// as an event. Any earlier next group must have been aborted.
     pub(crate) fn prepare_next(&self, plan: SwitchPlan, abort: AbortHandle) {
         let Some(event_queue) = self.events.upgrade() else {
-            return tracing::warn!("cannot build the next group: the replica has exited");
+            return tracing::warn!(
+                "cannot connect to the next group of workers: the training thread has exited"
+            );
         };
         let builder = Arc::clone(&self.builder);
         let build = move || event_queue.send(Event::Membership(builder.build_next(plan, &abort)));
         if let Err(error) = Background::spawn("next-group", build) {
-            tracing::warn!(%error, "cannot start the thread that builds the next group");
+            tracing::warn!(%error, "cannot start the thread that connects to the next group of workers");
         }
     }
 
@@ -278,7 +285,7 @@ impl Replica {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the replica thread panicked");
+            tracing::error!("the training thread panicked");
         }
     }
 }
@@ -300,7 +307,7 @@ pub fn gpu_timeouts(step_timeout_s: u32) -> GpuTimeouts {
     }
 }
 
-/// Reports a panic of `body` as a failure. Most calls of tch panic on an error of the GPU.
+/// Reports a panic of `body` as a failure, since most tch calls turn a GPU error into a panic.
 fn report_panic(sender: &EventSender, body: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
         let reason = panic_message(&*panic);

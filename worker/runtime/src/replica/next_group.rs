@@ -1,9 +1,10 @@
 //! Builds worker groups, and holds the *next* group, which replaces the running one between two
 //! steps.
 //!
-//! Three threads share this state. A background thread builds the next ring while the training
-//! thread is busy. The session *arms* the switch once the new generation is committed. The training
-//! thread checks at every step whether a switch is armed, and takes the group when it switches.
+//! Three threads share this state. A background thread connects the next group's all-reduce ring
+//! while the training thread is busy. The session thread *arms* the switch once the coordinator has
+//! committed the new group as a *generation* (a numbered set of workers). The training thread
+//! checks at every step whether a switch is armed, and takes the group when it switches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +36,7 @@ pub(crate) struct SwitchPlan {
 /// A switch that is ready to happen.
 pub(super) struct PreparedSwitch {
     pub(super) attempt: Attempt,
-    /// 0 until it is committed.
+    /// The next group's generation; 0 until the coordinator has committed it.
     pub(super) generation: Generation,
     pub(super) role: SwitchRole,
 }
@@ -177,7 +178,7 @@ impl GroupBuilder {
         abort: &AbortHandle,
     ) -> Result<Arc<dyn Collective>, CollectiveError> {
         let ring = connect_ring(&self.listener, attempt, members, own_index, abort)?;
-        // Without a version handshake, this must be assumed.
+        // This group has no version handshake, so assume that it includes older workers.
         let has_older_members = true;
         Ok(self.with_devices(ring, has_older_members))
     }

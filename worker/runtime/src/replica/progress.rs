@@ -1,4 +1,8 @@
-//! A worker's view of the job's progress, derived from the values reduced in each step. Pure.
+//! A worker's view of the job's progress, derived from the values that are all-reduced in each
+//! step. Does no I/O.
+//!
+//! A *generation* is a fixed set of workers that train together. A *handover* copies the training
+//! state, with this progress, to a worker that joins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +70,7 @@ impl Progress {
         }
     }
 
-    /// For epochs of equal length.
+    /// Creates the progress of a job whose epochs have equal length.
     pub(crate) fn new(epochs: u32, total_steps: u64) -> Self {
         Self {
             epochs,
@@ -121,7 +125,7 @@ impl Progress {
         }
     }
 
-    /// Call after [`Self::record_step`].
+    /// Records the values that a script logged. Call after [`Self::record_step`].
     pub(crate) fn record_values(&mut self, learning_rate: f64, values: &[(String, f64)]) {
         self.record_value(LEARNING_RATE, learning_rate);
         for (name, value) in values {

@@ -1,5 +1,5 @@
-//! Computes a job's steps again, alone and without a coordinator, as a command asks through
-//! [`convoy_replay::protocol`].
+//! Recomputes a job's steps on a single worker, without a coordinator. It answers the CLI's
+//! requests, which are defined in [`convoy_replay::protocol`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,14 +26,14 @@ use super::epoch_end::EpochEnd;
 use super::load::LoadedJob;
 use super::restore::StateFile;
 
-/// A group of one member, which owns all data shards.
+/// Trains as a group of one worker, which computes all data shards (parts of each batch).
 pub(crate) struct Replay {
     loaded: LoadedJob,
     agenda: Agenda,
     shards: Vec<ShardIndex>,
-    /// Whether the engine loads the batches from the current position on.
+    /// Whether the engine is already loading batches from the current position.
     is_prefetching: bool,
-    /// Those of the latest evaluation, until they are digested.
+    /// The metrics of the latest evaluation, until a digest has included them.
     new_metrics: Vec<Metric>,
 }
 
@@ -113,7 +113,8 @@ impl Replay {
                 with_pictures,
             } => {
                 let count = self.loaded.job.dataset.train_samples;
-                // With a sampler, `count` is the number of draws.
+                // With a sampler, `count` is the number of samples drawn per epoch, so it does not
+                // bound the indexes.
                 ensure!(
                     self.loaded.spec.has_sampler() || samples.iter().all(|index| *index < count),
                     "the local dataset has fewer training samples ({count}) than the job was trained on"
@@ -139,7 +140,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Prefetches only when needed, since describing samples takes no batch.
+    /// Starts loading batches, unless that has begun. It is deferred until needed, since describing
+    /// samples takes no batch.
     fn prefetch(&mut self) -> Result<(), EngineError> {
         match std::mem::replace(&mut self.is_prefetching, true) {
             true => Ok(()),
@@ -191,7 +193,8 @@ impl Replay {
         })
     }
 
-    /// Evaluations are part of the state: they decide early stopping and some schedules.
+    /// Runs the evaluation if one is due. A replay can't skip it, because it changes the state: it
+    /// drives early stopping and some learning rate schedules.
     fn evaluate_if_due(&mut self) -> Result<(), EngineError> {
         let tag = self.tag();
         if tag.phase != Phase::Evaluate {
@@ -259,7 +262,8 @@ impl Replay {
         })
     }
 
-    /// A checkpoint at the end of an epoch may be from before or after its evaluation.
+    /// Compares the state with a checkpoint. One from the end of an epoch may have been written
+    /// before or after the evaluation, so both are tried and the closer match is returned.
     fn compare(&mut self, state: &Path) -> anyhow::Result<StateComparison> {
         let state = StateFile::read(WeightsFile::open(state)?)?;
         let before = self.compare_with(&state)?;
@@ -302,7 +306,7 @@ impl Replay {
     }
 }
 
-/// The values of a tensor of the model in f32; none for other tensors.
+/// The values of `tensor` if it is an f32 tensor of the model, and otherwise nothing.
 fn weights<'a>(tensor: &TensorView<'a>) -> impl Iterator<Item = f64> + use<'a> {
     let is_weight = tensor.name.starts_with(MODEL_PREFIX) && tensor.dtype == Dtype::F32;
     let bytes = if is_weight { tensor.bytes } else { &[] };

@@ -52,7 +52,7 @@ pub(super) fn restore_fork(
     }
     if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
         // The checkpoint was written after the evaluation of a short last epoch.
-        let reason = "its epoch ended early: fork an earlier checkpoint with --step";
+        let reason = "the checkpoint is from the end of a shortened last epoch: fork an earlier checkpoint with --step";
         return Err(fork.mismatch(reason.to_owned()));
     }
     Ok(())
@@ -72,7 +72,7 @@ fn restore_file(path: &Path, fork: &ForkSpec, engine: &mut dyn Engine) -> anyhow
 /// All tensors of a state file, in one buffer.
 pub(super) struct StateFile {
     spool: Spool,
-    /// Without their bytes, which lie in this range of `spool`.
+    /// Each tensor's description, and the range of `spool` that holds its bytes.
     tensors: Vec<(OwnedTensor, Range<usize>)>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects a worker to its peers in the TCP ring of a group.
+//! Connects a worker to its peers in the TCP ring over which a group of workers runs all-reduces.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
@@ -10,8 +10,8 @@ use convoy_collective::{
 use convoy_common::ids::Attempt;
 use convoy_membership::{Member, MemberList};
 
-/// All members start connecting at the same time, on a thread with no other work, so one that takes
-/// longer is unreachable.
+/// A peer that takes longer to connect counts as unreachable. This can be short, since all workers
+/// start connecting at the same time, on a thread with no other work.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects the ring and verifies it with a test reduction. First waits for any other ring that is

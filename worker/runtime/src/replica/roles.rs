@@ -1,5 +1,6 @@
-//! Which member owns which data shards, and which members lack the training state. The coordinator
-//! sends a large group only parts of this, so its members gather the whole.
+//! Works out which worker of a group owns which data shards (parts of each batch), and which
+//! workers lack the training state. In a large group, the coordinator tells each worker about only
+//! some of the others, so the workers gather the rest from each other.
 
 use std::ops::Range;
 
@@ -9,23 +10,25 @@ use convoy_membership::{Member, MemberList};
 
 use super::exchange::{GroupExchange, Topic};
 
-/// Identical on all members.
+/// The roles in a group. Identical on all members.
 #[derive(Debug, Default)]
 pub(super) struct Roles {
-    /// The data shards of each rank. Those of a spare are empty.
+    /// The data shards of each rank. The range is empty for a spare worker.
     pub(super) shards: Vec<Range<u32>>,
     /// The ranks that lack the state, ascending.
     pub(super) receivers: Vec<Rank>,
 }
 
 impl Roles {
-    /// All members must call this together. `receivers` covers the listed members.
+    /// Collects the roles. All members must call this together. `receivers` covers only the members
+    /// in `members.listed`.
     pub(super) fn gather(
         group: &dyn Collective,
         members: &MemberList,
         own_index: usize,
         receivers: &[Rank],
     ) -> Result<Self, CollectiveError> {
+        // Without shortcut connections, `members.listed` is the whole group.
         if !members.has_shortcuts {
             return Ok(Self {
                 shards: members.listed.iter().map(shard_range).collect(),
@@ -52,7 +55,7 @@ impl Roles {
     }
 }
 
-/// A member's shards are contiguous.
+/// A member's data shards, which are contiguous, as a range.
 fn shard_range(member: &Member) -> Range<u32> {
     let ends = member.shards.first().zip(member.shards.last());
     ends.map_or(0..0, |(first, last)| first.0..last.0.saturating_add(1))

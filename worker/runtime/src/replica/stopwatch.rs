@@ -1,5 +1,6 @@
-//! Attributes a worker's wall time to activities for the goodput report, without gaps or double
-//! counting.
+//! Attributes a worker's wall time to activities such as steps, checkpoints and recovery, without
+//! gaps or double counting. The totals form the job's *time account*, which the goodput report
+//! shows.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -28,8 +29,9 @@ impl Training {
         self.progress.time.record(activity, elapsed);
     }
 
-    /// Called when a generation starts. Opens a time account if the job is new or was restored. All
-    /// members use the same start time, which identifies the account whichever member reports it.
+    /// Call when a group of workers starts training. Opens a time account if the job is new or was
+    /// restored. All workers use the group's formation time as its start, so that it identifies the
+    /// account no matter which worker reports it.
     pub(super) fn start_time_account(&mut self, formed_unix_ms: u64) {
         self.record_time(Activity::Recovery);
         if !self.progress.time.has_started() {

@@ -1,8 +1,10 @@
-//! The training loop of the replica thread: steps and checkpoints. See `evaluation` for the end of
-//! an epoch, `group` for joining a group and `generations` for switching between groups.
+//! The loop of a worker's training thread (the *replica*): steps and checkpoints. See `evaluation`
+//! for the end of an epoch, `group` for joining a group of workers and `generations` for switching
+//! between groups. A switch is *armed* once the coordinator has committed the next group.
 //!
-//! **Invariant:** state and position change together. A completed step advances both, a handover or
-//! restore sets both, and an interrupted step changes neither.
+//! **Invariant:** the training state and the position in the job change together. A completed step
+//! advances both, receiving or restoring a state sets both, and an interrupted step changes
+//! neither.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,7 +34,8 @@ use super::progress::{CompletedWork, Progress};
 use super::stopwatch::Stopwatch;
 use super::{Event, EventSender};
 
-/// The ranks that record the loss of the whole step even without samples, so that it outlives two.
+/// The first three ranks record each step's mean loss even if they have no per-sample losses, so
+/// that the record survives the loss of any two workers.
 const STEP_LOSS_WRITERS: u32 = 3;
 
 /// Why training ended before the job did.
@@ -153,8 +156,8 @@ impl Training {
         self.group = None;
     }
 
-    /// Starts loading this member's batches in `group` from the current position, unless they are
-    /// the ones that are being loaded.
+    /// Starts loading this member's batches in `group` from the current position, unless the engine
+    /// is already loading the same data shards.
     pub(super) fn prefetch(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
         let shards = &group.own_member.shards;
         if self.prefetched_shards.as_ref() != Some(shards) {
@@ -181,7 +184,8 @@ impl Training {
         if group.version >= GroupVersion::POSTPONED_EVALUATIONS {
             self.agenda.inherit_checkpoint();
         }
-        // A checkpoint needs no data, so it does not wait for the store.
+        // Save a due checkpoint before waiting for the store of streamed data, since saving needs
+        // no data.
         if let WorkerTask::Save(due) = self.agenda.next_task(None) {
             self.save(due, group, sender)?;
         }
@@ -288,7 +292,8 @@ impl Training {
         Ok(())
     }
 
-    /// All members call this in the same step, since they decide from the same reduced values.
+    /// Takes the armed switch, which then happens before the next step. All members call this in
+    /// the same step, since they decide from the same reduced values.
     pub(super) fn decide_to_switch(&mut self) {
         let Some(next) = self.builder.take() else {
             unreachable!("only a Stop discards an armed switch, and this thread handles it");
@@ -322,7 +327,8 @@ impl Training {
         let step = due.position.step;
         let is_last = due.is_final || self.switch.is_some();
         if self.checkpoints.restored_step == Some(step) && !is_last {
-            // The coordinator would ignore a second checkpoint of this step, and never delete it.
+            // This step was just restored from a checkpoint. The coordinator would ignore a second
+            // one of the same step, and never delete it.
             return Ok(());
         }
         if !due.is_skipped() {

@@ -1,5 +1,6 @@
-//! Detects whether a worker is making progress in loading its job. The leader's load timeout counts
-//! only time without progress. Also watches the reads of streamed data.
+//! Opens a job's files and monitors reading them. It detects whether loading is making progress,
+//! since the coordinator's load timeout counts only time without progress. It also reports waits
+//! for the remote store of streamed data.
 
 use std::sync::Arc;
 
@@ -43,14 +44,15 @@ impl LoadingMonitor {
         Ok((files, monitor))
     }
 
-    /// What to report as `Heartbeat.data_wait`. Only reads that block the worker count.
+    /// What to report as `Heartbeat.data_wait`: the reason while a read blocks the worker, an empty
+    /// string once when that wait has ended, and otherwise `None`.
     pub(super) fn data_wait(&mut self, is_blocked: bool) -> Option<String> {
         let reason = self.files.wait_reason().filter(|_| is_blocked);
         let was_waiting = std::mem::replace(&mut self.was_waiting, reason.is_some());
         reason.or(was_waiting.then(String::new))
     }
 
-    /// Ends the reads that wait for a store.
+    /// Cancels any reads that are waiting for the store.
     pub(super) fn cancel_waits(&self) {
         if self.files.is_streamed() {
             self.progress.cancel();

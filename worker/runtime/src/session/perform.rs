@@ -1,5 +1,6 @@
-//! Carries out the outputs of the membership state machine, sends reports to the coordinator, and
-//! writes manifests and deletes checkpoints at its request.
+//! Carries out the outputs of the membership state machine, which decides when this worker joins or
+//! leaves a group of workers. Also sends reports to the coordinator, and writes checkpoint
+//! manifests and deletes checkpoints at its request.
 
 use std::ops::ControlFlow;
 
@@ -27,7 +28,7 @@ impl Worker<'_> {
     async fn perform(&mut self, output: Output<Checkpoint>) -> ControlFlow<ExitReason> {
         self.sent_reports.on_output(&output);
         match output {
-            // Usually the end of a group that was already ordered to stop.
+            // The ignored input is usually the failure of a group that was already ordered to stop.
             Output::Ignored { description } => tracing::info!(what = description, "ignored"),
             Output::LeaveCollective { reason } => self.leave_groups(&reason),
             Output::QueryState { attempt } => self.replica.send(Command::Stop { attempt }),
@@ -87,10 +88,12 @@ impl Worker<'_> {
                 generation,
                 reason,
                 ..
-            } => tracing::warn!(%generation, %attempt, reason, "the group is broken"),
+            } => {
+                tracing::warn!(%generation, %attempt, reason, "the group of workers failed")
+            }
             Report::NextBroken {
                 attempt, reason, ..
-            } => tracing::warn!(%attempt, reason, "there is no group to switch to"),
+            } => tracing::warn!(%attempt, reason, "cannot switch to the next group of workers"),
             Report::RestoreFailed {
                 attempt, reason, ..
             } => tracing::warn!(%attempt, reason, "cannot restore the checkpoint"),
@@ -110,8 +113,9 @@ impl Worker<'_> {
         self.send_after_progress(wire).await;
     }
 
-    /// Reports the job's progress if it has changed. Progress is the same on all members, so only
-    /// rank 0 reports it, unless another worker has its own waits for a coordinator to report.
+    /// Reports the job's progress if it has changed. Progress is the same on all workers, so
+    /// normally only rank 0 reports it. Another worker does too if it has had to wait for a
+    /// coordinator, since it counts those waits itself.
     pub(super) async fn report_progress(&mut self) {
         let should_report = self.current_group.rank == Some(Rank(0))
             || self.progress.borrow().coordinator_waits > 0;
@@ -212,10 +216,10 @@ impl Worker<'_> {
                 tracing::info!(step, folder = %folder.display(), "checkpoint is deleted")
             }
             Some(Err(error)) => {
-                tracing::warn!(step, %error, "a checkpoint that is not kept could not be deleted");
+                tracing::warn!(step, %error, "cannot delete a checkpoint that is no longer needed");
             }
             None => {
-                tracing::warn!(step, folder = %folder.display(), "not a checkpoint folder")
+                tracing::warn!(step, folder = %folder.display(), "cannot delete a checkpoint: its path is not a checkpoint folder")
             }
         }
         self.report(convert::checkpoint_deleted(&manifest)).await;

@@ -1,4 +1,5 @@
-//! Answers the leader's request for this worker's stacks.
+//! Answers the coordinator's request for this worker's stack traces, which `convoy stack` and
+//! reports of hangs show.
 
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use super::Worker;
 use crate::replica::LivenessSample;
 
 impl Worker<'_> {
-    /// Starts to read the stacks on another thread. A read in progress answers this request too.
+    /// Starts reading the stacks on another thread. If a read is already in progress, its result
+    /// answers this request too.
     pub(super) fn read_stacks(&mut self) {
         if !self.stack_reads.is_empty() {
             return;
@@ -27,7 +29,8 @@ impl Worker<'_> {
     }
 }
 
-/// A phrase to follow "it is", such as "in step 9, waiting for a batch".
+/// Describes what the worker is doing, as a phrase to follow "it is", such as "in step 9, waiting
+/// for a batch".
 fn describe(sample: Option<LivenessSample>, has_loaded: bool) -> String {
     let task = match sample.map(|sample| sample.position) {
         None if has_loaded => "waiting for the workers to regroup".to_owned(),

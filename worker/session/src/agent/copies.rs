@@ -1,4 +1,5 @@
-//! Remembers an agent's recent checkpoint copies, to report them again after it reconnects.
+//! Remembers the checkpoints that a node's agent has recently copied, so that it can report them
+//! again after it reconnects to a coordinator.
 
 use std::collections::VecDeque;
 
@@ -6,7 +7,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
 
-/// More than an agent copies between two session heartbeats.
+/// How many copies are remembered; more than an agent makes between two session heartbeats.
 const MAX_COPIES: usize = 16;
 
 /// The agent's latest copies, which it reports to each new leader. The leader that requested a copy

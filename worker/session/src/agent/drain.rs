@@ -46,7 +46,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
         }
     }
 
-    /// Gives a drain that starts later at least this long.
+    /// Raises the timeout of a future drain to at least `timeout`.
     pub fn raise_timeout(&mut self, timeout: Duration) {
         self.timeout = self.timeout.max(timeout);
     }

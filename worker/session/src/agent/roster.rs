@@ -29,7 +29,8 @@ pub struct Assignment {
     pub is_confined: bool,
     /// Authenticates the worker's sessions. Empty if it uses the cluster key instead.
     pub token: String,
-    /// Present for the worker of a command. Its port may come with a later list of assignments.
+    /// Where the workers of a command job (one that runs an arbitrary program) meet. The port may
+    /// be filled in by a later list of assignments.
     pub rendezvous: Option<Rendezvous>,
 }
 
@@ -39,7 +40,7 @@ pub struct StartedWorker {
     pub worker: WorkerRef,
     pub pid: u32,
     pub log_path: PathBuf,
-    /// Present for worker 0 of a command.
+    /// Present for worker 0 of a command job.
     pub master_port: Option<u16>,
 }
 
@@ -56,7 +57,7 @@ pub struct ExitReport {
     pub last_lines: Vec<String>,
     /// `None` if no log was created.
     pub log_path: Option<PathBuf>,
-    /// Present if a rank of a command failed by itself.
+    /// Present if a rank of a command job failed by itself.
     pub rank_failure: Option<RankFailure>,
 }
 
@@ -106,7 +107,7 @@ pub struct Roster {
     /// Each worker's newest incarnation (process) so far. Neither it nor an older one is started
     /// again.
     newest_incarnations: BTreeMap<(JobId, WorkerId), Incarnation>,
-    /// Distinguishes the current job from earlier jobs with the same id.
+    /// Each job's owner token, which distinguishes it from earlier jobs with the same id.
     tokens: BTreeMap<JobId, OwnerToken>,
     /// Unassigned workers whose exit the coordinator is waiting for.
     departing: Vec<WorkerRef>,

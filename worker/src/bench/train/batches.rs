@@ -17,7 +17,7 @@ use convoy_training::{BatchSource, TrainingError};
 use super::{Config, FORMAT};
 use crate::bench::arguments::MemberArguments;
 
-/// More than a benchmark can run.
+/// More epochs than a benchmark can finish, so that the data never runs out.
 const EPOCHS: u32 = 1_000_000;
 const SEED: u64 = 1;
 

@@ -33,7 +33,8 @@ use convoy_step::state::{Accounting, StateCounts};
 
 use super::{EpochEnd, EpochSkips, Handover, HandoverError, History, Metadata, StateInfo};
 
-/// Tags the all-reduce. The memory copies that follow are numbered from 0.
+/// The operation number in the all-reduce's tag. The copies of the state that follow are numbered
+/// from 0.
 const OPERATION: u32 = u32::MAX;
 const SIZE_WORD: usize = 0;
 const POSITION_WORDS: Range<usize> = 1..4;

@@ -15,10 +15,11 @@ use prost::Message;
 
 use super::{EpochEnd, EpochSkips, Handover, HandoverError, History, Metadata, StateInfo};
 
-/// Today's largest message has under 2 KiB. The rest is for the fields of later builds.
+/// The largest message currently takes under 2 KiB. The rest is room for fields of later releases.
 pub(crate) const MAX_METADATA_BYTES: usize = 64 << 10;
 
-/// The numbers of the three reductions. The memory copies that follow are numbered from 0.
+/// The operation numbers in the tags of the three all-reduces. The copies of the state that follow
+/// are numbered from 0.
 const LENGTH_OP: u32 = u32::MAX - 1;
 const MESSAGE_OP: u32 = u32::MAX - 2;
 const CHECK_OP: u32 = u32::MAX - 3;
@@ -33,6 +34,8 @@ pub(super) fn exchange(
     let sent = decode(&broadcast(group, handover, bytes.unwrap_or_default())?)?;
     let holds_state = !handover.is_receiver(group.rank());
     let (own, source) = (&local.info, &sent.info);
+    // Each member flags what differs from the source's metadata. A receiver has no state yet, so it
+    // compares only the size.
     let differences = [
         ("the size of the state", local.state_len != sent.state_len),
         (

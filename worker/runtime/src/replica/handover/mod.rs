@@ -1,4 +1,5 @@
-//! A *handover* copies the training state from group members that have it to those that don't.
+//! A *handover* copies the training state from the workers of a group that have it (*holders*) to
+//! those that don't (*receivers*), such as replacements for failed workers.
 //!
 //! All members first agree on the metadata; then the memory is copied along the ring. Receivers
 //! keep their state unless the transfer completes and matches the announced digest.
