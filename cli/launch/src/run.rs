@@ -160,8 +160,7 @@ pub async fn follow_cluster_job(
     spec: Option<&JobSpec>,
 ) -> anyhow::Result<ExitCode> {
     let folder = std::env::current_dir().context("the working directory no longer exists")?;
-    let mut screen = Screen::new(style.plain, folder.clone(), started);
-    screen.set_verbose(style.verbose);
+    let mut screen = Screen::new(style, folder.clone(), started);
     let warnings = spec.and_then(|spec| ScriptWarnings::for_job(&jobs, &job, spec, &screen));
     let host = WorkerHost::Cluster;
     let follower = JobFollower::watch(

@@ -37,7 +37,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::audit::audit_job;
-use convoy_cli::display::Screen;
+use convoy_cli::display::{OutputStyle, Screen};
 use convoy_cli::failure::{self, EXIT_FAILURE};
 use convoy_cli::{Interrupt, Interrupts, result_file};
 use convoy_common::ids::JobId;
@@ -118,8 +118,11 @@ impl ChaosRun {
         driver.wait_for_nodes(scenario).await?;
         driver.clear_faults().await?;
         let folder = current_dir().context("the working directory is gone")?;
-        let mut screen = Screen::new(arguments.plain, folder, started);
-        screen.set_verbose(true);
+        let style = OutputStyle {
+            plain: arguments.plain,
+            verbose: true,
+        };
+        let mut screen = Screen::new(style, folder, started);
         let is_short = arguments.short && scenario.short.is_some();
         let mut fault_queue = FaultQueue::new(schedule::schedule(scenario), is_short);
         let job = match &arguments.job {

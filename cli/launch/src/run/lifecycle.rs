@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::browser::open_in_browser;
-use convoy_cli::display::Screen;
+use convoy_cli::display::{OutputStyle, Screen};
 use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupts, spec_file};
 use convoy_client::JobsClient;
@@ -50,8 +50,11 @@ pub(super) async fn run(
     // coordinator write the summary and the record of a finished run.
     let is_slurm_task = launch.slurm.is_some();
     let writes_results = admission.coordinator_index().is_some() || !is_slurm_task;
-    let plain = prepared.options.plain || !is_founder;
-    let mut screen = Screen::new(plain, prepared.setup.folder.clone(), reporter.started);
+    let style = OutputStyle {
+        plain: prepared.options.plain || !is_founder,
+        verbose: prepared.options.verbose,
+    };
+    let mut screen = Screen::new(style, prepared.setup.folder.clone(), reporter.started);
     screen.set_silent(!is_founder);
     for line in description::job(&prepared, launch.gpus, shard_warning) {
         screen.print_line(&line);
@@ -187,7 +190,6 @@ async fn follow(
     }
     let jobs = node.jobs();
     let warnings = ScriptWarnings::for_job(&jobs, job, &prepared.setup.spec, screen);
-    screen.set_verbose(prepared.options.verbose);
     screen.set_resumed(prepared.is_resume);
     let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;

@@ -16,17 +16,26 @@ use super::progress::{self, StepCount};
 use super::throttle::StatusThrottle;
 use crate::summary::completed_epochs;
 
-/// Smooth enough, and cheap.
+/// The spinner looks smooth at this period, and redrawing it costs little.
 const SPINNER_PERIOD: Duration = Duration::from_millis(120);
 
-/// Workers usually start sooner. After this, the status says in detail what the job waits for.
+/// If workers take longer than this to start, the status says in detail what the job waits for.
 const LONG_STARTUP: Duration = Duration::from_secs(20);
 
 /// The flags `--plain` and `--verbose` of a command that follows a job.
 #[derive(Clone, Copy, Debug)]
 pub struct OutputStyle {
+    /// Prints periodic status lines instead of a live bar, even on a terminal.
     pub plain: bool,
+    /// Also prints generations, worker starts, paths and the details of routine waits.
     pub verbose: bool,
+}
+
+impl OutputStyle {
+    pub const PLAIN: Self = Self {
+        plain: true,
+        verbose: false,
+    };
 }
 
 /// Writes to stderr, so that stdout contains only the summary table.
@@ -72,10 +81,10 @@ impl LinePrinter {
 }
 
 impl Screen {
-    /// Uses a live bar if stderr is a terminal and `plain` is false. Paths are shown relative to
+    /// Uses a live bar if stderr is a terminal and `style` allows it. Paths are shown relative to
     /// `folder`; `started` is the start of the run.
-    pub fn new(plain: bool, folder: PathBuf, started: Instant) -> Self {
-        let progress = if plain || !stderr().is_terminal() {
+    pub fn new(style: OutputStyle, folder: PathBuf, started: Instant) -> Self {
+        let progress = if style.plain || !stderr().is_terminal() {
             ProgressView::Plain(StatusThrottle::default())
         } else {
             ProgressView::Live(live_bar())
@@ -84,9 +93,11 @@ impl Screen {
             ProgressView::Live(bar) => Some(bar.clone()),
             ProgressView::Plain(_) => None,
         };
+        let mut events = EventLines::new(folder);
+        events.is_verbose = style.verbose;
         Self {
             started,
-            events: EventLines::new(folder),
+            events,
             progress,
             startup_began: None,
             printer: LinePrinter {
@@ -99,11 +110,6 @@ impl Screen {
     /// While silent, a plain screen prints nothing but still tracks the job's events.
     pub fn set_silent(&mut self, is_silent: bool) {
         self.printer.is_silent.store(is_silent, Ordering::Relaxed);
-    }
-
-    /// Also prints generations, worker starts, paths and the details of routine waits.
-    pub fn set_verbose(&mut self, is_verbose: bool) {
-        self.events.is_verbose = is_verbose;
     }
 
     /// Call when the user stops the job. From then on only verbose output shows the status, which
@@ -126,7 +132,7 @@ impl Screen {
         self.printer.print_line(line);
     }
 
-    /// Prints lines while this screen is in use elsewhere.
+    /// Returns a handle with which other tasks can print lines while this screen is in use.
     pub fn printer(&self) -> LinePrinter {
         self.printer.clone()
     }
@@ -177,8 +183,9 @@ impl Screen {
             .is_some_and(|began| now >= began + LONG_STARTUP)
     }
 
-    /// Call periodically. While a job waits for a store or for slow workers no new view comes, and
-    /// the status line of the last one may have been throttled or shortened.
+    /// Shows the last view again if the job is waiting for a data store or for slow workers. Call
+    /// this periodically: no new view arrives during such a wait, and the last status line may have
+    /// been throttled or shortened.
     pub fn repeat_wait(&mut self, view: &v1::JobView) {
         if progress::waits_for_inputs(view) || self.is_startup_long(self.started.elapsed()) {
             self.show(view);
@@ -223,7 +230,7 @@ mod tests {
 
     #[test]
     fn printer_of_a_silent_screen_prints_once_that_takes_over() {
-        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        let mut screen = Screen::new(OutputStyle::PLAIN, PathBuf::new(), Instant::now());
         screen.set_silent(true);
         let printer = screen.printer();
         assert!(printer.is_silent());
@@ -242,7 +249,7 @@ mod tests {
 
     #[test]
     fn details_are_shown_for_a_queued_job_and_after_a_long_startup() {
-        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        let mut screen = Screen::new(OutputStyle::PLAIN, PathBuf::new(), Instant::now());
         let brief = "waiting for workers to start";
         for (state, seconds, expected) in [
             (v1::JobState::Forming, 0, brief),
@@ -257,10 +264,10 @@ mod tests {
 
     #[test]
     fn only_verbose_output_has_the_status_of_a_stopping_job() {
-        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        let mut screen = Screen::new(OutputStyle::PLAIN, PathBuf::new(), Instant::now());
         screen.set_stopping();
         assert_eq!(status_at(&mut screen, v1::JobState::Forming, 0), None);
-        screen.set_verbose(true);
+        screen.events.is_verbose = true;
         let status = status_at(&mut screen, v1::JobState::Forming, 0);
         assert_eq!(status.unwrap(), "details");
     }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 use convoy_access::TOKEN_VARIABLE;
 use convoy_checkpoint::WeightsFile;
-use convoy_cli::display::Screen;
+use convoy_cli::display::{OutputStyle, Screen};
 use convoy_cli::failure;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -151,7 +151,7 @@ impl SavedJob {
 
 async fn run_to_completion(driver: &mut ChaosDriver, id: &JobId) -> anyhow::Result<SavedJob> {
     // A screen follows one job, and the visible screen belongs to the scenario's main job.
-    let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+    let mut screen = Screen::new(OutputStyle::PLAIN, PathBuf::new(), Instant::now());
     screen.set_silent(true);
     let (view, _) = driver.follow(id, FaultQueue::empty(), &mut screen).await?;
     ensure!(
