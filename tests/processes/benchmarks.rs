@@ -467,7 +467,7 @@ fn shard_count_not_divisible_by_workers_is_rejected() {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
-        stderr.contains("--shards 4: not a multiple of 3 workers"),
+        stderr.contains("--shards 4 is not a multiple of the worker count 3"),
         "{stderr}"
     );
 }

@@ -77,7 +77,7 @@ fn pause_loses_no_step_and_cancelled_job_can_be_resumed() {
     training.run_cli(&["resume", "tiny-1"]);
     training.wait_for_step(last_step);
     assert_eq!(
-        training.grep_coordinator_logs("goes back"),
+        training.grep_coordinator_logs("rolling the job back"),
         "",
         "a pause costs no step"
     );

@@ -173,7 +173,7 @@ fn garbage_after_the_log_is_truncated_on_restart() {
     cluster.submit("second");
     cluster.wait_until_caught_up();
     let log = cluster.coordinators.log(id);
-    assert!(log.contains("the log's torn end was cut"), "{log}");
+    assert!(log.contains("discarded an incomplete write"), "{log}");
 }
 
 #[test]

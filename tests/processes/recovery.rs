@@ -247,7 +247,7 @@ fn old_coordinators_are_fenced_from_the_recovered_cluster_and_its_nodes() {
     let (reached_step, worker) = wait_for_training(&cluster, 0);
     cluster.coordinators.kill(&[1]);
     cluster.eventually("the worker to be refused by the old leader", || {
-        (count_in_old_logs(&cluster, "worker refused") > 0).then_some(())
+        (count_in_old_logs(&cluster, "rejected a worker's connection") > 0).then_some(())
     });
     cluster.coordinators.restart(1);
     let restarted = wait_for_training(&cluster, reached_step).0;

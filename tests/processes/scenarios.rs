@@ -282,7 +282,7 @@ fn node_that_does_not_allow_chaos_is_left_alone_whatever_coordinators_allow() {
     });
     let outcome = run_kill_scenario(&cluster, &["--job", "calm-1"]);
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
-    let expected = "node n1 takes no part in chaos";
+    let expected = "cannot inject faults on node n1";
     assert!(outcome.text.contains(expected), "{}", outcome.text);
     signal(agent.pid(), "TERM");
     assert_clean_exit(agent);

@@ -190,7 +190,7 @@ fn job_trains_on_one_hosts_data_and_the_other_host_logs_its_mismatched_files() {
         .collect();
     let mismatch_line = logs
         .lines()
-        .find(|line| line.contains("are not as the job pinned them"));
+        .find(|line| line.contains("differ from those that the job started with"));
     assert!(
         mismatch_line.is_some_and(|line| line.contains("train-images-idx3-ubyte")),
         "{logs}"

@@ -92,7 +92,7 @@ fn logs_of_a_job_without_workers_fail_with_the_wait_reason() {
     let job = cluster.submit("1");
     let output = cluster.convoy(&["logs", &job]);
     assert_eq!(output.code, Some(1));
-    let expected = "no worker of job shapes-1 has a slot yet: waiting for 1 worker slot";
+    let expected = "job shapes-1 has no workers yet: waiting for 1 worker slot";
     assert!(output.stderr.contains(expected), "{}", output.stderr);
 }
 

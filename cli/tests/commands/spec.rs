@@ -184,7 +184,7 @@ fn built_in_network_accepts_only_standard_metrics_for_best_by() {
         let output = dir.convoy(&["validate", "job.toml", "--no-data"]);
         assert_eq!(output.code, Some(code), "{}", output.stderr);
         assert_eq!(
-            output.stderr.contains("set one of"),
+            output.stderr.contains("use one of"),
             code == 2,
             "{}",
             output.stderr

@@ -112,7 +112,7 @@ fn new_streams_what_would_not_fit_unless_a_flag_decides() {
         "new s3://lab/pets --out c.toml",
         0,
         &[
-            "needs 3.0 MB, but the input store only has room for 1.0 MB",
+            "needs 3.0 MB, but the local cache only has room for 1.0 MB",
             "; 2 classes",
         ],
     );

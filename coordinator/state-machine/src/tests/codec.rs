@@ -138,7 +138,7 @@ fn snapshot_of_a_newer_cluster_version_is_rejected() {
     assert_eq!(
         message,
         format!(
-            "the cluster is at version {newer}, but this build only supports versions up to {known}: start this replica with a newer build"
+            "the cluster is at version {newer}, but this build only supports versions up to {known}: start this coordinator with a newer build"
         )
     );
 }

@@ -162,7 +162,7 @@ fn is_one_hot(table: &TableProfile, columns: &[&String]) -> bool {
 /// 1. The columns that the user chose, for the main target.
 /// 2. Box coordinates or run lengths, with their class column.
 /// 3. Columns of the field's type. For masks in a table with embedded images, this rule is the
-/// last.
+///    last.
 /// 4. The column named like the field or, without a header, the first of several free columns
 ///    unless it is numeric.
 /// 5. A group of columns, such as one 0/1 flag per class.
