@@ -26,11 +26,12 @@ use crate::stream::block::Block;
 use crate::stream::read_ahead::{BlockFinder, ReadAhead};
 use crate::transform::Transform;
 
-/// Bounds how much a wait for streamed data delays the recovery from a lost worker.
+/// How often a consumer that waits for streamed data checks whether it should stop waiting. This
+/// bounds how much such a wait delays the recovery from a lost worker.
 const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A running pipeline. Dropping it stops its threads, and joins them unless the data are streamed.
-/// Each finishes at most the sample it is working on.
+/// A running pipeline. Dropping it stops its threads, and joins them unless the data is streamed.
+/// Each thread finishes at most the sample it is working on.
 pub struct Pipeline {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -145,6 +146,8 @@ impl Pipeline {
     ) -> Result<Self, DataError> {
         let (threads, depth) = (threads.max(1), depth.max(1));
         let makers = Arc::new(makers);
+        // For streamed data, `ReadAhead` wraps the requests so that the cache starts downloading
+        // their blocks early.
         if let Some((stream, steps)) = makers.train.stream() {
             let reservations = stream.client.reservations();
             requests = Box::new(ReadAhead::new(
@@ -207,6 +210,7 @@ impl Pipeline {
             if queue.closed && queue.slots.is_empty() {
                 return None;
             }
+            // Streamed data can be delayed indefinitely, so that wait is interruptible.
             let Some((stream, _)) = self.shared.makers.train.stream() else {
                 queue = wait(&self.shared.ready, queue);
                 continue;

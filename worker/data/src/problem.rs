@@ -12,7 +12,8 @@ use crate::error::DataError;
 #[derive(Debug, thiserror::Error)]
 pub enum FileProblem {
     #[error(
-        "the file does not exist; run `cargo xtask quickstart` to fetch the dataset of the examples, or correct the path"
+        "the file does not exist; run `cargo xtask quickstart` to download the example dataset, \
+         or correct the path"
     )]
     Missing,
     /// The file is missing from the dataset's folder.

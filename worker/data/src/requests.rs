@@ -146,7 +146,8 @@ pub fn job_requests(
     let owned = owned.to_vec();
     let epochs = plan.complete_epochs(StepIndex(plan.total_steps()));
     let first = match phase {
-        // Looking for a spare's first request would take a pass over all steps of the job.
+        // A spare worker owns no shards, so it has no requests. Skip all epochs instead of
+        // iterating over every step of the job to find that out.
         _ if owned.is_empty() => epochs,
         Phase::Train => plan.complete_epochs(start),
         // The previous epoch still has to be evaluated.

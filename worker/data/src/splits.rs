@@ -29,7 +29,7 @@ pub struct Splits {
 ///
 /// It covers labels, headers and lengths (for individual image files, only names and labels), but
 /// not pixels. That detects a wrong dataset, a wrong version or a truncated file in milliseconds.
-/// Content is verified by the job's pinned file list.
+/// The content is verified separately, against the file hashes that the job recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     pub train_samples: u64,
@@ -126,7 +126,7 @@ pub(crate) fn open_in(
 /// Opens a job's data with the inputs and targets of `task`. Without a task, this is [`open`].
 ///
 /// # Errors
-/// As [`open`], and if the data lack an input or target.
+/// As [`open`], and if the data lacks an input or target.
 pub fn open_for(
     spec: &DataSpec,
     classes: Option<u32>,

@@ -1,12 +1,15 @@
 //! Reads images from buckets and web servers as they are needed, for `data.stream`.
 //!
-//! A streamed dataset pins a file list like any other, so the usual readers open it. The list has
-//! label files in full, only the names of images, and an index in place of each tar or Parquet
-//! *shard* (`indexing`). Image bytes come in *blocks*, from a cache that a
-//! [`BlockServer`] shares among the workers of a node. `order` shuffles so that a block is needed
-//! by one worker for a short time, and `read_ahead` announces it before that.
+//! Every job *pins* its dataset: it records a list of the files and their hashes. A streamed
+//! dataset has such a list too, so the usual readers can open it. That list holds label files in
+//! full, only the names of image files, and an index in place of each *shard*, that is, each tar or
+//! Parquet file (see `indexing`).
 //!
-//! **Invariant:** the cache affects only when bytes arrive, never which.
+//! Image bytes are downloaded in *blocks* into a cache, which a [`BlockServer`] shares among the
+//! workers of a node. `order` shuffles the samples so that each block is needed by only one worker
+//! and only briefly, and `read_ahead` asks the cache for a block before it is needed.
+//!
+//! **Invariant:** the cache affects only when bytes arrive, never which bytes are read.
 
 pub(crate) mod block;
 pub(crate) mod blocks;
@@ -50,11 +53,12 @@ use crate::files::locked;
 use crate::images::ImagesError;
 use crate::images::layouts::parquet;
 
-/// One block of a disk.
+/// An index smaller than one disk block is not worth caching in another form.
 const MIN_CACHED_INDEX_BYTES: u64 = 4_096;
 
-/// Called at intervals while a pipeline's consumer waits for streamed data, with the length of that
-/// wait if the store causes it. An error interrupts the wait.
+/// Called at intervals while a pipeline's consumer waits for streamed data. The argument is the
+/// time waited so far if the wait is for a download, and otherwise `None`. Returning an error
+/// interrupts the wait.
 pub type WaitCheck = dyn Fn(Option<Duration>) -> Result<(), String> + Send + Sync;
 
 /// One process's access to a streamed dataset.
@@ -63,20 +67,22 @@ pub(crate) struct Stream {
     pinned: Arc<PinnedFiles>,
     pub(crate) client: BlockClient,
     pub(crate) wait_check: Mutex<Option<Weak<WaitCheck>>>,
-    /// Of the shards whose index a reader has loaded.
+    /// The layouts of the shards whose index a reader has loaded, by path.
     layouts: Mutex<HashMap<PathBuf, ShardLayout>>,
     /// Set if the cache runs in this process.
     _server: Option<BlockServer>,
 }
 
-/// What must stay in memory of a [`ShardIndex`] to find an image.
+/// The part of a [`ShardIndex`] that must stay in memory to locate an image.
 #[derive(Debug)]
 enum ShardLayout {
     /// The offset and checksum of each image, and the length of the shard.
     Tar(Vec<(u64, Option<u32>)>, u64),
+    /// A tar shard for which only the number of images is known.
     Counted(CountedShard),
     /// For each image column, its blocks with their first rows.
     Parquet(Vec<Vec<(usize, Block)>>),
+    /// A Parquet file for which only the footer was read.
     RowGroups(parquet::RowGroups),
 }
 
@@ -106,7 +112,8 @@ impl Stream {
         ShardIndex::parse(shard, &bytes.map_err(ImagesError::io(shard))?)
     }
 
-    /// Where another form of a shard's index may be cached. `None` if it is too small for that.
+    /// The path at which a reader may cache a converted form of a shard's index. Returns `None` if
+    /// the index is too small to be worth caching.
     pub(crate) fn index_cache_path(&self, shard: &Path) -> Option<PathBuf> {
         let content = self.pinned.list().find(shard)?.content()?;
         (content.bytes >= MIN_CACHED_INDEX_BYTES).then(|| self.pinned.unpacked_path(shard, shard))
@@ -146,7 +153,8 @@ impl Stream {
         Ok(index)
     }
 
-    /// Locates a loose image or one in a Parquet file. `None` for any other path.
+    /// Locates a loose image (a file of its own) or an image in a Parquet file. Returns `None` for
+    /// any other path.
     pub(crate) fn locate(&self, path: &Path) -> Option<Address> {
         if self.pinned.list().find(path) == Some(EntryKind::Unread) {
             return Some(Address::loose(path));
@@ -162,8 +170,8 @@ impl Stream {
         Some(Address::item(block, row - first_row))
     }
 
-    /// Locates the `bytes` of an image in a shard. If that is only counted, they start at the
-    /// image's number.
+    /// Locates the image at `bytes` in a shard. If the shard's index has no offsets, `bytes.start`
+    /// is the image's number within the shard instead.
     pub(crate) fn locate_in_shard(&self, shard: &Path, bytes: Range<u64>) -> Option<Address> {
         match locked(&self.layouts).get(shard)? {
             ShardLayout::Tar(images, length) => {
@@ -180,7 +188,8 @@ impl Stream {
         }
     }
 
-    /// The label of an image in a shard that is only counted; otherwise `None`.
+    /// Reads the label of an image from its block. Only shards without a full index store labels
+    /// there; for other images this returns `None`.
     pub(crate) fn read_label(&self, image: &Address) -> io::Result<Option<String>> {
         let first_label = image.block.encoding.first_label_item();
         let (Some(first_label), &Part::Item(index)) = (first_label, &image.part) else {
@@ -192,7 +201,7 @@ impl Stream {
         Ok(Some(String::from_utf8_lossy(&label).into_owned()))
     }
 
-    /// Hashes the sizes and versions of all objects.
+    /// Hashes the sizes and versions of all remote objects in the dataset.
     pub(crate) fn hash(&self, hasher: &mut blake3::Hasher) {
         let list = self.pinned.list();
         for root in &list.origin().roots {

@@ -1,4 +1,5 @@
-//! Reduces a sample to the few values from which commands judge the content of a dataset.
+//! Summarizes a sample as a few hashes and flags, which data checks use to find problems such as
+//! duplicates, blank images and missing classes.
 
 use std::borrow::Cow;
 
@@ -7,7 +8,7 @@ use convoy_common::task::{BOX_VALUES, FieldKind, MISSING, Task};
 
 use crate::dataset::{Pixels, Sample};
 
-/// What identifies and characterises one sample.
+/// The hashes and properties of one sample.
 pub struct SampleSummary {
     /// The hash of the image and the other inputs.
     pub inputs: u64,
@@ -54,7 +55,7 @@ fn hashes(task: &Task, sample: &Sample<'_>, pixels: &[u8]) -> (u64, u64) {
     let target_hashes = targets(task, sample).map(|(kind, values)| match kind {
         // Summed, so that the order of the boxes does not matter.
         FieldKind::Boxes { .. } => boxes(values).map(hash_values).fold(0, u64::wrapping_add),
-        // An image may have several captions.
+        // An image may have several valid captions, so text does not count as a different target.
         FieldKind::Text { .. } | FieldKind::View => 0,
         FieldKind::Class
         | FieldKind::Classes

@@ -337,6 +337,7 @@ impl Transform {
         } = placement;
         let black = table[0];
         // The crop's columns that are inside the image, and their source offset.
+        // `target` is where those columns land in the output row, after any flip.
         let inside = overlap(right, width);
         let source_start = inside.start.saturating_add_signed(right);
         let target = if mirrored {

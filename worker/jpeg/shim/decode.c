@@ -1,4 +1,5 @@
-// The calls to libjpeg. It reports errors by a jump, which must not cross frames of Rust.
+// Wraps the calls to libjpeg. The wrapper is in C because libjpeg reports errors with longjmp,
+// which must not cross Rust stack frames.
 #include <setjmp.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -7,14 +8,15 @@
 
 #include "jpeglib.h"
 
-// Each scan of a progressive file passes over all blocks, so a small file with many could take
-// minutes. Encoders write about ten; TurboJPEG has the same limit.
+// Each scan of a progressive file passes over all blocks, so a small file with many scans could
+// take minutes to decode. Encoders write about ten scans; TurboJPEG has the same limit.
 enum { MAX_SCANS = 500 };
-// Colours are interpolated between neighbouring blocks, and at the edge of a crop they are repeated
-// instead. Beyond this margin the pixels are those of the whole image.
+// A crop is decoded with this extra margin on each side. libjpeg interpolates colours between
+// neighbouring blocks, but repeats them at the edge of a crop. The margin keeps that difference out
+// of the requested region.
 enum { MARGIN_PX = 16 };
 
-// src/lib.rs declares these two again.
+// These two structs must match `Header` and `Region` in src/lib.rs.
 struct header {
   uint32_t width, height, channels;
 };
@@ -24,7 +26,7 @@ struct region {
 };
 
 struct decoder {
-  // First, so that libjpeg's pointer to it is one to the whole.
+  // Must be the first field, so that libjpeg's pointer to it can be cast to the whole struct.
   struct jpeg_decompress_struct info;
   struct jpeg_error_mgr errors;
   struct jpeg_progress_mgr progress;
@@ -45,7 +47,8 @@ static void refuse(struct decoder* decoder, const char* format, int number) {
   longjmp(decoder->failed, 1);
 }
 
-// Warnings are about damage that libjpeg has worked around, as every viewer does.
+// Ignores warnings. They report damage that libjpeg has worked around, which image viewers also
+// tolerate.
 static void ignore(j_common_ptr info, int level) { (void)info, (void)level; }
 
 static void count_scans(j_common_ptr info) {
@@ -70,7 +73,7 @@ static void read_region(struct decoder* decoder, uint32_t reduction, struct regi
   struct jpeg_decompress_struct* info = &decoder->info;
   info->scale_num = 1;
   info->scale_denom = reduction;
-  // The only transform whose pixels are the same with every instruction set.
+  // This is the only DCT method that gives the same pixels with every instruction set.
   info->dct_method = JDCT_ISLOW;
   // Disabled: smoothing estimates missing progressive data, with different results in a crop.
   info->do_block_smoothing = FALSE;
@@ -94,7 +97,8 @@ static void read_region(struct decoder* decoder, uint32_t reduction, struct regi
   }
 }
 
-// A function of its own, since a jump leaves the locals of the function that calls setjmp undetermined.
+// This is a separate function because longjmp leaves the local variables of the function that
+// called setjmp indeterminate, and the caller still needs `decoder`.
 static bool attempt(struct decoder* decoder, const uint8_t* bytes, size_t length, struct header* header, uint32_t reduction,
                     const struct region* region, uint8_t* out, size_t capacity) {
   if (setjmp(decoder->failed)) return false;
@@ -104,8 +108,9 @@ static bool attempt(struct decoder* decoder, const uint8_t* bytes, size_t length
   return true;
 }
 
-// Reads the header, and unless `region` is null its pixels into `out`, which they fill. Rows below it
-// are never decoded. On failure `message`, of JMSG_LENGTH_MAX bytes, has the reason.
+// Reads the header. Unless `region` is null, also decodes that region into `out`, which must have
+// exactly the right size. Rows below the region are never decoded. On failure, the reason is
+// written to `message`, which must hold JMSG_LENGTH_MAX bytes.
 bool convoy_jpeg_decode(const uint8_t* bytes, size_t length, struct header* header, uint32_t reduction, const struct region* region,
                         uint8_t* out, size_t capacity, char* message) {
   struct decoder decoder = {.message = message};

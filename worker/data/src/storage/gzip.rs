@@ -55,7 +55,12 @@ pub(super) fn open_gz(
         }
         // Some tools unpack into a folder that has the file's name.
         Err(FileProblem::NotAFile) => {
-            return decompress_to_memory(files, gz, content, &"its name is taken");
+            return decompress_to_memory(
+                files,
+                gz,
+                content,
+                &"the output path is not a regular file",
+            );
         }
         // Any other problem is reported by the second check below.
         Ok(()) | Err(_) => {}
@@ -73,6 +78,7 @@ pub(super) fn open_gz(
     Ok(bytes)
 }
 
+/// The outcome of trying to write the decompressed copy next to the `.gz`.
 enum DiskCopy {
     Written,
     AlreadyExists,
@@ -302,6 +308,7 @@ impl std::fmt::Display for Checksum {
     }
 }
 
+/// Returns the CRC-32 and the length (modulo 2^32) recorded at the end of the gzip file.
 fn read_trailer(gz: &Path) -> Result<(u32, u32), FileProblem> {
     let read = || -> io::Result<[u8; TRAILER_BYTES as usize]> {
         let mut file = File::open(gz)?;

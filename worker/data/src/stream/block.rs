@@ -1,4 +1,8 @@
-//! A block is a part of an object that is fetched and cached as a whole.
+//! Defines *blocks*, the units in which streamed data is downloaded and cached, and the addresses
+//! of images within them.
+//!
+//! A block is a byte range of an *object*, which is a file in a bucket or on a web server. An
+//! object is either a *shard* (a tar or Parquet file with many samples) or a single *loose* image.
 
 use std::io::{self, Cursor, Read};
 use std::ops::Range;
@@ -14,42 +18,45 @@ use crate::images::ImagesError;
 use crate::images::error::unusable;
 use crate::images::layouts::{parquet, webdataset};
 
-/// A block passes through memory, both as fetched and as decoded.
+/// Limits the size of a block, which is held in memory both as downloaded and as decoded.
 pub(crate) const MAX_BLOCK_BYTES: u64 = 2_000_000_000;
 
-/// Workers don't know the sizes of loose images, and plan with that of a typical photograph.
+/// Workers don't know the sizes of loose images, so they assume the size of a typical photograph.
 const NOMINAL_IMAGE_BYTES: u64 = 100_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Block {
-    /// The name in the pinned list.
+    /// The object's name in the job's list of data files.
     pub(crate) object: PathBuf,
-    /// Only nominal for [`Encoding::Loose`] and [`Encoding::TarPart`].
+    /// The byte range within the object. It is only an estimate for [`Encoding::Loose`] and
+    /// [`Encoding::TarPart`].
     pub(crate) bytes: Range<u64>,
     pub(crate) encoding: Encoding,
 }
 
-/// How a block is divided into *items*.
+/// How a block is divided into *items*, which are the images and labels that a reader can request
+/// by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Encoding {
     /// The whole object is the only item.
     Loose,
-    /// There are no items: an index has the offsets.
+    /// A raw byte range of a tar shard. It has no items, because the shard's index gives the
+    /// offsets.
     Plain,
     /// A whole tar shard. The items are its images, and then their labels.
     Tar { images: usize },
-    /// Consecutive samples of a tar shard, with the same kind of items.
+    /// Consecutive samples of a tar shard. The items are their images, and then their labels.
     TarPart(TarPart),
     /// One image column of a row group, with an item for each row.
     Parquet(parquet::ChunkFormat),
-    /// The same, and then an item for each row's label.
+    /// Like `Parquet`, followed by an item for each row's label.
     RowGroup {
         images: parquet::ChunkFormat,
         labels: parquet::LabelChunk,
     },
 }
 
-/// Where the bytes of one file are.
+/// The location of one image or label: a block, and a part of that block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Address {
     pub(crate) block: Block,
@@ -59,7 +66,8 @@ pub(crate) struct Address {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Part {
     Item(usize),
-    /// An image in a tar shard. Its `span` reaches to the next image, so `crc` covers labels too.
+    /// An image in a tar shard. `span` extends to the start of the next image, so `crc` also covers
+    /// the label files in between.
     Span {
         span: Range<u64>,
         image_bytes: u64,
@@ -71,8 +79,10 @@ pub(crate) enum Part {
 #[derive(Default)]
 pub(crate) struct DecodedBlock {
     pub(crate) bytes: Vec<u8>,
-    /// Follows `bytes` in the cached file. Appending it here would copy a whole shard.
+    /// The label text, which follows `bytes` in the cached file. It is kept separate because
+    /// appending it to `bytes` could copy a whole shard.
     pub(super) labels: Vec<u8>,
+    /// The byte range of each item in the cached file.
     pub(crate) items: Vec<Range<u64>>,
 }
 
@@ -114,7 +124,7 @@ impl Address {
 }
 
 impl Encoding {
-    /// The item that has the label of the first image, if labels come with the block.
+    /// The number of the item that holds the first image's label, if the block contains labels.
     pub(super) fn first_label_item(self) -> Option<usize> {
         match self {
             Self::Tar { images } => Some(images),
@@ -162,7 +172,7 @@ impl DecodedBlock {
         block
     }
 
-    /// Call after the last image.
+    /// Adds a label as the next item. Call this only after all images have been added.
     pub(crate) fn push_label(&mut self, label: Option<&str>) {
         let label = label.unwrap_or_default();
         let start = (self.bytes.len() + self.labels.len()) as u64;
@@ -193,7 +203,7 @@ pub(super) fn length(bytes: &Range<u64>) -> u64 {
     bytes.end.saturating_sub(bytes.start)
 }
 
-/// The checksum of a span in an index file.
+/// Computes the CRC-32 of a span, as recorded in index files.
 pub(super) fn checksum(mut span: impl Read) -> io::Result<u32> {
     let mut writer = flate2::CrcWriter::new(io::sink());
     io::copy(&mut span, &mut writer)?;

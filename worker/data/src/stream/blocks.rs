@@ -1,7 +1,8 @@
-//! Groups the consecutive samples of a streamed split into blocks, and sizes its shuffle window.
+//! Groups the consecutive samples of a streamed split into *blocks*, the units of download, and
+//! sizes the split's shuffle *window*, the set of blocks whose samples are shuffled together.
 //!
-//! **Invariant:** both follow from the data and `data.shuffle_mb` alone. They decide the order of
-//! samples, so a change of these rules changes the weights of running jobs.
+//! **Invariant:** the blocks and the window size depend only on the data and `data.shuffle_mb`.
+//! They determine the sample order, so changing these rules changes the weights of running jobs.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -9,18 +10,19 @@ use std::path::PathBuf;
 use super::block::{Address, Encoding, length};
 use super::cache::{MAX_COALESCED_BYTES, MAX_EXPECTED_BLOCKS};
 
-/// A micro-batch is drawn from one window. With this many blocks it is well mixed even if each
-/// block has a single class (Xu et al., "CorgiPile", SIGMOD 2022).
+/// A micro-batch is drawn from one window. With this many blocks per window, a micro-batch is well
+/// mixed even if each block has a single class (Xu et al., "CorgiPile", SIGMOD 2022).
 const BLOCKS_PER_WINDOW: u64 = 64;
 
-/// Samples that are shuffled already fill their window with this many, which saves requests.
+/// Data that is already shuffled needs less mixing, so its window has fewer, larger blocks. This
+/// saves requests.
 const BLOCKS_PER_SHUFFLED_WINDOW: u64 = 8;
 
-/// Takes about as long to download as a bucket takes to answer.
+/// The target size of a block. Downloading this much takes about as long as a bucket's latency.
 const MAX_MERGED_BYTES: u64 = 4_000_000;
 
-/// By default a smaller dataset has smaller blocks, so that the windows of 8 data shards are a
-/// sixteenth of it.
+/// By default, a small dataset is divided into at least this many blocks, so that the windows of 8
+/// data shards (the parts of a batch) together cover a sixteenth of the dataset.
 const MIN_DEFAULT_BLOCKS: u64 = 8 * 16 * BLOCKS_PER_WINDOW;
 
 /// The blocks of one split.
@@ -30,15 +32,18 @@ pub struct Blocks {
     starts: Vec<u64>,
     /// Each block's range in its object.
     ranges: Vec<Range<u64>>,
-    /// What one pass over the split downloads, without masks. An estimate for loose images.
+    /// The number of bytes that one pass over the split downloads, not counting masks. This is an
+    /// estimate if the images are individual files.
     pub bytes: u64,
     /// The most blocks that a data shard shuffles together.
     pub per_window: u64,
-    /// The shards or loose images that the blocks are in.
+    /// The number of remote files (tar shards, Parquet files or individual images) that hold the
+    /// blocks.
     pub objects: u64,
 }
 
-/// Consecutive samples whose images are in the same bytes of an object, which `O` identifies.
+/// Consecutive samples whose images share one byte range of a remote object. `O` identifies the
+/// object.
 #[derive(Clone)]
 pub(crate) struct SampleRun<O> {
     pub(crate) object: O,
@@ -82,7 +87,8 @@ impl Blocks {
         }
     }
 
-    /// Makes the blocks of tar shards larger, and keeps the size of the window.
+    /// Regroups data that is already shuffled into larger blocks, keeping the window's size in
+    /// bytes. Only the blocks of tar shards can grow.
     pub(crate) fn for_shuffled<O: PartialEq>(
         self,
         images: impl Iterator<Item = SampleRun<O>>,
@@ -97,7 +103,8 @@ impl Blocks {
         }
     }
 
-    /// The size of the blocks of tar shards, unless small data have smaller ones by default.
+    /// The target size of a tar shard's blocks. Without `shuffle_mb`, `new` may choose a smaller
+    /// size for a small dataset.
     pub(crate) fn part_bytes(shuffle_mb: Option<u32>) -> u64 {
         let from_window = |megabytes| u64::from(megabytes) * 1_000_000 / BLOCKS_PER_WINDOW;
         shuffle_mb
@@ -105,7 +112,7 @@ impl Blocks {
             .clamp(1, MAX_MERGED_BYTES)
     }
 
-    /// About what `data.shuffle_mb` is by default for tar shards of this size in all.
+    /// The approximate default of `data.shuffle_mb` for tar shards that total `bytes`.
     pub(crate) fn default_shuffle_mb(bytes: u64) -> u32 {
         let window = BLOCKS_PER_WINDOW * MAX_MERGED_BYTES.min(bytes / MIN_DEFAULT_BLOCKS);
         (window / 1_000_000).max(1) as u32
@@ -121,6 +128,8 @@ impl Blocks {
         for run in images {
             let in_same_object = previous.filter(|previous| previous.object == run.object);
             objects += u64::from(in_same_object.is_none());
+            // A run either lies in the same block as the previous run, extends the last block, or
+            // starts a new block.
             match in_same_object.zip(ranges.last_mut()) {
                 Some((previous, _))
                     if previous.bytes == run.bytes && previous.encoding == run.encoding => {}
@@ -165,8 +174,8 @@ impl Blocks {
         self.starts[block as usize]..self.starts[block as usize + 1]
     }
 
-    /// Whether several blocks fit one request, and those that come early can stay in the cache
-    /// until they are needed.
+    /// Whether it pays to fetch adjacent blocks together: several must fit in one request, and the
+    /// cache must be able to keep those that arrive early until they are needed.
     pub(crate) fn gain_from_coalescing(&self, cache_bytes: u64) -> bool {
         self.mean_bytes() <= MAX_COALESCED_BYTES / 2
             && self.bytes <= cache_bytes / 2
@@ -182,18 +191,20 @@ impl Blocks {
             .max()
     }
 
-    /// The range of the block that has the image of `sample`.
+    /// The byte range of the block that contains the image of `sample`.
     pub(crate) fn range_with(&self, sample: usize) -> Range<u64> {
         let next = self.starts.partition_point(|start| *start <= sample as u64);
         self.ranges[next - 1].clone()
     }
 }
 
-/// Finds out whether a sequence of classes is shuffled, without keeping it.
+/// Detects whether a sequence of class labels is shuffled, without storing the sequence.
 #[derive(Default)]
 pub(crate) struct ClassOrder {
+    /// Whether any class was lower than the one before it.
     previous: Option<u32>,
     has_descent: bool,
+    /// The number of runs of equal consecutive classes.
     runs: u64,
     samples: u64,
 }
@@ -206,8 +217,9 @@ impl ClassOrder {
         self.previous = Some(class);
     }
 
-    /// Whether classes change more often than they would if sorted. Even two shuffled classes
-    /// change at every other sample.
+    /// Whether the classes are unsorted and change more than once per four samples. Shuffled data
+    /// passes easily: even with only two classes, the class changes at every other sample on
+    /// average.
     pub(crate) fn is_shuffled(&self) -> bool {
         self.has_descent && 4 * self.runs > self.samples
     }

@@ -1,9 +1,11 @@
-//! A node's cache of one job's blocks: a file for each, and the threads that fetch them.
+//! A node's disk cache for the streamed data of one job, and the threads that fill it. Each *block*
+//! (a byte range of a remote file) is cached in a file of its own.
 //!
-//! *Reserved* blocks are fetched in order while they all fit. A block that a reader waits for is
-//! fetched first, and evicts reserved ones if it must, so a small cache is slow but never stuck.
+//! Workers *reserve* the blocks that they will need soon. Reserved blocks are fetched in order, as
+//! long as they all fit. A block that a reader is already waiting for is fetched first, and evicts
+//! reserved blocks if necessary, so a small cache is slow but never stuck.
 //!
-//! **Invariant:** the files never take more than the capacity.
+//! **Invariant:** the total size of the files never exceeds the capacity.
 
 mod coalescing;
 mod content;
@@ -30,13 +32,13 @@ use super::objects::{Objects, is_node_fault};
 use crate::files::locked;
 use crate::images::ImagesError;
 
-/// With blocks of 4 MB, enough for a link of 10 Gbit/s to a bucket.
+/// With blocks of 4 MB, this many threads can saturate a 10 Gbit/s link to a bucket.
 const FETCH_THREADS: usize = 48;
 
 /// How long a reader waits before the cache sends it the reason for the delay.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Files take whole blocks of the file system.
+/// File sizes are rounded up to this, because a file occupies whole file system blocks.
 const DISK_BLOCK_BYTES: u64 = 4_096;
 
 const CHANGED_OBJECT_HINT: &str = "To continue from the last checkpoint with the current data, run `convoy fork JOB`. `convoy resume JOB` needs the original version of the object, and uploading the same bytes again may not restore that version";
@@ -54,6 +56,7 @@ pub(super) struct Cache {
     is_closed: AtomicBool,
 }
 
+/// The cache's answer to a read.
 pub(super) enum Reply {
     Bytes(Content),
     Waiting {
@@ -66,7 +69,7 @@ pub(super) enum Reply {
 }
 
 impl Cache {
-    /// Makes a folder in `parent`.
+    /// Creates the cache's folder inside `parent` and starts the fetch threads.
     pub(super) fn start(
         objects: Objects,
         parent: &Path,
@@ -96,7 +99,7 @@ impl Cache {
         Ok(cache)
     }
 
-    /// Ends the threads, and deletes the files without waiting for them.
+    /// Signals the threads to stop, and deletes the files without waiting for the threads.
     pub(super) fn close(&self) {
         let _table = locked(&self.table);
         self.is_closed.store(true, Ordering::Relaxed);
@@ -117,7 +120,8 @@ impl Cache {
         self.has_work.notify_one();
     }
 
-    /// `reader` is the connection that will need these blocks.
+    /// Records that the connection `reader` will need `blocks` later, so that they can be fetched
+    /// along with adjacent blocks.
     pub(super) fn expect(&self, reader: RawFd, blocks: &[Block]) {
         let mut table = locked(&self.table);
         for block in blocks {
@@ -129,7 +133,8 @@ impl Cache {
         locked(&self.table).expected.remove_reader(reader);
     }
 
-    /// Sends `Waiting` at intervals, and then the result.
+    /// Serves one read: sends `Waiting` at intervals until the block is available, and then sends
+    /// the result.
     pub(super) fn read(
         &self,
         address: &Address,
@@ -154,13 +159,15 @@ impl Cache {
                 }
             }
         };
-        // The block's file stays until it is sent.
+        // End the read only after sending, so that the block's file is not evicted before then.
         let result = reply.and_then(send);
         locked(&self.table).end_read(block);
         self.has_changed.notify_all();
         result
     }
 
+    /// Waits up to `WAIT_INTERVAL` for the block, then returns the requested part or the reason why
+    /// it is unavailable.
     fn try_read(&self, address: &Address) -> Reply {
         let Address { block, part } = address;
         let is_pending =
@@ -200,7 +207,8 @@ impl Cache {
         })
     }
 
-    /// Compares a span with the checksum in its index, and cuts it to its image.
+    /// If `address` is a span of a tar shard, verifies it against the checksum from the shard's
+    /// index and truncates it to the image.
     fn check(&self, mut content: Content, address: &Address) -> io::Result<Reply> {
         if let Part::Span {
             image_bytes, crc, ..
@@ -242,7 +250,7 @@ impl Cache {
         }
     }
 
-    /// The error is the block's new status.
+    /// Downloads and decodes a block. On failure, returns the status that the block should get.
     fn fetch(&self, block: &Block) -> Result<DecodedBlock, Status> {
         let on_retry = |reason: &str| {
             locked(&self.table).store_error = Some(reason.to_owned());
@@ -260,6 +268,7 @@ impl Cache {
         }
     }
 
+    /// Fetches adjacent blocks with one request, then caches each block separately.
     fn fetch_together(&self, first: &Block, neighbours: &[Block]) {
         let mut joined = first.clone();
         for neighbour in neighbours {
@@ -270,7 +279,8 @@ impl Cache {
         for block in [first].into_iter().chain(neighbours) {
             let start = (block.bytes.start - joined.bytes.start) as usize;
             let end = start + length(&block.bytes) as usize;
-            // A block beyond its object's end stays empty, which its reader reports.
+            // A block that extends past the end of the object is stored empty; reading it reports
+            // the error.
             let cut = |all: &DecodedBlock| {
                 DecodedBlock::whole(all.bytes.get(start..end).unwrap_or_default().to_vec())
             };
@@ -289,6 +299,7 @@ impl Cache {
         self.has_changed.notify_all();
     }
 
+    /// Writes a fetched block to disk, evicting other blocks to make room.
     fn store(
         &self,
         block: &Block,
@@ -317,7 +328,8 @@ impl Cache {
             {
                 break file;
             }
-            // All other blocks are being sent or written, which ends soon.
+            // Nothing can be evicted while all other blocks are being sent or written. Wait for one
+            // of them to finish.
             table = self
                 .has_changed
                 .wait(table)
@@ -333,7 +345,7 @@ impl Cache {
             let _ = fs::remove_file(&path);
             FileError::new("write", &path, source).to_string()
         })?;
-        // A block and its labels have at most twice `MAX_BLOCK_BYTES`.
+        // The offsets fit in `u32`: a block and its labels total at most twice `MAX_BLOCK_BYTES`.
         let items = items
             .iter()
             .map(|item| item.start as u32..item.end as u32)
@@ -350,8 +362,9 @@ impl Cache {
     }
 }
 
-/// Makes a locked folder in `parent`, and deletes those that killed processes left. Locks on a
-/// shared file system may not reach other hosts, so their folders stay.
+/// Creates and locks a folder in `parent`, and deletes the folders that killed processes left
+/// behind. Folders of other hosts are kept, because on a shared file system their locks may not be
+/// visible here.
 fn create_folder(parent: &Path) -> io::Result<(TempDir, File)> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let prefix = format!("{}_", host.trim().replace('/', "-"));

@@ -1,4 +1,8 @@
-//! A tar shard of which a job has pinned only the number of images.
+//! Describes a *counted* shard: a streamed tar file for which the job knows the number of images,
+//! but not their offsets or labels.
+//!
+//! Such a shard is normally downloaded as one block (the unit of caching). If it has an index file,
+//! it can be divided into several blocks, called *parts*.
 
 use std::ops::Range;
 use std::path::Path;
@@ -10,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::block::{Address, Block, Encoding, MAX_BLOCK_BYTES};
 use super::blocks::SampleRun;
 
-/// A header and a block of content, for both the image and its label.
+/// The smallest size of a sample in a tar file: a 512-byte header and 512 bytes of content, for
+/// both the image and its label.
 const MIN_SAMPLE_BYTES: u64 = 4 * 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CountedShard {
-    /// May be rounded up.
+    /// The shard's size, possibly rounded up.
     pub(crate) bytes: u64,
     pub(crate) images: usize,
     /// Labels are expected to be numbers below this.
@@ -34,7 +39,7 @@ pub(crate) struct TarPart {
 }
 
 impl TarPart {
-    /// The cache gets parts from workers, which may run a user's code.
+    /// Checks the fields, because the cache receives parts from workers, which may run user code.
     pub(super) fn is_valid(self) -> bool {
         self.number < self.parts && self.parts as usize <= self.shard_images
     }
@@ -45,13 +50,14 @@ impl TarPart {
         images.start as usize..images.end as usize
     }
 
+    /// This part's range when `0..total` is divided evenly among all parts.
     pub(super) fn share_of(self, total: u64) -> Range<u64> {
         part(total, self.parts.into(), self.number.into())
     }
 }
 
 impl CountedShard {
-    /// Rounds the size up by less than 2 %. Similar shards then share one stored index, which saves
+    /// Rounds the size up by less than 2%. Similar shards then share one stored index, which saves
     /// most of the time to pin them and to copy them to each node.
     pub(super) fn with_rounded_size(self) -> Self {
         const SIGNIFICANT_BITS: u32 = 6;
@@ -86,7 +92,7 @@ impl CountedShard {
         self.bytes / u64::from(self.block_count())
     }
 
-    /// The samples of the block with this `number`.
+    /// Describes the samples in block `number` of the shard.
     pub(crate) fn run<O>(self, object: O, number: u32) -> SampleRun<O> {
         let part = self.part(number);
         let images = part.images().len();
@@ -104,7 +110,7 @@ impl CountedShard {
 
     /// Locates the `image`-th image of the shard at `path`.
     pub(crate) fn address(self, path: &Path, image: usize) -> Address {
-        // The inverse of `TarPart::images`.
+        // Find the part that contains the image, by inverting `TarPart::images`.
         let scaled = (image as u128 + 1) * u128::from(self.block_count());
         let number = ((scaled - 1) / self.images as u128) as u32;
         let run = self.run(path, number);

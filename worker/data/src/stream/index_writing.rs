@@ -1,4 +1,6 @@
-//! Writes index files beside existing tar shards, for `convoy data index`.
+//! Writes index files beside existing tar shards, for `convoy data index`. An index file lists the
+//! offset, label and checksum of each image, so that a job can stream the shard without scanning it
+//! first.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,7 +26,7 @@ use crate::images::layouts::webdataset::TarIndex;
 use crate::images::lookup::parent;
 use crate::images::{ImagesError, download, remote};
 
-/// Each shard of a bucket passes through a temporary file.
+/// Kept small because each shard in a bucket is downloaded to a temporary file.
 const CONCURRENT_SHARDS: usize = 4;
 const CONNECTIONS_PER_SHARD: usize = 4;
 
@@ -40,10 +42,10 @@ pub enum ExistingIndexes {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct IndexReport {
     pub written: u64,
-    /// The shards that had a current index.
+    /// The number of shards whose index was already up to date.
     pub unchanged: u64,
     pub images: u64,
-    /// Files with the name of an index and other content. They were left alone.
+    /// Files that have the name of an index file but some other content. They were left unchanged.
     pub foreign: Vec<String>,
     /// Warnings about truncated or compressed shards, and outdated counts.
     pub warnings: Vec<String>,
@@ -103,7 +105,7 @@ pub fn write_indexes(
     }
     shards.retain(|file| has_extension(Path::new(&file.name), &["tar"]));
     if shards.is_empty() {
-        let reason = "it has no uncompressed tar shards; other formats need no index files, and `convoy data pack` writes shards";
+        let reason = "it contains no uncompressed tar shards, the only format that needs index files; to create shards, use `convoy data pack`";
         return Err(unusable(&root, reason));
     }
     let sizes = shards.iter().filter_map(|shard| shard.bytes);
@@ -149,7 +151,7 @@ fn class_count<'a>(shards: impl Iterator<Item = &'a Contents>) -> Option<u32> {
     (has_zero && highest < MAX_CLASSES).then(|| highest + 1)
 }
 
-/// `train` for `train-0001.tar`.
+/// Derives a split's name from a shard's file name, such as `train` from `train-0001.tar`.
 fn split_name(file_name: &str) -> &str {
     let start = file_name
         .split(|next: char| next.is_ascii_digit() || next == '.')
@@ -210,7 +212,9 @@ impl Folder {
         Ok(Outcome::Written(contents))
     }
 
-    /// An existing file may belong to another program, so keep it and warn if its counts differ.
+    /// Writes each folder's `INFO_FILE`, which lists the number of images per shard, and returns
+    /// any warnings. An existing file may belong to another program, so it is kept, with a warning
+    /// if its counts differ.
     fn write_counts(&self, counts: &[(&Path, Contents)]) -> Result<Vec<String>, ImagesError> {
         #[derive(Default, serde::Serialize)]
         struct Split {
@@ -268,7 +272,8 @@ impl Folder {
         }
     }
 
-    /// `None` if there is no such file. Cuts off a file that is too large for an index.
+    /// Reads an index or info file, or returns `None` if it does not exist. A file larger than
+    /// `MAX_INDEX_BYTES` is returned truncated or empty.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ImagesError> {
         let Self::Bucket(remote, _) = self else {
             let path = self.path(name);

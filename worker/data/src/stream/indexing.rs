@@ -1,13 +1,15 @@
-//! Makes the entries of a pinned list for the streamed objects at one address.
+//! Builds a job's list of data files for the streamed objects at one address. The list holds an
+//! index in place of each *shard* (tar or Parquet file), so that the job can locate any sample.
 //!
-//! A shard's index is the first of these that exists:
+//! A tar shard's index comes from the first of these sources that is available:
 //!
-//! 1. The file that `convoy data pack` or `convoy data index` wrote beside it.
-//! 2. Its number of samples in `_info.json`, if the shards there are shuffled (`counts`).
-//! 3. What a scan finds, on this node or a peer. Input stores keep that for later jobs (`scans`).
+//! 1. The index file that `convoy data pack` or `convoy data index` wrote beside the shard.
+//! 2. The shard's sample count in `_info.json`, if the shards there are shuffled (`counts`).
+//! 3. A scan of the shard, on this node or a peer. The result is kept for later jobs (`scans`).
 //!
-//! With `data.lazy_index`, 2 comes first, and also covers sorted shards that have index files.
-//! Parquet files are scanned, unless that key lets their footers suffice (`footers`).
+//! With `data.lazy_index`, source 2 is tried first, and also applies to sorted shards that have
+//! index files. Parquet files are scanned, unless `data.lazy_index` is set and their footers have
+//! enough information (`footers`).
 
 mod counts;
 mod footers;
@@ -42,10 +44,10 @@ use crate::images::names::SplitRole;
 use crate::images::remote::RemoteFiles;
 use crate::images::{ImagesError, download, sources};
 
-/// A command that checks data holds each sample in memory, with about 200 bytes.
+/// Limits the samples that a data check loads, because each takes about 200 bytes of memory.
 const MAX_CHECKED_SAMPLES: u64 = if cfg!(test) { 5_000 } else { 2_000_000 };
 
-/// For requests that take little more than the store's latency.
+/// The concurrency for small requests, whose duration is mostly the store's latency.
 const CONCURRENT_REQUESTS: usize = 48;
 
 /// A shard, with its position among those of an address.
@@ -53,17 +55,18 @@ type NumberedShard<'a> = (usize, &'a RemoteFile);
 
 #[derive(Clone, Default)]
 pub struct IndexOptions {
-    /// The network's classes, if the spec has their number.
+    /// The number of classes, if the spec sets it.
     pub classes: Option<u32>,
     /// Whether every label must be known before training.
     pub needs_all_labels: bool,
     pub(crate) lazy: Option<LazyIndex>,
     pub(crate) footers: Option<FooterOptions>,
-    /// For commands that only check data: scans evenly spread tar shards of about this size in all,
-    /// and treats the others as empty. It also thins out indexed shards with very many samples.
-    /// [`Files::is_sampled`] says whether that happened.
+    /// Set by commands that only check data. Only evenly spaced tar shards of about this total size
+    /// are scanned, and the others are treated as empty. If indexed shards have very many samples,
+    /// some of them are skipped too. [`Files::is_sampled`] reports whether any shard was skipped.
     pub max_scanned_bytes: Option<u64>,
-    /// Likewise scans only the tar shards whose names in the list start with these bytes.
+    /// Only tar shards whose names start with this prefix are scanned; the others are treated as
+    /// empty.
     pub scanned_prefix: Vec<u8>,
     pub peers: Vec<IndexPeer>,
 }
@@ -94,7 +97,8 @@ pub(crate) struct Indexer<'a> {
     pub(crate) options: &'a IndexOptions,
 }
 
-/// Whether a file stays in its store. Others, such as labels, are downloaded.
+/// Whether a file is streamed from its store. Other files, such as label lists, are downloaded up
+/// front.
 pub(crate) fn is_streamed(file: &RemoteFile) -> bool {
     let name = Path::new(&file.name);
     is_image(name) || sources::is_packed(&file.name) || has_extension(name, &["zip"])
@@ -144,6 +148,7 @@ impl Indexer<'_> {
             .collect())
     }
 
+    /// Returns `file` with its size and version filled in, or an error if it can't be streamed.
     fn with_version(&self, file: &RemoteFile) -> Result<RemoteFile, ImagesError> {
         self.disk.progress().advance(0)?;
         let is_pinned = |file: &RemoteFile| file.bytes.is_some() && file.version.is_some();
@@ -164,6 +169,7 @@ impl Indexer<'_> {
         ))
     }
 
+    /// Stores an index for each shard, trying the sources in the order given in the module docs.
     fn index_all(
         &self,
         shards: &[&RemoteFile],
@@ -225,7 +231,7 @@ impl Indexer<'_> {
         }
     }
 
-    /// Empty if there is no such file.
+    /// Reads a file, or returns no bytes if it is missing, too large or an HTML page.
     fn read_optional(&self, name: &str) -> Result<Vec<u8>, ImagesError> {
         let (remote, progress) = (&self.listing.remote, self.disk.progress());
         let Some(file) = self.find_optional(name)? else {
@@ -257,11 +263,13 @@ struct Indexes<'a> {
     writer: &'a ObjectWriter<'a>,
     shards: &'a [&'a RemoteFile],
     contents: Vec<Option<ContentId>>,
-    /// The stored indexes without samples, by their JSON. Many shards have the same.
+    /// Indexes that list no individual samples, keyed by their JSON. Many shards have identical
+    /// ones, which are stored only once.
     shared: HashMap<Vec<u8>, ContentId>,
 }
 
 impl<'a> Indexes<'a> {
+    /// The shards that have no index yet.
     fn lacking(&self) -> Vec<NumberedShard<'a>> {
         let numbered = self.shards.iter().copied().enumerate();
         Vec::from_iter(numbered.filter(|(number, _)| self.contents[*number].is_none()))
@@ -321,7 +329,8 @@ impl<'a> Indexes<'a> {
         Ok(())
     }
 
-    /// Leaves out the tar shards that need a scan, as far as the options ask for that.
+    /// Treats unindexed tar shards as empty if `max_scanned_bytes` or `scanned_prefix` excludes
+    /// them.
     fn leave_out_unscanned(&mut self) -> Result<(), ImagesError> {
         let options = self.indexer.options;
         let shards = self.lacking_tars();
@@ -339,7 +348,8 @@ impl<'a> Indexes<'a> {
         Ok(())
     }
 
-    /// Keeps one in `stride` of `shards`, and the first and last of each split.
+    /// Keeps every `stride`-th shard and the first and last of each split; treats the rest as
+    /// empty.
     fn leave_out(&mut self, shards: &[NumberedShard<'_>], stride: u64) -> Result<(), ImagesError> {
         if stride == 1 {
             return Ok(());

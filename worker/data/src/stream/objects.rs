@@ -1,6 +1,8 @@
-//! The objects of a streamed dataset, with the sizes and versions that the job has pinned.
+//! Downloads blocks (byte ranges) from the remote files, or *objects*, of a streamed dataset.
 //!
-//! Each address has a *table* in the pinned list: sorted JSON rows `[name, bytes, version]`.
+//! When a job starts, it *pins* its data by recording a list of files. For each data address, that
+//! list contains a *table* of the objects there, as sorted JSON rows `[name, bytes, version]`. Only
+//! these objects can be read, and only in the recorded versions.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,7 @@ pub(super) struct Objects {
     parts: PartLocations,
 }
 
+/// The objects at one data address.
 #[derive(Debug)]
 struct Folder {
     remote: Remote,
@@ -27,7 +30,8 @@ struct Folder {
     files: Vec<RemoteFile>,
 }
 
-/// The name of a table in the pinned list. Its folder has the version of the format.
+/// The name of an address's table in the pinned list. The folder name contains the version of the
+/// table format.
 pub(super) fn table_name(root: &Path) -> PathBuf {
     format!(
         "objects-1/{}",
@@ -63,7 +67,8 @@ pub(super) fn read_table(
         .collect())
 }
 
-/// Whether another node, with its own credentials and trusted certificates, may succeed.
+/// Whether the error may be specific to this node, so that another node with its own credentials
+/// and trusted certificates may succeed.
 pub(super) fn is_node_fault(error: &StoreError) -> bool {
     matches!(
         error,
@@ -93,7 +98,8 @@ impl Objects {
         })
     }
 
-    /// Reads a byte at each address. A changed or missing object is left for a worker to report.
+    /// Tests this node's access by reading one byte at each address. Errors about a changed or
+    /// missing object are ignored here, since a worker reports them later.
     pub(super) fn probe(&self, on_retry: &dyn Fn(&str) -> bool) -> Result<(), StoreError> {
         let mut errors = self
             .folders
@@ -104,7 +110,8 @@ impl Objects {
         errors.find(is_node_fault).map_or(Ok(()), Err)
     }
 
-    /// The bytes to fetch, estimated for a part of a shard. Empty if the job has no such object.
+    /// The byte range to fetch for `block`, which is an estimate for a part of a tar shard. It is
+    /// empty if the job has no such object.
     pub(super) fn range(&self, block: &Block) -> Range<u64> {
         let bytes = self
             .find(block)
@@ -112,7 +119,8 @@ impl Objects {
             .unwrap_or(0);
         match block.encoding {
             Encoding::Loose => 0..bytes,
-            // The worker's estimate is not used, since limits on memory depend on this one.
+            // Compute the range here instead of trusting the worker's estimate, because memory
+            // limits depend on it.
             Encoding::TarPart(part) if part.is_valid() => part.share_of(bytes),
             Encoding::TarPart(_) => 0..0,
             Encoding::Plain
@@ -129,7 +137,8 @@ impl Objects {
         self.find(block).map(address).unwrap_or_default()
     }
 
-    /// Retries while the store is unavailable and `on_retry` returns true.
+    /// Downloads and decodes a block. Retries while the store is unavailable and `on_retry` returns
+    /// true.
     pub(super) fn fetch(
         &self,
         block: &Block,

@@ -1,8 +1,10 @@
-//! The order of a streamed epoch.
+//! Determines the order of the samples in an epoch of streamed data, which is downloaded in
+//! *blocks* of consecutive samples.
 //!
-//! The blocks are shuffled, which lines up all samples in a *sequence*. Each data shard gets one
-//! contiguous part of it, so a worker needs only the blocks of its own shards. That part is cut
-//! into *windows* of nearly equally many blocks, and the samples of each window are shuffled.
+//! First the blocks are shuffled, which lines up all samples in a *sequence*. Each data shard (a
+//! fixed part of every batch) gets one contiguous *share* of the sequence, so a worker needs only
+//! the blocks of its own data shards. Each share is cut into *windows* with nearly the same number
+//! of blocks, and the samples within each window are shuffled.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,7 +18,8 @@ use super::Blocks;
 use crate::batch::BatchRequest;
 use crate::files::locked;
 
-/// The current epoch, and the next, into which the read-ahead reaches.
+/// Sequences are cached for the current epoch and for the next one, which the read-ahead reaches
+/// early.
 const CACHED_EPOCHS: usize = 2;
 
 pub(crate) struct WindowOrder {
@@ -26,10 +29,12 @@ pub(crate) struct WindowOrder {
     sequences: Mutex<VecDeque<Arc<Sequence>>>,
 }
 
+/// All samples of one epoch, in the order of their shuffled blocks.
 struct Sequence {
     epoch: EpochIndex,
     blocks: SampleOrder,
-    /// Where each of the shuffled blocks starts, and then the number of samples.
+    /// The index in the sequence at which each shuffled block starts, followed by the total number
+    /// of samples.
     starts: Vec<u64>,
 }
 
@@ -57,11 +62,14 @@ impl WindowOrder {
         (self.plan.steps() * blocks_in_use.min(count)).div_ceil(count)
     }
 
-    /// The sample at one of the request's positions, and its window.
+    /// Returns the sample at `position`, which is one of the request's positions, and the window
+    /// that contains it.
     pub(crate) fn sample_at(&self, request: &BatchRequest, position: u64) -> (u64, Window<'_>) {
         let (steps, shard) = (self.plan.steps(), u64::from(request.shard.0));
         let step = request.step.0 % steps;
         let share = self.share_start(shard)..self.share_start(shard + 1);
+        // The number of samples of its share that this data shard consumed in the epoch's earlier
+        // steps.
         let used = self.used_before(step, shard + 1) - self.used_before(step, shard);
         let index = share.start + used + position - self.plan.shard(step, request.shard).start;
         let sequence = self.sequence(request.epoch);
@@ -87,8 +95,9 @@ impl WindowOrder {
         Vec::from_iter(blocks.map(|block| self.blocks.samples(block).start))
     }
 
-    /// Where the part of a data shard begins in the sequence. The parts include the samples that
-    /// fill no full batch, so that the shuffle of each part's last window decides which those are.
+    /// The index in the sequence at which a data shard's share begins. The shares also include the
+    /// leftover samples that don't fill a batch, so that the shuffle of each share's last window
+    /// decides which samples are left out.
     fn share_start(&self, shard: u64) -> u64 {
         let samples = self.blocks.samples(self.blocks.count() - 1).end;
         let left_out = samples - self.plan.samples();
@@ -96,8 +105,8 @@ impl WindowOrder {
         self.used_before(self.plan.steps(), shard) + left_out_before
     }
 
-    /// The samples of the first `shards` data shards in the first `steps` steps. Batches have only
-    /// two sizes, so this needs no loop.
+    /// The number of samples that the first `shards` data shards consume in the first `steps`
+    /// steps. Batches come in only two sizes, so this needs no loop.
     fn used_before(&self, steps: u64, shards: u64) -> u64 {
         let small_size = self.plan.samples() / self.plan.steps();
         let large_batches = self.plan.batch(steps).start - small_size * steps;
@@ -128,18 +137,19 @@ impl WindowOrder {
 }
 
 impl Sequence {
-    /// Which of the shuffled blocks has `index`.
+    /// The position, in shuffled order, of the block that contains `index`.
     fn rank(&self, index: u64) -> u64 {
         self.starts.partition_point(|start| *start <= index) as u64 - 1
     }
 
-    /// The window of `share` that has `index`. A short last window would end each epoch with
-    /// batches of few classes, so all have nearly the same number of blocks.
+    /// The range of the window in `share` that contains `index`. All windows get nearly the same
+    /// number of blocks, because a short last window would end each epoch with batches of only a
+    /// few classes.
     fn window(&self, share: &Range<u64>, index: u64, max_blocks: u64) -> Range<u64> {
         let first = self.rank(share.start);
         let blocks = self.rank(share.end - 1) + 1 - first;
         let windows = blocks.div_ceil(max_blocks);
-        // The inverse of `part`.
+        // Find the window that contains the block, by inverting `part`.
         let window = ((self.rank(index) - first + 1) * windows - 1) / blocks;
         let ranks = part(blocks, windows, window);
         let start = |rank: u64| self.starts[(first + rank) as usize];

@@ -1,4 +1,5 @@
-//! Reads an object like a file, by range requests, in order to index it.
+//! Implements `Read` and `Seek` for a remote file with range requests, so that a tar or Parquet
+//! shard can be indexed without downloading it to disk.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::{Arc, Mutex};
@@ -8,7 +9,7 @@ use convoy_stores::{Remote, RemoteFile};
 
 use crate::files::locked;
 
-/// Clones have their own positions, and share the last response.
+/// Each clone has its own position, but all clones share one buffer.
 #[derive(Clone)]
 pub(crate) struct RangeReader {
     remote: Arc<Remote>,
@@ -16,7 +17,7 @@ pub(crate) struct RangeReader {
     progress: Arc<Progress>,
     min_request_bytes: u64,
     position: u64,
-    /// With its offset.
+    /// The latest response, as its offset in the file and its bytes.
     buffer: Arc<Mutex<(u64, Vec<u8>)>>,
 }
 
@@ -48,7 +49,7 @@ impl RangeReader {
         }
     }
 
-    /// Waits for a store that is unavailable.
+    /// Fetches up to `bytes` from the current position. Retries while the store is unavailable.
     fn fetch(&self, bytes: u64) -> io::Result<Vec<u8>> {
         let on_retry = |_: &str| self.progress.advance(0).is_ok();
         let range = self.position..(self.position + bytes).min(self.length());

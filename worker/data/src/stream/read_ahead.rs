@@ -1,5 +1,6 @@
-//! Announces to the cache which blocks a pipeline's next requests need, and when it is done with
-//! them.
+//! Looks ahead in a pipeline's batch requests, and reserves in the streaming cache the *blocks*
+//! (byte ranges of remote files) that they need. The cache downloads reserved blocks early. A block
+//! is released once no pending request needs it.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -10,10 +11,12 @@ use super::block::Block;
 use super::socket::{Reservations, Update};
 use crate::batch::{BatchRequest, Split};
 
-/// Keeps the connections busy if a window is shorter than that.
+/// The minimum look-ahead, which keeps the connections busy even if a shuffle window lasts fewer
+/// steps.
 const MIN_STEPS_AHEAD: usize = 4;
 
-/// A window can have millions of samples, and the first batch should not wait for their list.
+/// Limits the look-ahead added by one call. A shuffle window can have millions of samples, and the
+/// first batch should not wait until all their blocks are listed.
 const MAX_REQUESTS_PER_CALL: usize = 256;
 
 /// Maps requests to blocks.
@@ -25,8 +28,9 @@ pub(crate) trait BlockFinder {
     fn expected_after(&self, request: &BatchRequest) -> Vec<Block>;
 }
 
-/// Passes requests through, while it looks one window ahead. A block then stays reserved from
-/// before its first sample until after its last.
+/// An iterator that passes requests through while looking ahead by one shuffle window (the set of
+/// blocks whose samples are shuffled together). A block therefore stays reserved from before its
+/// first sample is read until after its last.
 pub(crate) struct ReadAhead<I, F> {
     requests: I,
     finder: F,
@@ -66,6 +70,7 @@ impl<I, F: BlockFinder> ReadAhead<I, F> {
         }
     }
 
+    /// Counts one more use of `block`. If it is the first, also adds the block to `reserved`.
     fn add_use(&mut self, block: Block, reserved: &mut Vec<Block>) -> Arc<Block> {
         let entry = self.uses.entry(Arc::new(block));
         let block = Arc::clone(entry.key());
@@ -76,7 +81,8 @@ impl<I, F: BlockFinder> ReadAhead<I, F> {
         block
     }
 
-    /// Empty unless `request` is the first of its epoch and data shard to get here.
+    /// The blocks that the request's data shard will need later in the epoch. Returns them only
+    /// once per epoch and data shard, and only for training.
     fn newly_expected(&mut self, request: &BatchRequest) -> Vec<Block> {
         if request.split != Split::Train || request.positions.is_empty() {
             return Vec::new();
@@ -118,7 +124,8 @@ where
             let blocks = blocks
                 .map(|block| self.add_use(block, &mut update.reserved))
                 .collect();
-            // An evaluation reads its blocks in order, so they can share requests.
+            // An evaluation reads its blocks in order, so let the cache download adjacent ones
+            // together.
             if request.split != Split::Train {
                 let added = &update.reserved[reserved_before..];
                 update.expected.extend_from_slice(added);
@@ -131,7 +138,8 @@ where
         let request = self.upcoming.pop_front();
         if has_finished_one {
             update.released = self.finish_oldest();
-            // Not sooner, since larger requests would delay the first batch.
+            // Announce the expected blocks only after a batch has finished, because the larger
+            // downloads that result would delay the first batch.
             if let Some(request) = &request {
                 update.expected.append(&mut self.newly_expected(request));
             }

@@ -1,8 +1,11 @@
-//! A tar shard's index in a form in which one sample can be read without the others.
+//! A binary form of a tar shard's index, in which one sample can be looked up without loading the
+//! others.
 //!
-//! A table has the number of samples, a record for each and one for the shard's end, the names and
-//! labels, and a checksum. All numbers are little-endian. Tables are caches that each node makes
-//! from the pinned indexes, so the format may change together with [`CHECKSUM_CONTEXT`].
+//! A table consists of the number of samples, a fixed-size record per sample, a final record for
+//! the shard's end, the text (all names and labels), and a checksum. All numbers are little-endian.
+//!
+//! Tables are only caches, which each node builds from the job's JSON indexes. The format may
+//! therefore change, as long as [`CHECKSUM_CONTEXT`] changes with it.
 
 use std::borrow::Cow;
 use std::fs::{self, File};
@@ -35,7 +38,7 @@ pub(crate) struct TableSample<'a> {
     pub(crate) name: &'a [u8],
     /// Empty if the image has no label file.
     pub(crate) label: &'a [u8],
-    /// From the image's first byte to that of the next.
+    /// The range in the shard from this image's first byte to the next image's first byte.
     pub(crate) span: Range<u64>,
     pub(crate) image_bytes: u64,
     pub(crate) crc: Option<u32>,
@@ -105,7 +108,8 @@ fn damaged() -> io::Error {
 }
 
 impl SampleTable {
-    /// `None` if a label is empty, or its file has an unusual name.
+    /// Returns `None` if a table can't represent the index, for example because a label is empty or
+    /// a label file has an unusual name.
     pub(crate) fn from_index(tar: &TarIndex) -> Option<Self> {
         let len = tar.images.len();
         let mut bytes = (len as u64).to_le_bytes().to_vec();
@@ -160,7 +164,8 @@ impl SampleTable {
         }
     }
 
-    /// Frees the memory. The file is not synced, since [`Self::open`] notices any damage.
+    /// Moves the table from memory to a file. The file is not synced, since [`Self::open`] detects
+    /// any damage.
     pub(crate) fn move_to(&mut self, path: &Path) -> io::Result<()> {
         if let Storage::Memory(bytes) = &self.storage {
             let mut file = tempfile::NamedTempFile::new_in(parent(path))?;
@@ -171,7 +176,7 @@ impl SampleTable {
         Ok(())
     }
 
-    /// Returns what `read` makes of the sample with this `number`.
+    /// Calls `read` with the sample that has this `number`, and returns the result.
     pub(crate) fn get<T>(
         &self,
         number: usize,

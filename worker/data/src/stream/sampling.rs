@@ -1,4 +1,4 @@
-//! Lets commands check a streamed dataset by reading a small part of it.
+//! Lets CLI commands check a streamed dataset by reading only a small part of it.
 
 use std::path::{Path, PathBuf};
 
@@ -13,15 +13,16 @@ use crate::files::{Files, locked};
 use crate::images::ImagesError;
 use crate::images::remote::remote_files;
 
-/// Thousands of photographs, and seconds on a fast link.
+/// The total size of the tar shards that a check scans. This covers thousands of photographs, and
+/// takes seconds on a fast link.
 const MAX_SCANNED_BYTES: u64 = 1_000_000_000;
 
-/// About how many images a check looks at, and what it may download for them.
+/// The approximate number of images that a check examines, and the most it may download for them.
 const EXAMPLES: usize = 32;
 const MAX_EXAMPLE_BYTES: u64 = 128_000_000;
 
 impl Files {
-    /// The space that downloading `address` takes, as far as its listing shows.
+    /// The disk space needed to download `address`, judging by its file listing.
     ///
     /// # Errors
     /// If it can't be listed.
@@ -33,7 +34,7 @@ impl Files {
             &address.to_string_lossy(),
             &Environment::from_process(),
         )?;
-        // The images of a Parquet file are unpacked beside it.
+        // A Parquet file counts twice, because its images are unpacked beside it.
         let bytes = |file: &RemoteFile| {
             Some(
                 file.bytes?
@@ -47,8 +48,8 @@ impl Files {
             .fold(0, u64::saturating_add))
     }
 
-    /// The source from which a command checks the data of `spec`: this one, unless they are
-    /// streamed. See [`Files::is_sampled`].
+    /// Returns the `Files` through which a command should check the data of `spec`: a sampled
+    /// stream if the data is streamed, and otherwise `self`. See [`Files::is_sampled`].
     ///
     /// # Errors
     /// See [`Files::streaming`].
@@ -75,7 +76,8 @@ impl Files {
         };
         let variables = spec.into_iter().flat_map(|spec| spec.env.clone());
         let environment = Environment::from_process().overridden_by(variables);
-        // `data.cache_mb` is for nodes, and a check must be able to say that it is too small.
+        // Ignore `data.cache_mb`: it applies to nodes, and the check must still run in order to
+        // report that it is too small.
         self.streaming(
             addresses,
             StreamSpec::default(),
@@ -85,8 +87,9 @@ impl Files {
         )
     }
 
-    /// From how many of the first of `count` images a check should take its examples. That is all,
-    /// unless each example would cost a large block of its own.
+    /// Returns N such that a check should take its examples from the first N of `count` images. N
+    /// is `count` unless blocks (the units of download) are so large that fetching one per example
+    /// would exceed `MAX_EXAMPLE_BYTES`.
     #[must_use]
     pub fn example_span(&self, count: usize) -> usize {
         let mut sizes = Vec::new();
@@ -116,7 +119,7 @@ impl Files {
 }
 
 impl Stream {
-    /// The size of these shards, and of those among them that were scanned.
+    /// Returns the total size of `shards`, and the total size of those that were scanned.
     pub(crate) fn scanned_bytes<'a>(&self, shards: impl Iterator<Item = &'a Path>) -> (f64, f64) {
         let (layouts, mut total, mut scanned) = (locked(&self.layouts), 0.0, 0.0);
         for shard in shards {

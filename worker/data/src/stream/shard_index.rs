@@ -1,5 +1,6 @@
-//! The index of one shard: what its reader would find there, apart from the images themselves.
-//! Stored as JSON, in pinned lists and beside shards.
+//! The index of a *shard* (a tar or Parquet file of samples), which describes its content without
+//! the image bytes, so that the shard can be streamed. Indexes are stored as JSON, both in a job's
+//! list of data files and in index files beside the shards.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -18,22 +19,25 @@ use crate::images::layouts::webdataset::{self, TarIndex};
 /// The file that lists the sample count of each tar shard in its folder, in timm's format.
 pub const INFO_FILE: &str = "_info.json";
 
-/// Is added to a shard's name.
+/// The extension that is appended to a shard's name to get the name of its index file.
 pub const INDEX_EXTENSION: &str = "index";
 
-/// About ten million samples in one shard.
+/// Enough for about ten million samples in one shard.
 pub(super) const MAX_INDEX_BYTES: u64 = 1 << 30;
 
-/// A changed format needs a new variant, since jobs pin these files by their hashes.
+/// To change the format, add a variant: jobs record the hashes of these files, so existing ones
+/// must stay readable.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ShardIndex {
     Tar(TarIndex),
-    /// Has no `parts`, which older releases would ignore.
+    /// A tar shard with only a sample count. `parts` is unset, because older releases would ignore
+    /// it in this variant.
     Counted(CountedShard),
-    /// Has `parts`.
+    /// Like `Counted`, but with `parts` set: the shard is downloaded in several pieces.
     Divided(CountedShard),
     Parquet(ParquetIndex),
+    /// A Parquet file of which only the footer was read.
     Footer(FooterIndex),
 }
 
@@ -72,7 +76,8 @@ impl ShardIndex {
         }
     }
 
-    /// Whether JSON with this `start` is from a scan, rather than from a file beside the shard.
+    /// Whether the index whose JSON begins with `start` came from scanning the shard. Index files
+    /// are distinguished by their checksums, which scans lack.
     pub(super) fn is_scan(start: &[u8]) -> bool {
         let start = String::from_utf8_lossy(start);
         let lists_samples = start.starts_with("{\"tar\"") || start.starts_with("{\"parquet\"");
@@ -84,7 +89,7 @@ impl ShardIndex {
     }
 }
 
-/// Compares the images in a shard with their number in [`INFO_FILE`].
+/// Checks that the number of images found in a shard matches its count in [`INFO_FILE`].
 pub(super) fn check_count(shard: &Path, found: usize, expected: usize) -> Result<(), ImagesError> {
     if found == expected {
         return Ok(());
@@ -128,8 +133,9 @@ pub fn write_index_file(shard: &Path) -> Result<(), ImagesError> {
     Ok(())
 }
 
-/// An index file has checksums, because nothing else would show that it belongs to an older shard
-/// of the same size. `name` is for messages.
+/// Indexes a tar shard and adds a checksum per image. Index files need checksums, because nothing
+/// else would reveal that an index belongs to an older shard of the same size. `name` is used in
+/// error messages.
 pub(super) fn index_with_checksums(mut file: &File, name: &Path) -> Result<TarIndex, ImagesError> {
     file.rewind().map_err(ImagesError::io(name))?;
     let mut tar = webdataset::index(&Files::default(), file, name)?;

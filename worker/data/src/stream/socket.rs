@@ -1,7 +1,9 @@
-//! Serves a cache to the workers of a node over a Unix socket, so that they share its capacity and
-//! need no credentials.
+//! Serves the streaming cache to the workers of a node over a Unix socket, so that they share its
+//! capacity and need no credentials. Workers read *blocks* (byte ranges of remote files), and
+//! *reserve* the blocks that they will need soon, so that the cache downloads them early.
 //!
-//! A frame is a kind, a little-endian `u32` length and that many bytes. Requests are JSON.
+//! Each frame consists of a one-byte kind, a little-endian `u32` length, and that many bytes.
+//! Requests are JSON.
 
 use std::collections::HashSet;
 use std::fs::Permissions;
@@ -30,13 +32,14 @@ use crate::images::ImagesError;
 /// The environment variable in which the agent passes [`BlockServer::socket`] to a worker.
 pub const SOCKET_VARIABLE: &str = "CONVOY_DATA_SOCKET";
 
-/// Enough for the first reservation of a million blocks.
+/// Large enough for a worker's first request to reserve a million blocks.
 const MAX_REQUEST_BYTES: u64 = 256 << 20;
 
-/// Workers may run a user's code, and what they make the agent hold is outside their own limits. A
-/// worker needs a connection for each data thread and data shard.
+/// Bounds the agent's resources: workers may run user code, and what the agent allocates for them
+/// does not count toward their own limits. A worker needs one connection per data thread and data
+/// shard.
 const MAX_CONNECTIONS: usize = 8192;
-/// The memory of the reservations of all connections.
+/// The limit on the memory used by the reservations of all connections.
 const MAX_RESERVATION_BYTES: usize = 2 << 30;
 /// Requests longer than this are read one at a time.
 const SHORT_REQUEST_BYTES: u64 = 64 << 10;
@@ -50,18 +53,20 @@ const MAX_NORMAL_WAIT: Duration = Duration::from_secs(5);
 /// How long a wait reason stays valid. A waiting reader gets several updates in this time.
 const REASON_LIFETIME: Duration = Duration::from_secs(2);
 
+// The frame kinds. All but `REQUEST` are replies from the server.
 const REQUEST: u8 = 0;
 const BYTES: u8 = 1;
 const WAITING: u8 = 2;
 const FAILED: u8 = 3;
 const NODE_FAILED: u8 = 4;
-/// Like `WAITING`, while requests to the store fail.
+/// Like `WAITING`, but sent while requests to the store are failing.
 const OUTAGE: u8 = 5;
 
 #[derive(Serialize, Deserialize)]
 enum Request {
     Read(Address),
-    /// Has no reply. Reservations also end with their connection.
+    /// Changes the connection's reservations, and has no reply. Closing the connection releases all
+    /// of its reservations.
     Update(Update),
 }
 
@@ -69,8 +74,8 @@ enum Request {
 pub(super) struct Update {
     pub(super) reserved: Vec<Block>,
     pub(super) released: Vec<Block>,
-    /// Blocks that are reserved now or later in this epoch. They are fetched sooner only if that
-    /// needs no request of their own.
+    /// Blocks that are needed now or later in this epoch. The cache fetches such a block early only
+    /// if it can add it to the request for an adjacent block.
     #[serde(default)]
     pub(super) expected: Vec<Block>,
 }
@@ -139,14 +144,14 @@ impl Drop for BlockServer {
     }
 }
 
-/// What the connections of one server hold together.
+/// The resources that all connections of one server share.
 #[derive(Default)]
 struct Usage {
     reservation_bytes: AtomicUsize,
     long_request: Mutex<()>,
 }
 
-/// About what a reservation takes here and in the cache.
+/// The approximate memory that reserving `blocks` takes, here and in the cache.
 fn reservation_bytes<'a>(blocks: impl IntoIterator<Item = &'a Block>) -> usize {
     let size = |block: &Block| 4 * (size_of::<Block>() + block.object.as_os_str().len());
     blocks.into_iter().map(size).sum()
@@ -159,12 +164,12 @@ fn accept(listener: &UnixListener, cache: &Arc<Cache>) {
         .take_while(|_| !cache.is_closed())
         .flatten()
     {
-        // Each connection's thread holds a reference.
+        // Each connection's thread holds a reference to `usage`, so this counts the connections.
         if Arc::strong_count(&usage) > MAX_CONNECTIONS {
             continue;
         }
         let (cache, usage) = (Arc::clone(cache), Arc::clone(&usage));
-        // After any failure the connection closes, which its reader reports.
+        // Errors are ignored here: the connection closes, and the client reports that.
         let _ = thread::Builder::new().spawn(move || {
             let mut reservations = HashSet::new();
             let _ = serve(&connection, &cache, &usage, &mut reservations);
@@ -206,7 +211,8 @@ fn serve(
             }) => {
                 cache.expect(connection.as_raw_fd(), &expected);
                 let held = &usage.reservation_bytes;
-                // Reservations only affect speed.
+                // Reservations only affect speed, so it is safe to drop those that exceed the
+                // limit.
                 if held.load(Ordering::Relaxed) + reservation_bytes(&reserved)
                     > MAX_RESERVATION_BYTES
                 {
@@ -230,7 +236,8 @@ pub(crate) struct BlockClient {
     idle: Mutex<Vec<UnixStream>>,
     last_wait: Mutex<Option<(Instant, String)>>,
     pub(crate) has_failed_object: AtomicBool,
-    /// The reads that have met an outage, or have waited for more than [`MAX_NORMAL_WAIT`].
+    /// The number of reads in progress that have hit an outage or have waited longer than
+    /// [`MAX_NORMAL_WAIT`].
     pub(crate) stalled_reads: AtomicUsize,
 }
 
@@ -250,11 +257,13 @@ impl Drop for StalledRead<'_> {
     }
 }
 
-/// The blocks that one pipeline will read. They only affect speed, so errors are left to the reads.
+/// The connection through which one pipeline reserves blocks. Reservations only affect speed, so
+/// errors are ignored here and surface when the blocks are read.
 pub(crate) struct Reservations(io::Result<UnixStream>);
 
 impl BlockClient {
-    /// Waiting for the store counts as `progress`, whose cancellation ends it.
+    /// A read that waits for the store keeps reporting to `progress`, and ends if that is
+    /// cancelled.
     pub(crate) fn new(socket: PathBuf, progress: Arc<Progress>) -> Self {
         Self {
             socket,
@@ -328,7 +337,7 @@ fn send(connection: &UnixStream, request: &Request) -> io::Result<()> {
 
 fn write_frame(mut connection: &UnixStream, kind: u8, bytes: &[u8]) -> io::Result<()> {
     let header = frame_header(kind, bytes.len() as u64)?;
-    // One write wakes the peer once.
+    // Send the header and body in one write, so that the peer wakes only once.
     connection.write_all(&[&header, bytes].concat())
 }
 

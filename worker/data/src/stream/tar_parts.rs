@@ -1,8 +1,12 @@
-//! Fetches the parts of a counted shard. The shard's index file is read with the first of them, and
-//! only the offsets between the parts are kept. A shard that has lost its index is scanned instead.
+//! Downloads a tar shard in *parts* (runs of consecutive samples), when the job has recorded only
+//! the shard's sample count and not its offsets.
 //!
-//! **Invariant:** images and labels come from the pinned shard alone. Its index file is not pinned,
-//! so a part is parsed as a tar archive, and must have as many images as expected.
+//! The shard's index file is read when its first part is requested, and only the offsets at which
+//! the parts meet are kept. If the index file has disappeared, the shard is scanned instead.
+//!
+//! **Invariant:** images and labels come only from the shard, whose version the job has recorded.
+//! The index file may have changed, so it is not trusted: each part is parsed as a tar archive, and
+//! must contain the expected number of images.
 
 use std::collections::HashMap;
 use std::io::Cursor;
@@ -22,25 +26,26 @@ use crate::images::ImagesError;
 use crate::images::error::unusable;
 use crate::images::layouts::webdataset::{self, TarIndex};
 
-/// Enough for 64 TB of shards, in 512 MB. Beyond that, indexes are read again. Workers choose the
-/// number of parts, and may run a user's code.
+/// Limits the cached part locations to 512 MB, which is enough for 64 TB of shards. Beyond that,
+/// the cache is cleared and indexes are read again. The limit is needed because workers choose the
+/// number of parts, and may run user code.
 const MAX_LOCATIONS: usize = 16_000_000;
 
 /// A shard in its store.
 pub(super) struct RemoteShard<'a> {
     pub(super) remote: &'a Remote,
     pub(super) file: &'a RemoteFile,
-    /// The name in the pinned list.
+    /// The shard's name in the job's list of data files.
     pub(super) path: &'a Path,
     /// Requests are repeated while the store is unavailable and this returns true.
     pub(super) on_retry: &'a (dyn Fn(&str) -> bool + Sync),
 }
 
-/// Where the parts are, for each shard that has been read from.
+/// Caches the locations of the parts of each shard that has been read from.
 #[derive(Debug, Default)]
 pub(super) struct PartLocations {
     by_shard: Mutex<HashMap<PathBuf, Arc<Mutex<Vec<PartLocation>>>>>,
-    /// How many were added since `by_shard` was last empty.
+    /// The number of locations added since `by_shard` was last cleared.
     added_locations: AtomicUsize,
     /// A scan holds its whole shard in memory, so only one runs at a time.
     scan_permit: Mutex<()>,
@@ -48,10 +53,11 @@ pub(super) struct PartLocations {
 
 #[derive(Clone, Debug)]
 pub(super) struct PartLocation {
-    /// From the end of the previous image to the start of the next, since a label file may stand on
-    /// either side of its image.
+    /// The range from the end of the image before this part to the start of the image after it. It
+    /// is this wide because a label file may come before or after its image.
     bytes: Range<u64>,
-    /// The size of the image whose header ends `bytes`. `None` for the last part.
+    /// The size of the next part's first image, whose tar header is the last thing in `bytes`.
+    /// `None` for the last part.
     next_image_bytes: Option<u64>,
 }
 
@@ -68,7 +74,8 @@ impl PartLocations {
             ));
         }
         let block = shard.fetch(&self.find(shard, part)?, part);
-        // The index may be corrected before the next attempt.
+        // On failure, forget the locations, since the index file may be corrected before the next
+        // attempt.
         block.inspect_err(|_| drop(locked(&self.by_shard).remove(shard.path)))
     }
 
@@ -127,7 +134,8 @@ impl RemoteShard<'_> {
         let mut bytes = self
             .remote
             .read_range_in_parallel(self.file, range, self.on_retry)?;
-        // Zeros in place of the next image make the part a complete archive.
+        // The range ends with the next image's header. Append zeros in place of that image, so that
+        // the part parses as a complete archive.
         bytes.reserve_exact((padded_bytes - part_bytes) as usize);
         bytes.resize(padded_bytes as usize, 0);
         let mismatch = || self.index_error("does not match the shard");
@@ -176,7 +184,7 @@ impl RemoteShard<'_> {
         if range.end > MAX_BLOCK_BYTES {
             return Err(self.index_error("is missing or invalid"));
         }
-        tracing::warn!(shard = ?self.path, "a shard without a valid index file is scanned");
+        tracing::warn!(shard = ?self.path, "the shard's index file is missing or invalid; scanning the whole shard instead");
         let bytes = self
             .remote
             .read_range_in_parallel(self.file, range, self.on_retry)?;

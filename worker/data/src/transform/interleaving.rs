@@ -27,6 +27,7 @@ impl Interleaving {
         }
     }
 
+    /// Converts each byte of `src` through `table`, and writes it to this channel of `dst`.
     pub(super) fn look_up(self, table: &[f32; 256], src: &[u8], dst: &mut [f32]) {
         match self.channels {
             1 => look_up(table, src, dst.iter_mut()),
@@ -34,9 +35,10 @@ impl Interleaving {
         }
     }
 
+    /// Like `look_up`, but in reverse order, which flips a row horizontally.
     pub(super) fn look_up_reversed(self, table: &[f32; 256], src: &[u8], dst: &mut [f32]) {
         match self.channels {
-            // Faster than one pass backwards.
+            // Writing forwards and then reversing is faster than writing backwards.
             1 => {
                 look_up(table, src, dst.iter_mut());
                 dst.reverse();

@@ -1,5 +1,6 @@
-//! Lets one request fetch several adjacent blocks. Sorted data of a few GB have blocks of one or
-//! two photographs, and a request for each would cost more than their bytes. Pure.
+//! Lets the streaming cache fetch several adjacent blocks (byte ranges of a remote file) with one
+//! request. A sorted dataset of a few GB has blocks of only one or two photographs, and a request
+//! per block would cost more than transferring the bytes. This module does no I/O.
 //!
 //! **Invariant:** only blocks that a reader on this node expects to need are added to a request.
 
@@ -12,15 +13,18 @@ use crate::stream::block::{Block, Encoding, length};
 /// A larger request saves little more, and takes bandwidth from blocks that are needed sooner.
 pub(in crate::stream) const MAX_COALESCED_BYTES: u64 = 1_500_000;
 
-/// Small data have about 8,000 blocks by default, and more if a share is held out.
+/// Limits how many blocks are tracked. A small dataset has about 8,000 blocks by default, and more
+/// if part of it is held out for evaluation.
 pub(in crate::stream) const MAX_EXPECTED_BLOCKS: usize = 65_536;
 
-/// With the limit above, this bounds what a user's code can make the agent hold.
+/// Workers may run user code. Together with `MAX_EXPECTED_BLOCKS`, this limit on object names
+/// bounds the memory that they can make the node's agent allocate.
 const MAX_NAME_BYTES: usize = 2_048;
 
+/// The blocks that readers have announced they will need.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedBlocks {
-    /// The blocks of each object, by their first bytes.
+    /// The expected blocks of each object, keyed by start offset.
     objects: HashMap<PathBuf, BTreeMap<u64, Expectation>>,
     count: usize,
 }
@@ -63,7 +67,8 @@ impl ExpectedBlocks {
         self.count = self.objects.values().map(BTreeMap::len).sum();
     }
 
-    /// The expected blocks that pass `is_absent` and form one range of bytes with `block`.
+    /// Returns the expected blocks that satisfy `is_absent` and form one contiguous byte range with
+    /// `block`, up to `MAX_COALESCED_BYTES` in total.
     pub(super) fn neighbours(
         &self,
         block: &Block,

@@ -1,5 +1,7 @@
-//! A part of a cached block. It is usually read in pieces: a reader may ask for gigabytes, and what
-//! the agent holds for it is outside that reader's memory limit.
+//! Sends a byte range of a cached block's file to the worker that asked for it.
+//!
+//! The range is normally copied in small pieces. A worker may ask for gigabytes, and memory that
+//! the node's agent allocates on its behalf does not count toward the worker's memory limit.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -10,14 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::stream::block::{checksum, length};
 
-/// Holds a typical photograph.
+/// The size of one piece, which is enough for a typical photograph.
 const PIECE_BYTES: u64 = 128 << 10;
 
-/// The limit of all [`Buffer`]s of a process: a large photograph for each of 64 data threads.
+/// The limit on the total size of a process's [`Buffer`]s. It allows one large photograph for each
+/// of 64 data threads.
 const MAX_BUFFERED_BYTES: u64 = 256 << 20;
 
 static BUFFERED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// A byte range of an open cache file.
 pub(in crate::stream) struct Content {
     file: File,
     range: Range<u64>,
@@ -49,7 +53,8 @@ impl Content {
         self.range.end = self.range.start + self.bytes().min(bytes);
     }
 
-    /// Keeps the bytes for [`Self::write_to`] if it can, so that they are read once.
+    /// Computes the CRC-32 of the range. If memory allows, keeps the bytes for [`Self::write_to`],
+    /// so that the file is read only once.
     pub(super) fn checksum(&mut self) -> io::Result<u32> {
         let Some(mut buffer) = Buffer::allocate(self.bytes()) else {
             self.file.seek(SeekFrom::Start(self.range.start))?;
@@ -94,7 +99,7 @@ impl Content {
 }
 
 impl Buffer {
-    /// `None` if it would exceed the limit.
+    /// Returns `None` if the buffer would exceed the process-wide limit.
     fn allocate(bytes: u64) -> Option<Self> {
         let add = |held: u64| {
             held.checked_add(bytes)

@@ -1,4 +1,8 @@
-//! Decides which block the cache fetches or evicts next. Pure.
+//! The bookkeeping of the streaming cache: decides which block (byte range of a remote file) to
+//! fetch or evict next. This module does no I/O.
+//!
+//! A worker *reserves* a block that it will need soon, and *reads* a block that it needs now.
+//! Blocks with a waiting reader are fetched first, and unreserved blocks are evicted first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -9,23 +13,23 @@ use convoy_common::units::size;
 use super::coalescing::{ExpectedBlocks, MAX_COALESCED_BYTES};
 use crate::stream::block::{Block, Encoding, length};
 
-/// Bounds the memory of downloads. One block may exceed it.
+/// Bounds the memory used by downloads in progress. The last block to start may exceed the limit.
 const MAX_BYTES_IN_FLIGHT: u64 = 512_000_000;
 
-/// Like `MAX_BYTES_IN_FLIGHT`, for small counted shards and their parts, which need about twice
-/// their size while they are fetched and parsed.
+/// Replaces `MAX_BYTES_IN_FLIGHT` for small tar shards (or parts of them) that are parsed after
+/// download, because these need about twice their size in memory.
 const MAX_SMALL_SHARD_BYTES_IN_FLIGHT: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) capacity: u64,
-    /// Why the store last failed, until a fetch ends.
+    /// The latest error from the remote store. It is cleared when any fetch ends.
     pub(super) store_error: Option<String>,
     pub(super) expected: ExpectedBlocks,
     entries: HashMap<Arc<Block>, Entry>,
-    /// The blocks of each [`Queue`], by their tickets.
+    /// The blocks in each [`Queue`], ordered by `Entry::ticket`.
     queues: [BTreeMap<u64, Arc<Block>>; 4],
-    /// Numbers tickets and files.
+    /// The source of unique, increasing numbers for tickets and file names.
     counter: u64,
     pub(super) disk_bytes: u64,
     fetching_bytes: u64,
@@ -36,14 +40,14 @@ pub(super) struct Table {
 #[derive(Debug, Default)]
 struct Entry {
     status: Status,
-    /// Estimated until it is on disk.
+    /// The block's size, which is an estimate until the block is on disk.
     bytes: u64,
     is_on_disk: bool,
     reservations: u32,
     readers: u32,
-    /// When it was last reserved or read.
+    /// A sequence number that records when the block was last reserved or read.
     ticket: u64,
-    /// Whether it was evicted while reserved.
+    /// Whether the block was evicted while reserved.
     was_displaced: bool,
 }
 
@@ -61,6 +65,7 @@ pub(super) enum Status {
     NodeFailed(String),
 }
 
+/// The queues of blocks that wait to be fetched (the first two) or may be evicted (the last two).
 #[derive(Clone, Copy)]
 enum Queue {
     /// Absent, and a reader waits for it.
@@ -142,7 +147,8 @@ impl Table {
         self.change(block, |entry| entry.reservations -= 1);
     }
 
-    /// Keeps the block from being evicted. Returns whether it has yet to be fetched.
+    /// Registers a reader, which keeps the block from being evicted. Returns whether a fetch still
+    /// has to be started.
     pub(super) fn start_read(&mut self, block: &Block, bytes: u64) -> bool {
         let ticket = self.next_number();
         self.change(block, |entry| {
@@ -159,6 +165,8 @@ impl Table {
         self.change(block, |entry| entry.readers -= 1);
     }
 
+    /// Picks the next block to fetch and marks it as being fetched. Returns `None` if no fetch
+    /// should start now.
     pub(super) fn start_fetch(&mut self) -> Option<Arc<Block>> {
         let in_flight_with = |block: &Block| self.fetching_bytes + self.entries[block].bytes;
         let fits =
@@ -173,7 +181,8 @@ impl Table {
         Some(block)
     }
 
-    /// Also starts the fetches of the expected blocks beside `block`, if they would evict nothing.
+    /// Marks the expected blocks adjacent to `block` as being fetched too, and returns them.
+    /// Returns none if caching them might evict other blocks.
     pub(super) fn start_neighbours(&mut self, block: &Block) -> Vec<Block> {
         self.expected.remove(block);
         if self.disk_bytes + self.fetching_bytes + MAX_COALESCED_BYTES > self.capacity {
@@ -196,8 +205,9 @@ impl Table {
         neighbours
     }
 
-    /// Makes room for a fetched block, and returns the number of its file. Of reserved blocks, the
-    /// newest goes first, since it is needed last. `None` if too few can be evicted now.
+    /// Evicts blocks to make room for a fetched block, and returns the number of its file. Unused
+    /// blocks are evicted first, then the most recently reserved ones, since they are needed last.
+    /// Returns `None` if not enough can be evicted now.
     pub(super) fn allocate(
         &mut self,
         block: &Block,
@@ -261,6 +271,7 @@ impl Table {
         }
     }
 
+    /// The byte totals that `entry` counts toward in its current state.
     fn totals_with(&mut self, entry: &Entry) -> impl Iterator<Item = &mut u64> {
         let is_cached = matches!(entry.status, Status::Cached { .. });
         let totals = [

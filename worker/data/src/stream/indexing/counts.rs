@@ -1,8 +1,12 @@
-//! Takes the sizes of tar shards from timm's `_info.json`, which saves reading them all before the
-//! first step. Without offsets, each shard is a single block. A window then has few blocks, so
-//! this is done only if the first shard of a split shows that its samples are shuffled already.
+//! Takes the number of samples in each streamed tar shard from timm's `_info.json`, which avoids
+//! reading all shards before the first step. Such shards are called *counted*.
 //!
-//! With `data.lazy_index`, a shard with an index file is divided into blocks, and may be sorted.
+//! The offsets of their images are unknown, so each shard must be downloaded as a single block, and
+//! only a few blocks can be shuffled together. Counts are therefore used only if the first shard of
+//! a split shows that its samples are already shuffled.
+//!
+//! With `data.lazy_index`, a shard that has an index file is divided into smaller blocks (*parts*),
+//! so its samples may also be sorted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -30,7 +34,8 @@ use crate::stream::tar_parts::{PartLocation, RemoteShard};
 #[derive(Clone, Copy)]
 pub(crate) struct LazyIndex {
     part_bytes: u64,
-    /// Whole shards are held out, which is refused later if their labels show them to be sorted.
+    /// Whether the spec holds out a fraction of the data for evaluation. Whole shards are held out,
+    /// which is rejected later if their labels turn out to be sorted.
     has_share: bool,
 }
 
@@ -43,10 +48,12 @@ impl LazyIndex {
     }
 }
 
+/// The content of `_info.json`.
 #[derive(Default, Deserialize)]
 pub(in crate::stream) struct Info {
     splits: BTreeMap<String, SplitInfo>,
-    /// Written by `convoy data index`. Another program may mean something else by it.
+    /// Written by `convoy data index`. It can have any JSON type, because other programs may use
+    /// this key differently.
     #[serde(default)]
     num_classes: Value,
 }
@@ -78,7 +85,7 @@ impl SplitInfo {
     }
 }
 
-/// Finds the shards that need no index of their samples.
+/// Finds the shards for which a sample count is enough, so that they need no full index.
 pub(super) struct Counter<'a> {
     pub(super) indexer: &'a Indexer<'a>,
     pub(super) scans: &'a SharedScans<'a>,
@@ -92,16 +99,17 @@ struct Candidate<'a> {
     counted: CountedShard,
 }
 
-/// The ways to fetch a split's shards, as far as its first shard shows.
+/// The ways in which a split's shards may be fetched, judging by its first shard.
 #[derive(Default)]
 struct Allowed {
+    /// Whether a shard may be fetched as a single block.
     whole: bool,
-    /// The size of a part.
+    /// If set, a shard with an index file may be fetched in parts of this many bytes.
     in_parts: Option<u64>,
 }
 
 impl Counter<'_> {
-    /// Those of `shards` that can be counted, by their numbers.
+    /// Returns those of `shards` for which a count is enough, each with its number.
     pub(super) fn count(
         &self,
         shards: &[NumberedShard<'_>],
@@ -144,12 +152,15 @@ impl Counter<'_> {
         Ok(counted)
     }
 
+    /// The number of classes, taken from the folder's class list, the spec or `_info.json`, in that
+    /// order.
     fn class_count(&self, folder: &Path, info: &Info) -> Result<Option<u32>, ImagesError> {
         let options = self.indexer.options;
         let list = folder.join(CLASSES_FILE);
         let names = parse_classes(&list, &self.read(&list)?)?;
         let listed = u32::try_from(names.len()).ok().filter(|count| *count > 0);
-        // Jobs without `data.lazy_index` must keep the order that they had before this key existed.
+        // Use `num_classes` only with `data.lazy_index`. Otherwise it would change the sample order
+        // of jobs started by releases that ignored it.
         let recorded = info.num_classes.as_u64().filter(|_| options.lazy.is_some());
         let recorded = recorded.and_then(|count| u32::try_from(count).ok());
         Ok(listed.or(options.classes).or(recorded))
@@ -215,8 +226,8 @@ impl Counter<'_> {
         Ok(allowed)
     }
 
-    /// Whether the first part of a shard has all its labels. `tar` without `--sort=name` scatters
-    /// them over the archive.
+    /// Whether the first part of a shard contains the labels of all its images. This may not hold
+    /// for an archive made by `tar` without `--sort=name`, which scatters the labels.
     fn has_labels_beside_images(
         &self,
         candidate: &Candidate<'_>,
@@ -240,7 +251,7 @@ impl Counter<'_> {
         self.indexer.read_optional(&name.to_string_lossy())
     }
 
-    /// Has no splits if the file is missing or invalid.
+    /// Parses `_info.json`. The result has no splits if the file is missing or invalid.
     fn parse_info(&self, name: &Path, bytes: &[u8]) -> Info {
         let info = Info::parse(bytes);
         if info.is_none() && !bytes.is_empty() {
@@ -250,13 +261,14 @@ impl Counter<'_> {
     }
 }
 
-/// Whether the spec needs more of each shard than its number of samples.
+/// Whether the spec needs more information about each shard than its number of samples.
 pub(super) fn requires_scan(images: &ImagesSpec) -> bool {
-    // The labels of counted shards are class indexes as they stand.
+    // The labels of counted shards are always used directly as class indexes, so `numeric_labels`
+    // needs a scan.
     selects_samples(images) || images.labels.numeric_labels
 }
 
-/// `None` unless all labels are class indexes.
+/// Examines the order of a shard's labels. Returns `None` unless all labels are class indexes.
 fn class_order(tar: &TarIndex, classes: u32) -> Option<ClassOrder> {
     let mut order = ClassOrder::default();
     for image in &tar.images {

@@ -1,4 +1,6 @@
-//! Indexes the Parquet files of a split by their footers, if all of them allow it.
+//! With `data.lazy_index`, indexes streamed Parquet files from their footers alone, without reading
+//! any labels before training starts. A split is indexed this way only if the footers of all its
+//! files have enough information; otherwise its files are scanned.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -35,7 +37,8 @@ struct StoredFooter {
 }
 
 impl FooterOptions {
-    /// `None` if the spec selects rows, or needs several columns of labels.
+    /// Returns `None` if footers can't be enough, because the spec selects rows or needs several
+    /// label columns.
     pub(crate) fn from_spec(images: &ImagesSpec) -> Option<Self> {
         let labels = &images.labels;
         let selectors = [
@@ -68,7 +71,8 @@ impl FooterOptions {
     }
 }
 
-/// Those of `tables` that a folder, file, pattern or range names.
+/// Returns the Parquet files among `tables` that `path` refers to. `path` is a folder, file,
+/// pattern or range.
 fn tables_at<'a>(path: &Path, tables: &[NumberedShard<'a>]) -> Vec<NumberedShard<'a>> {
     let path = path.strip_prefix(".").unwrap_or(path);
     let pattern = file_name(path);
@@ -90,7 +94,8 @@ impl Indexes<'_> {
             return Ok(());
         };
         let mut tables = self.lacking();
-        // The folders of partitions hold further columns.
+        // Skip partitioned datasets: their folder names hold column values that are not in the
+        // footers.
         tables.retain(|(_, file)| {
             is_parquet(file) && partitions::root(Path::new(&file.name)).is_none()
         });
@@ -110,7 +115,8 @@ impl Indexes<'_> {
         Ok(())
     }
 
-    /// `None` if the split needs a full index.
+    /// Reads and stores the footers of a split's files. Returns `None` if the split needs a full
+    /// index instead.
     fn store_footers(
         &self,
         split: &[NumberedShard<'_>],

@@ -1,4 +1,5 @@
-//! Finds and reads the index files beside tar shards.
+//! Finds and reads the index files that `convoy data pack` and `convoy data index` write beside tar
+//! shards. With an index file, a shard can be streamed without scanning it first.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,15 +11,16 @@ use super::{CONCURRENT_REQUESTS, Indexer, is_parquet};
 use crate::images::ImagesError;
 use crate::stream::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex, index_file_name};
 
-/// With more tar shards, a listing is cheaper than a request for each index file. The Hub limits
-/// such requests.
+/// With more tar shards than this, listing the folder is cheaper than requesting each index file.
+/// The Hugging Face Hub also rate-limits such requests.
 const MAX_PROBED_SHARDS: usize = 16;
 
-/// About what an index file needs for a sample.
+/// The approximate size of one sample's entry in an index file.
 const SAMPLE_BYTES: u64 = 100;
 
-/// Which index files to ask for.
+/// What is known about which index files exist.
 pub(super) enum IndexFiles {
+    /// The folder was not listed, so each index file must be requested to find out.
     Unknown,
     /// Each file's name and size.
     Listed(BTreeMap<String, u64>),
@@ -32,7 +34,7 @@ impl IndexFiles {
         }
     }
 
-    /// The samples in all these files, by their sizes.
+    /// Estimates the total number of samples from the sizes of the index files.
     pub(super) fn estimated_samples(&self) -> u64 {
         match self {
             Self::Unknown => 0,
@@ -42,7 +44,8 @@ impl IndexFiles {
 }
 
 impl Indexer<'_> {
-    /// `shards` are sorted by name.
+    /// Lists the index files of `shards`, if that is worthwhile and permitted. `shards` must be
+    /// sorted by name.
     pub(super) fn list_index_files(
         &self,
         shards: &[&RemoteFile],
@@ -64,7 +67,7 @@ impl Indexer<'_> {
             }
             files => files?,
         };
-        // The prefix may also be that of other shards.
+        // The listing may include files of other shards with the same prefix, so filter it.
         let is_index = |file: &RemoteFile| {
             let shard = file.name.strip_suffix(INDEX_EXTENSION);
             let shard = shard.and_then(|name| name.strip_suffix('.'));
@@ -90,7 +93,8 @@ impl Indexer<'_> {
         })
     }
 
-    /// The index beside a tar shard, unless it is evidently of another file or another program.
+    /// Reads the index file beside a tar shard. Returns `None` if it is missing, belongs to another
+    /// version of the shard, or can't be parsed.
     pub(super) fn index_file(
         &self,
         shard: &RemoteFile,

@@ -1,5 +1,8 @@
-//! Scans shards, and keeps the results in input stores by each shard's version. The node that pins
-//! a job's data and one peer keep each scan, so that it survives the loss of either.
+//! *Scans* streamed shards (tar or Parquet files), which means reading them to build their index.
+//!
+//! Each result is saved in the node's input store (its local cache of job inputs), keyed by the
+//! shard's version, so that later jobs can reuse it. The node that lists a job's data and one peer
+//! both keep each scan, so that it survives the loss of either.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,9 @@ use crate::stream::objects;
 use crate::stream::range_reader::RangeReader;
 use crate::stream::shard_index::ShardIndex;
 
-/// A tar shard has headers everywhere, while a Parquet file's labels are short runs between images.
+/// The minimum size of a range request. A tar shard is read in large ranges, because its headers
+/// are spread throughout. A Parquet file is read in small ones, because only the short label
+/// columns between the images are needed.
 const TAR_REQUEST_BYTES: u64 = 8 << 20;
 pub(super) const PARQUET_REQUEST_BYTES: u64 = 8 << 10;
 
@@ -33,18 +38,20 @@ pub enum ScanTask<'a> {
     Store(&'a [u8]),
 }
 
-/// Runs [`ScanStore::serve`] on another node, for a shard at the given address of the spec. Returns
-/// `None` if that fails.
+/// Runs [`ScanStore::serve`] on another node. The arguments are a data address from the job spec, a
+/// shard at that address, and the task. Returns `None` if the call fails.
 pub type SendToPeer = dyn Fn(&Path, &RemoteFile, ScanTask<'_>) -> Option<Vec<u8>> + Send + Sync;
 
+/// Another node that can help to index shards.
 #[derive(Clone)]
 pub struct IndexPeer {
-    /// False for a node of other jobs, which is only asked for the scans that it has.
+    /// False for a node that belongs to other jobs. Such a node is only asked for scans that it
+    /// already has.
     pub can_scan: bool,
     pub send: Arc<SendToPeer>,
 }
 
-/// The scans that an input store has of the shards at one address.
+/// The scans in a node's input store for the shards at one address.
 pub struct ScanStore<'a> {
     store: &'a Store,
     address: &'a Path,
@@ -81,7 +88,7 @@ impl<'a> ScanStore<'a> {
                 let (remote, _) = remote::open(&self.address.to_string_lossy(), environment)?;
                 let json = scan(&Arc::new(remote), shard, progress)?;
                 if let Err(error) = self.keep(shard, &json) {
-                    tracing::warn!(%error, "a scan is not kept");
+                    tracing::warn!(%error, "cannot save a shard's index on this node; a later job may have to scan the shard again");
                 }
                 Ok(json)
             }
@@ -93,7 +100,8 @@ impl<'a> ScanStore<'a> {
         }
     }
 
-    /// Lets later jobs find the scans in a pinned list, which replace those kept for other nodes.
+    /// Records the scans in a job's list of data files so that later jobs can find them, and frees
+    /// the scans that were kept on behalf of other nodes.
     pub(crate) fn adopt(&self, pinned: &PinnedFiles) -> Result<(), ImagesError> {
         let files = objects::read_table(pinned, &self.root)?;
         let mut is_scan = BTreeMap::new();
@@ -115,6 +123,7 @@ impl<'a> ScanStore<'a> {
         Ok(())
     }
 
+    /// Returns the stored scan of this version of `shard`, unless it is missing or damaged.
     pub(super) fn find(&self, shard: &RemoteFile) -> Option<Vec<u8>> {
         let (stamps, stamp) = self.stamp(shard);
         let content = stamps.get(stamp)?;
@@ -140,7 +149,8 @@ impl<'a> ScanStore<'a> {
         Ok(())
     }
 
-    /// Claims the scans that belong to no list yet.
+    /// The ID of the claim that keeps scans from being deleted while no job's file list refers to
+    /// them.
     fn claim_id(&self) -> Digest {
         digest_of(&[b"scans of ", &entry_name(&self.root)[..]].concat())
     }
@@ -149,6 +159,8 @@ impl<'a> ScanStore<'a> {
         download::list_name(&self.root, &self.entry, shard)
     }
 
+    /// Returns the store's lookup table for `shard`, and the key of the shard's current version and
+    /// size in that table.
     fn stamp(&self, shard: &RemoteFile) -> (Stamps, Stamp) {
         let key = digest_of(&[b"scan of ", &entry_name(&self.name(shard))[..]].concat());
         let version = shard.version.as_deref().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Divides the scans for one list among the node that makes it and its peers.
+//! Spreads the work of *scanning* shards (reading tar or Parquet files to build their indexes) over
+//! the node that lists a job's streamed data and its peer nodes.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -13,9 +14,10 @@ use crate::files::locked;
 use crate::images::ImagesError;
 use crate::stream::shard_index::ShardIndex;
 
+/// The number of scans that run concurrently on one node.
 const SCANS_PER_NODE: usize = 16;
 
-/// Each is a thread on the node that makes the list.
+/// Limits the concurrent scans over all nodes, because each takes a thread on this node.
 const MAX_SCANS: usize = 1_024;
 
 pub(super) struct SharedScans<'a> {
@@ -23,13 +25,14 @@ pub(super) struct SharedScans<'a> {
     writer: &'a ObjectWriter<'a>,
     stored: ScanStore<'a>,
     peers: Vec<Peer<'a>>,
-    /// Limit the local scans even if all peers fail.
+    /// A local scan holds one of these locks, which limits local scans even if all peers fail.
     permits: [Mutex<()>; SCANS_PER_NODE],
 }
 
 struct Peer<'a> {
     node: &'a IndexPeer,
-    /// A peer that has failed to find or keep a scan would cost a timeout for each further one.
+    /// Set once the peer has failed to find or store a scan. It gets no more such requests, since
+    /// each could cost a timeout.
     has_failed: AtomicBool,
 }
 
@@ -59,7 +62,8 @@ impl<'a> SharedScans<'a> {
             json.map(|json| self.accept(shards[number], &json))
                 .transpose()
         })?;
-        // A thread takes a node's turn and puts it back, so that faster nodes scan more.
+        // `turns` is a queue of free scan slots, each belonging to a peer or to this node (`None`).
+        // A thread takes a slot and returns it when its scan is done, so faster nodes scan more.
         let scanners = self.peers.iter().map(|peer| peer.node);
         let nodes = scanners
             .filter(|node| node.can_scan)
@@ -84,7 +88,7 @@ impl<'a> SharedScans<'a> {
         })
     }
 
-    /// Like [`Self::index_all`], and returns the index itself.
+    /// Like [`Self::index_all`] for a single shard, but returns the parsed index.
     pub(super) fn index_one(&self, shard: &RemoteFile) -> Result<ShardIndex, ImagesError> {
         let json = match self.find(shard) {
             Some(json) => json,
@@ -102,6 +106,7 @@ impl<'a> SharedScans<'a> {
         })
     }
 
+    /// Scans `shard` on this node, and asks one peer to keep a copy of the result.
     fn scan_locally(&self, shard: &RemoteFile, number: usize) -> Result<Vec<u8>, ImagesError> {
         let permit = locked(&self.permits[number % SCANS_PER_NODE]);
         let json = scan(
@@ -127,7 +132,7 @@ impl<'a> SharedScans<'a> {
         reply
     }
 
-    /// A peer that shuts down may send only a part.
+    /// Whether `json` is a complete index. A peer that is shutting down may send a truncated one.
     fn is_whole(&self, shard: &RemoteFile, json: &[u8]) -> bool {
         ShardIndex::parse(&self.indexer.name(shard), json).is_ok()
     }
