@@ -1,4 +1,9 @@
-//! The trait that engines implement, and its parameters.
+//! The `Engine` trait, through which a worker trains, evaluates and saves its model, and the
+//! trait's parameter types.
+//!
+//! A *group* is the set of workers that train together, and each of them is a *member*. Every batch
+//! is split into a fixed number of data *shards*, which the members divide among themselves. A
+//! *script* is a user's own PyTorch code, as opposed to a built-in or exported network.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,16 +55,16 @@ pub trait EngineLoader: Send + Sync {
     }
 }
 
-/// One replica of a job's state, with its data and the computation that advances it.
+/// One worker's copy of a job's training state, with its data and the computation that updates it.
 ///
 /// A method that takes a [`Group`] or a [`CopyBuffers`] is called by all members together.
 pub trait Engine {
-    /// Fingerprints this worker's numerical behaviour, and warms the worker up. Called once, after
-    /// loading.
+    /// Fingerprints this worker's numerical behaviour, which also warms the worker up. Called once,
+    /// after loading.
     fn numerics_class(&mut self) -> Result<NumericsClass, EngineError>;
 
-    /// The buffers that steps all-reduce in the group about to be joined. A [`Reducer`] knows them
-    /// by their index.
+    /// Returns the buffers that each step will all-reduce in the group about to be joined. A
+    /// [`Reducer`] refers to them by index.
     fn prepare_reductions(&mut self, has_spares: bool) -> Vec<SharedReduction>;
 
     /// Joins a group.
@@ -77,8 +82,8 @@ pub trait Engine {
     /// The timings of the latest step.
     fn times(&self) -> StepTimes;
 
-    /// The number of samples whose features this process has cached. A step that adds some is
-    /// slower than later ones.
+    /// The number of samples whose features this process has cached. A step that adds to the cache
+    /// is slower than later steps.
     fn cached_samples(&self) -> usize {
         0
     }
@@ -86,13 +91,13 @@ pub trait Engine {
     /// The learning rate of the latest step.
     fn learning_rate(&self) -> f64;
 
-    /// The means over all members of what the latest step logged.
+    /// The values that the script logged in the latest step, averaged over all members.
     fn take_logged_values(&mut self) -> NamedValues {
         Vec::new()
     }
 
-    /// The corrupt samples that all members skipped in the latest step or evaluation, if the group
-    /// counts them.
+    /// The total number of corrupt samples that the members skipped in the latest step or
+    /// evaluation, or `None` if the group does not count them.
     fn skipped_samples(&self) -> Option<u64>;
 
     /// Evaluates a split. Leaves the state unchanged.
@@ -117,23 +122,23 @@ pub trait Engine {
         metrics: &[Metric],
     ) -> Result<(), EngineError>;
 
-    /// Digests one shard's contribution to a step, whichever member owns it. Leaves the state
-    /// unchanged.
+    /// Computes one shard's contribution to a step and returns its digest. The shard may belong to
+    /// any member. Leaves the state unchanged.
     fn shard_digest(
         &mut self,
         tag: ReduceTag,
         shard: ShardIndex,
     ) -> Result<StateDigest, EngineError>;
 
-    /// Whether this member's own shards were finite in the latest step.
+    /// Whether the results of this member's own shards were finite in the latest step.
     fn own_shards(&self) -> OwnShards;
 
     /// The outputs for each sample of this member's shards in the latest step, if its request asked
     /// for them and the loss has them.
     fn take_shard_outputs(&mut self) -> Result<Vec<ShardOutputs>, EngineError>;
 
-    /// Computes one shard again and observes it, whichever member owns it. Leaves the state
-    /// unchanged.
+    /// Computes one shard again and records intermediate values for diagnosis. The shard may belong
+    /// to any member. Leaves the state unchanged.
     fn inspect(&mut self, request: InspectionRequest<'_>) -> Result<ShardInspection, EngineError>;
 
     /// Runs a script's step in a debugger, which stops in `shard` and reads its commands from the
@@ -147,12 +152,13 @@ pub trait Engine {
         Err(only_for_scripts())
     }
 
-    /// Records what a script computes until [`Engine::finish_profile`].
+    /// Starts profiling a script, until [`Engine::finish_profile`] is called.
     fn start_profile(&mut self) -> Result<(), EngineError> {
         Err(only_for_scripts())
     }
 
-    /// Writes the record to `trace`.
+    /// Stops profiling, writes the trace to the file `trace`, and returns the cost of each
+    /// operator.
     fn finish_profile(&mut self, _trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
         Err(only_for_scripts())
     }
@@ -188,8 +194,9 @@ pub trait Engine {
     /// A size that must be equal on members that exchange their state.
     fn state_len(&self) -> u64;
 
-    /// How many metrics besides accuracy and loss a group that is too old for
-    /// [`GroupVersion::HANDOVER_MESSAGE`] hands over. Engines newer than that meet no such group.
+    /// The number of metrics, besides accuracy and loss, that are sent along with the state in a
+    /// group older than [`GroupVersion::HANDOVER_MESSAGE`]. Engines introduced after that version
+    /// never join such a group, and keep the default.
     fn legacy_metric_count(&self, _version: GroupVersion) -> usize {
         0
     }
@@ -210,7 +217,8 @@ pub trait Engine {
     /// How many floats to reserve in advance for [`Engine::copy_slice`].
     fn slice_len(&self, rank: Rank, world: u32) -> usize;
 
-    /// Copies what `rank` of `world` ranks writes of the checkpoint after `step` steps.
+    /// Copies this member's slice of the checkpoint after `step` steps, which is the part that
+    /// `rank` of `world` ranks writes.
     fn copy_slice(
         &mut self,
         step: StepIndex,
@@ -228,7 +236,7 @@ fn only_for_scripts() -> EngineError {
     EngineError::fatal("this operation is supported only for jobs with a Python script")
 }
 
-/// A member's part in a step.
+/// What one member is asked to do in a step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StepRequest {
     pub tag: ReduceTag,
@@ -236,9 +244,10 @@ pub struct StepRequest {
     /// reductions but applies the update.
     pub shards: usize,
     pub checkpoint: CheckpointStatus,
-    /// The generation that it is ready to switch to; 0 for none.
+    /// The next generation (set of workers) that this member is ready to switch to; 0 for none.
     pub next_generation: Generation,
-    /// Its term of a cross-check. No member applies the step unless all terms sum to 0.
+    /// This member's term in a cross-check of results. No member applies the step unless the terms
+    /// of all members sum to 0.
     pub comparison: u64,
     /// Whether to keep the outputs for [`Engine::take_shard_outputs`].
     pub records_samples: bool,
@@ -249,10 +258,11 @@ pub struct StepRequest {
 pub enum Comparison {
     /// The coordinator is about to compare digests of the state or of the weights.
     State,
-    /// A new group has its state. Members may have received it, or have been spares until now.
-    /// [`Engine::prefetch`] follows.
+    /// A new group has obtained its starting state. Members may have just received the state, or
+    /// have been spares until now. [`Engine::prefetch`] is called next.
     NewGroup,
-    /// Completes `NewGroup`, while the batches of the group's first step are being loaded.
+    /// The second half of the `NewGroup` comparison, which runs while the batches of the group's
+    /// first step are being loaded.
     NewOwners,
     /// A step is complete.
     Step,
@@ -266,7 +276,7 @@ pub enum Comparison {
 /// pass buffers of the same lengths.
 pub type CopyBuffers<'a> = dyn FnMut(&[Arc<dyn SharedBuffer>]) -> Result<(), CollectiveError> + 'a;
 
-/// What the source of a handover has announced.
+/// What the member that sends its state has announced about that state.
 #[derive(Clone, Copy, Debug)]
 pub struct IncomingState {
     pub counts: StateCounts,

@@ -1,4 +1,5 @@
-//! The errors of an engine, by what the worker does about them.
+//! The errors of a training engine, classified by how the worker reacts to them. A *group* is the
+//! set of workers that train together.
 
 use convoy_collective::CollectiveError;
 use convoy_step::reduce::ReduceError;
@@ -6,10 +7,10 @@ use convoy_step::runs::StepError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The group broke during a step.
+    /// Communication with the group failed during a step.
     #[error(transparent)]
     Reduce(#[from] ReduceError),
-    /// The group broke outside a step.
+    /// Communication with the group failed outside a step.
     #[error(transparent)]
     Group(#[from] CollectiveError),
     #[error(transparent)]
@@ -17,10 +18,11 @@ pub enum EngineError {
     /// A stored state does not fit this job.
     #[error("{0}")]
     Restore(String),
-    /// The user's code failed or broke a rule, as it would on any node. This ends the job.
+    /// The user's code failed or broke one of Convoy's rules, and would do so on any node. This
+    /// ends the job.
     #[error("{0}")]
     Script(String),
-    /// This ends the worker.
+    /// This worker cannot continue, and exits.
     #[error("{0}")]
     Fatal(String),
 }

@@ -1,4 +1,7 @@
-//! What an engine sees of the group of workers that it trains with.
+//! An engine's view of its *group*, the workers (*members*) that train a job together: a sum over
+//! all members, and the feature level that they all support.
+//!
+//! A *handover* is the transfer of the training state to a member that lacks it.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use crate::EngineError;
 /// Limits memory use, since every member holds several copies of the gathered data.
 const MAX_GATHERED_BYTES: usize = 4 << 30;
 
-/// A member's view of its group, outside steps.
+/// A member's access to its group, for communication outside training steps.
 pub struct Group<'a> {
     pub rank: Rank,
     pub world: u32,
@@ -22,7 +25,8 @@ pub struct Group<'a> {
 }
 
 impl Group<'_> {
-    /// Returns every member's `bytes`, by rank. Each fills its own part of a sum.
+    /// Returns every member's `bytes`, in rank order. This is built on `sum`: each member fills its
+    /// own section of a zeroed buffer, and the buffers are added up.
     pub fn all_gather(&self, bytes: &[u8]) -> Result<Vec<Vec<u8>>, EngineError> {
         let rank = self.rank.0 as usize;
         let mut lengths = vec![0; self.world as usize];
@@ -56,24 +60,27 @@ impl Group<'_> {
 pub struct GroupVersion(pub i64);
 
 impl GroupVersion {
-    /// Evaluations add up results by class, and slices name the classes.
+    /// Evaluations sum their per-class results, and checkpoint slices include the class names.
     pub const CLASSES: Self = Self(1);
     /// Evaluations of classifiers have standard metrics too.
     pub const STANDARD_METRICS: Self = Self(2);
     /// Steps and evaluations count skipped samples, and handovers carry the counts.
     pub const SKIPPED_SAMPLES: Self = Self(2);
-    /// Results by class are added up beyond 1,000 classes too.
+    /// Per-class results are also summed for more than 1,000 classes.
     pub const MANY_CLASSES: Self = Self(2);
-    /// GPUs reduce all parts of a step by NCCL, and shrink their communicators after a loss.
+    /// GPUs use NCCL for all reductions of a step, and shrink their communicators after losing a
+    /// worker.
     pub const NCCL_STEPS: Self = Self(3);
     /// The metadata of a handover is a protobuf message.
     pub const HANDOVER_MESSAGE: Self = Self(4);
-    /// Members may be spares, so engines compare them in every new group.
+    /// Members may be spares, which own no data shard, so engines compare the members in every new
+    /// group.
     pub const SPARES: Self = Self(5);
-    /// A generation that begins with an evaluation waits for the store first, and may switch then.
-    /// With early stopping, it writes that epoch's checkpoint.
+    /// A generation (a fixed set of workers) that begins with an evaluation first waits until the
+    /// data store is reachable, and may switch to the next generation meanwhile. With early
+    /// stopping, it also writes that epoch's checkpoint.
     pub const POSTPONED_EVALUATIONS: Self = Self(6);
-    /// The steps of a script average the values that it logs.
+    /// The values that a user's script logs in a step are averaged over the members.
     pub const LOGGED_VALUES: Self = Self(7);
     pub const NEWEST: Self = Self::LOGGED_VALUES;
 }

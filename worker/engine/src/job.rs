@@ -1,4 +1,5 @@
-//! What is known of a job once its data and model are loaded.
+//! Describes a job whose data and model are loaded: its dataset, its metrics, and how its samples
+//! are divided into steps.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -15,9 +16,9 @@ use crate::{EngineError, NewAllreduceTimer};
 pub struct JobDescription {
     pub plan: JobPlan,
     pub dataset: Fingerprint,
-    /// The names of all evaluation metrics. The first ranks the epochs by default.
+    /// The names of all evaluation metrics. By default, the first one decides which epoch is best.
     pub metric_names: Vec<String>,
-    /// In label order; empty if the data have no names.
+    /// The class names in label order; empty if the dataset has none.
     pub class_names: Vec<String>,
     /// Stored in every file that contains the model.
     pub model_metadata: BTreeMap<String, String>,
@@ -30,16 +31,18 @@ pub struct JobDescription {
 pub struct JobPlan {
     pub samples: SamplePlan,
     pub timeline: JobTimeline,
-    /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
-    /// training does. The size follows from the spec alone, never from the number of workers.
+    /// An evaluation batch is never larger than one data shard of a training step, so evaluation
+    /// needs no more memory than training. The size depends only on the spec, never on the number
+    /// of workers.
     pub evaluation: EvaluationSizes,
 }
 
 impl JobPlan {
-    /// `validation_samples` is 0 without such a split.
+    /// `validation_samples` is 0 if there is no validation split.
     ///
     /// # Errors
-    /// If there are too few samples, or a fork's differ from its parent's.
+    /// If there are too few samples, or the job is a fork whose sample count differs from its
+    /// parent's.
     pub fn new(
         spec: &JobSpec,
         dataset: &Fingerprint,
@@ -73,7 +76,7 @@ impl JobPlan {
         })
     }
 
-    /// The samples of `step`, over all shards.
+    /// The number of samples in `step`, over all data shards.
     pub fn batch_samples(&self, step: StepIndex) -> u64 {
         self.samples.samples_before(step.next()) - self.samples.samples_before(step)
     }

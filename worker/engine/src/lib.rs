@@ -1,7 +1,9 @@
-//! [`Engine`]: the interface between a worker and what computes its steps. `convoy-graph`
-//! implements it for built-in and exported networks, and `convoy-python` for a user's script.
+//! Defines [`Engine`], the interface between a worker and the code that computes its training
+//! steps. `convoy-graph` implements it for built-in and exported networks, and `convoy-python` for
+//! a user's PyTorch script.
 //!
-//! **Boundary:** the worker never asks which engine it has. **Absent:** libtorch and Python.
+//! **Boundary:** the worker never asks which engine it has. **Absent:** this crate depends on
+//! neither libtorch nor Python.
 
 mod engine;
 mod error;

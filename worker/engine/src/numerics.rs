@@ -1,4 +1,5 @@
-//! How a worker describes the bits that it computes.
+//! Fingerprints a worker's floating-point behaviour, so that the coordinator can check that all
+//! workers of a job compute bit-identical results.
 
 use convoy_common::digest::StateDigest;
 use convoy_common::script::ScriptFingerprint;
@@ -6,17 +7,17 @@ use convoy_common::script::ScriptFingerprint;
 /// Identifies a worker's floating-point behaviour.
 #[derive(Clone, Debug)]
 pub struct NumericsClass {
-    /// The libraries, hardware and settings, for users.
+    /// A human-readable description of the libraries, hardware and settings.
     pub description: String,
     /// The digest of the worker's results on fixed input.
     pub canary: StateDigest,
     pub on_gpu: bool,
-    /// `None` for a graph.
+    /// Set only if the job runs a user's Python script.
     pub script: Option<ScriptFingerprint>,
 }
 
-/// Shown to users, because CPUs from different vendors can give different bits with the same
-/// instruction set.
+/// The CPU's model name. It is shown to users, because CPUs from different vendors can give
+/// different results even with the same instruction set.
 pub fn cpu_model() -> String {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let line = info.lines().find(|line| line.starts_with("model name"));

@@ -1,5 +1,7 @@
-//! The batches that a script's checks need. They are loaded ahead, since the group would otherwise
-//! wait while one is decoded.
+//! Prefetches the batches for *probes*: extra computations of one data shard (a fixed part of a
+//! batch), with which workers check that a user's script gives reproducible results. Probes run at
+//! regular intervals and at checkpoints. Without prefetching, all workers would wait while a
+//! probe's batch is decoded.
 
 use std::cell::RefCell;
 
@@ -8,10 +10,11 @@ use convoy_data::BatchRequest;
 
 use crate::{EngineError, JobPlan, recomputed_shard};
 
-/// With checks more frequent than the loaders' lead, further probes load their batch when needed.
+/// Limits how many probe batches are prefetched. If probes are so frequent that more are pending,
+/// the others load their batch on demand.
 const MAX_PROBES_AHEAD: usize = 4;
 
-/// `T` is a batch that is being loaded.
+/// The probe batches that are being prefetched. `T` is the handle of one such batch.
 pub struct ProbesAhead<T> {
     plan: JobPlan,
     recompute_every_steps: u64,
@@ -20,7 +23,7 @@ pub struct ProbesAhead<T> {
 }
 
 impl<T> ProbesAhead<T> {
-    /// With `recompute_every_steps` at 0, a job has no probes.
+    /// If `recompute_every_steps` is 0, the job has no scheduled probes.
     #[must_use]
     pub fn new(plan: JobPlan, recompute_every_steps: u64) -> Self {
         Self {
@@ -30,7 +33,8 @@ impl<T> ProbesAhead<T> {
         }
     }
 
-    /// Starts loading what the checks before and after `step` need, unless that has begun.
+    /// Starts loading the batches for the probes just before and after `step`, unless they are
+    /// already loading.
     pub fn start(
         &self,
         step: StepIndex,
@@ -53,7 +57,7 @@ impl<T> ProbesAhead<T> {
         Ok(())
     }
 
-    /// Starts loading the batch of a check that is not in the schedule.
+    /// Starts loading the batch for a probe that is not in the schedule.
     pub fn start_unscheduled(
         &self,
         request: BatchRequest,
@@ -71,7 +75,7 @@ impl<T> ProbesAhead<T> {
         equal.find_map(|(_, batch)| batch.take())
     }
 
-    /// Drops the batches of checks that other members have made.
+    /// Drops the batches of earlier steps, whose probes other workers have run.
     pub fn drop_before(&mut self, step: StepIndex) {
         let loading = self.loading.get_mut();
         loading.retain(|(request, _)| request.step >= step);
@@ -82,6 +86,8 @@ impl<T> ProbesAhead<T> {
         self.loading.get_mut().clear();
     }
 
+    /// The shards to probe around `step`: the one that is due for recomputation, and shard 0 if a
+    /// checkpoint follows.
     fn probed_shards(&self, step: StepIndex) -> Vec<ShardIndex> {
         let timeline = self.plan.timeline;
         if self.recompute_every_steps == 0 || step.0 >= timeline.total_steps() {

@@ -1,4 +1,5 @@
-//! Sets up the pipeline in which Convoy's readers produce a worker's batches.
+//! Opens a job's dataset with Convoy's built-in readers (`convoy-data`), and starts the pipelines
+//! that prefetch a worker's batches.
 
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ impl Readers {
             .ok_or_else(|| EngineError::fatal("the job spec has no [data]"))?;
         let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
         let memory = memory.and_then(|bytes| bytes.parse().ok());
-        // Streamed data are too large for decoded images to be used again.
+        // A streamed dataset is too large for a cache of decoded images to get any hits.
         let cached_files = match spec.streaming() {
             Some(_) => files.for_training(),
             None => files.with_image_cache(spec.training.image_cache_bytes(memory)),
@@ -100,7 +101,8 @@ impl Readers {
             .map_err(EngineError::fatal)
     }
 
-    /// How early to start loading a single batch: the most steps that a job can take meanwhile.
+    /// How many steps in advance to start loading a single batch with one thread. Training takes at
+    /// most this many steps in the time that the load needs.
     #[must_use]
     pub fn prefetch_steps(&self) -> u64 {
         self.threads as u64

@@ -1,4 +1,6 @@
-//! The schedule of the data shards that a second member computes too.
+//! Schedules recomputation checks. At regular intervals, a second worker recomputes one data shard
+//! (a fixed part of the batch), and the two results are compared to detect faulty hardware or
+//! nondeterministic code.
 
 use convoy_common::ids::{ShardIndex, StepIndex};
 

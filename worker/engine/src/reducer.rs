@@ -1,4 +1,5 @@
-//! Implements the [`Reducer`] of steps on top of a [`Collective`].
+//! Implements [`Reducer`], through which a training step all-reduces its buffers, on top of a
+//! [`Collective`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,7 +13,7 @@ pub type SharedReduction = (Arc<dyn SharedBuffer>, ReduceOp);
 pub struct GroupReducer {
     collective: Arc<dyn Collective>,
     reductions: Vec<SharedReduction>,
-    /// The operation in flight for each region, if any.
+    /// The all-reduce in flight for each buffer (called a region by `Reducer`), if any.
     tickets: Mutex<Vec<Option<Ticket>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Describes the samples of Convoy's readers for reports.
+//! Describes training samples for diagnostic reports: each sample's file name, and a picture with
+//! its boxes and masks. Covers datasets that are opened by Convoy's built-in readers.
 
 use convoy_common::task::{FieldKind, Task};
 use convoy_data::{Batch, Drawing};
@@ -18,8 +19,8 @@ impl Readers {
         }
     }
 
-    /// Adds the boxes and masks of `batch` to the pictures of its `samples`, which are in its
-    /// order. The batch has them as augmentation left them.
+    /// Draws the boxes and masks of `batch` onto the pictures of `samples`, which must be in batch
+    /// order. These are the boxes and masks after augmentation.
     pub fn annotate(&self, batch: &Batch, samples: &mut [InspectedSample]) {
         if let Some(task) = &self.task {
             annotate_rows(task, &batch.fields, samples);
@@ -40,7 +41,8 @@ impl Readers {
     }
 }
 
-/// Each of `fields` has the concatenated values of all samples.
+/// Draws each sample's targets onto its picture. Each entry of `fields` holds one field's values
+/// for all samples, concatenated.
 fn annotate_rows(task: &Task, fields: &[Vec<f32>], samples: &mut [InspectedSample]) {
     for (field, values) in task.fields().zip(fields) {
         let rows = values.chunks(task.value_count(&field.kind).max(1));

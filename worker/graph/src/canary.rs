@@ -1,6 +1,7 @@
-//! The *canary*: a digest of one micro-batch of fixed input, computed at the end of loading. It
-//! shows whether this worker computes the same bits as the others. It also warms the worker up, so
-//! that its first step does not delay the group.
+//! Computes the *canary*: a digest of the results of training on one micro-batch of fixed input,
+//! taken when a worker has loaded its model. Workers with equal canaries compute bit-identical
+//! results, and so can train together. The computation also warms the worker up, so that its first
+//! step does not delay the others.
 
 use std::time::Instant;
 
@@ -13,20 +14,21 @@ use convoy_training::TrainingError;
 
 use crate::GraphEngine;
 
-/// Like [`NUMERICS_VERSION`], but for GPUs only. It also covers the reduced data, which NCCL does
-/// not check, so workers with different versions must never form a group.
+/// Like [`NUMERICS_VERSION`], but for GPUs only. It also covers the layout of the all-reduced data,
+/// which NCCL does not check, so workers with different versions must never train together.
 const GPU_STEP_VERSION: u8 = 2;
 
-/// The bytes of the canary into which the use of the feature cache and [`GPU_STEP_VERSION`] are
-/// XORed. All other properties are XORed in from byte 0.
+/// The byte offsets in the canary at which the feature cache flag and [`GPU_STEP_VERSION`] are
+/// XORed in. All other properties are XORed in at offset 0.
 const FEATURE_CACHE_OFFSET: usize = 14;
 const GPU_STEP_OFFSET: usize = 15;
 
 /// Added to the description, which the coordinators display when canaries differ.
 const NONDETERMINISM_HINT: &str = "the model's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
 
-/// Computes the canary. `"fast"` needs it too, because each member applies updates itself and all
-/// must end up with the same weights.
+/// Computes the canary and describes the worker's hardware and settings. This is needed even with
+/// `reproducibility = "fast"`, because each worker applies the updates itself and all must end up
+/// with the same weights.
 pub(super) fn numerics_class(engine: &mut GraphEngine) -> Result<NumericsClass, TrainingError> {
     let gpu = engine.trainer.device_type().is_gpu().then(describe_gpu);
     numerics_class_on(engine, gpu)
@@ -92,7 +94,8 @@ fn compute_canary(
         (Reproducibility::Bitwise, _) => {
             let mut canary = trainer.canary(samples)?;
             let is_nondeterministic = gpu_model.is_some() && trainer.canary(samples)? != canary;
-            // The cache pads short shards, which may change their bits.
+            // The feature cache pads short data shards, which may change their results, so its use
+            // is part of the canary.
             let uses_cache = u8::from(trainer.caches_features_on_gpu());
             mix_in(&mut canary, FEATURE_CACHE_OFFSET, [uses_cache]);
             Ok((canary, is_nondeterministic))

@@ -1,4 +1,5 @@
-//! Implements [`Engine`] with a [`Trainer`].
+//! Implements [`Engine`] for built-in and exported networks, mostly by forwarding to a [`Trainer`],
+//! which runs their graphs on libtorch.
 
 use std::sync::Arc;
 
@@ -26,15 +27,18 @@ use convoy_training::{BatchSource, StateBackup, Trainer, TrainingError};
 use crate::evaluation::metric_count;
 use crate::regions::{copy_state, shared_reductions};
 
+/// One worker's model, optimizer and data pipeline.
 pub struct GraphEngine {
     pub spec: Arc<JobSpec>,
     pub readers: Readers,
     pub plan: JobPlan,
     pub trainer: Trainer,
     pub(crate) schedule: Schedule,
-    /// Present from [`Engine::prefetch`] until the group is left.
+    /// The prefetching pipeline. It exists from [`Engine::prefetch`] until this worker leaves its
+    /// group.
     pub(crate) batches: Option<Pipeline>,
-    /// The state from before a handover, which is received in place.
+    /// A copy of the state, made before another worker's state is received. That transfer
+    /// overwrites the state in place, so the copy is restored if it fails.
     pub(crate) backup: Option<StateBackup>,
     pub(crate) latest_step: StepIndex,
 }
@@ -47,7 +51,7 @@ impl GraphEngine {
         (&mut self.trainer, batches)
     }
 
-    /// Loads any shard's batch, outside the pipeline of this member's steps.
+    /// Loads the batch of any data shard, bypassing the pipeline that feeds this worker's steps.
     fn load_batch(&self, step: StepIndex, shard: ShardIndex) -> Result<Batch, EngineError> {
         let request = self.plan.request(step, shard);
         let mut pipeline = self.readers.start_one(&self.plan, request)?;

@@ -1,4 +1,5 @@
-//! Evaluates a network, and sums its standard metrics and its results by class over the group.
+//! Evaluates a built-in or exported network, and sums its metrics and per-class results over the
+//! *group* of workers that train together.
 
 use convoy_common::ids::Rank;
 use convoy_data::Split;
@@ -10,7 +11,8 @@ use convoy_training::Trainer;
 use crate::classes::Confusions;
 use crate::engine::{GraphEngine, engine_error};
 
-/// How many of [`Trainer::metric_names`] a group of this version measures and hands over.
+/// How many of [`Trainer::metric_names`] a group of this version computes and sends along with the
+/// state. Older versions have no standard metrics for classifiers.
 pub(crate) fn metric_count(trainer: &Trainer, version: GroupVersion) -> usize {
     match version < GroupVersion::STANDARD_METRICS && trainer.task().is_classifier {
         true => trainer.custom_metric_count(),

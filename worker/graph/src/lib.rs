@@ -1,5 +1,6 @@
-//! The engine of built-in and exported networks: a [`Trainer`](convoy_training::Trainer) on
-//! libtorch, fed by Convoy's readers.
+//! The training engine for built-in and exported networks, which are graphs of ATen calls. It
+//! connects a [`Trainer`](convoy_training::Trainer), which runs on libtorch, to Convoy's data
+//! readers and to the worker's `Engine` interface.
 
 mod canary;
 mod classes;

@@ -19,8 +19,9 @@ use crate::AllreduceBench;
 use crate::engine::{GraphEngine, engine_error};
 use crate::trainer_spec::{BatchGeometry, trainer_spec};
 
-/// Larger batches of a classifier outgrow the CPU's caches, and are evaluated no faster. Other
-/// tasks keep the size of a shard, because their loss may depend on the batch size.
+/// Caps a classifier's evaluation batch, because larger batches outgrow the CPU's caches and are no
+/// faster. Other tasks evaluate in batches the size of a data shard, because their loss may depend
+/// on the batch size.
 const MAX_EVALUATION_BATCH: u64 = 250;
 
 /// Loads a [`GraphEngine`] onto this type of device.
@@ -61,8 +62,9 @@ impl GraphEngine {
     ) -> Result<Self, EngineError> {
         let threads = i32::try_from(spec.training.threads_per_worker).unwrap_or(i32::MAX);
         tch::set_num_threads(threads);
-        // The CPU canary always needs deterministic kernels. A GPU in "fast" must not use them:
-        // unfused attention may not fit in its memory.
+        // On a CPU, the numerics check (see `canary`) always needs deterministic kernels. A GPU
+        // with `reproducibility = "fast"` must not use them, because unfused attention may not fit
+        // in its memory.
         let is_fast_gpu =
             device_type.is_gpu() && spec.training.reproducibility == Reproducibility::Fast;
         convoy_torch::use_deterministic_kernels(!is_fast_gpu).map_err(EngineError::fatal)?;
@@ -148,7 +150,7 @@ fn open_readers(
     Ok(readers)
 }
 
-/// The replica's model and optimizer.
+/// Builds this worker's model and optimizer.
 pub fn build_trainer(
     spec: &JobSpec,
     readers: &Readers,
@@ -162,7 +164,8 @@ pub fn build_trainer(
     let mut model = spec
         .model_for(splits.train.classes())
         .map_err(EngineError::fatal)?;
-    // A fork's `model.init` is a full training state, which is restored separately.
+    // A fork continues another job's checkpoint. Its `model.init` is that full training state,
+    // which is restored separately.
     if spec.fork.is_some() {
         model.init = None;
     }

@@ -1,4 +1,5 @@
-//! Exposes a trainer's memory to a collective, so that neither crate depends on the other.
+//! Adapts a trainer's `Region`s (ranges of its tensor memory) to the `SharedBuffer` trait that
+//! collective operations use, so that neither crate depends on the other.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use convoy_engine::{CopyBuffers, SharedReduction};
 use convoy_torch::{ElementType, Region};
 use convoy_training::{ReduceOperation, Reduction, Trainer};
 
-/// What the steps and evaluations of `trainer` all-reduce.
+/// The buffers that the steps and evaluations of `trainer` all-reduce, each with its operation.
 pub fn shared_reductions(trainer: &Trainer) -> Vec<SharedReduction> {
     let share = |Reduction { region, operation }: &Reduction| match operation {
         ReduceOperation::Sum => (shared(region), ReduceOp::Sum),
@@ -22,6 +23,7 @@ pub(crate) fn copy_state(
     copy: &mut CopyBuffers<'_>,
 ) -> Result<(), CollectiveError> {
     let regions = trainer.state_regions();
+    // The regions are lent to the collective for the duration of the copy.
     regions.iter().for_each(|region| region.lend());
     let outcome = copy(&Vec::from_iter(regions.iter().map(shared)));
     regions.iter().for_each(|region| region.take_back());

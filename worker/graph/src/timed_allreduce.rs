@@ -15,7 +15,8 @@ use crate::regions::shared;
 const MAX_EXACT: u64 = 1 << 24;
 /// The range of the values in the correctness check. Large groups use less, to keep the sums exact.
 const CHECK_RANGE: u64 = 1 << 16;
-/// Small, so that repeated sums stay finite for a long time. Infinities are no slower anyway.
+/// The value that fills the buffer during timing. It is tiny, so that repeated sums stay finite for
+/// a long time, although infinities would be no slower.
 const INITIAL_VALUE: f32 = 1e-30;
 
 /// A buffer on this member's device, and the group that reduces it.
@@ -88,7 +89,8 @@ impl AllreduceTimer for AllreduceBench<'_> {
                 ));
             }
             self.completed += 1;
-            // Waits for all even after an error, since they use the regions until then.
+            // Wait for all operations even after an error, since they use the buffer until they
+            // finish.
             let results = tickets.drain(..).map(|ticket| group.wait(ticket?));
             results.reduce(Result::and).unwrap_or(Ok(()))
         });

@@ -14,7 +14,7 @@ pub struct TrainingPosition {
     pub step: StepIndex,
     /// Whether the job trains, evaluates or finishes next.
     pub phase: Phase,
-    /// Completed steps at the beginning of its generation.
+    /// The number of completed steps when the current generation began.
     pub generation_start: StepIndex,
 }
 
@@ -84,7 +84,8 @@ pub struct Agenda {
     writers: u64,
     /// The last step at which this generation started or skipped a checkpoint.
     last_checkpoint_step: Option<StepIndex>,
-    /// Whether a checkpoint at this generation's first step is left to it.
+    /// Whether this generation must write the checkpoint that is due at its first step. See
+    /// `inherit_checkpoint`.
     has_inherited_checkpoint: bool,
     /// The last step after which this generation's members agreed on an unscheduled checkpoint.
     requested_checkpoint_step: Option<StepIndex>,
@@ -153,22 +154,24 @@ impl Agenda {
         self.requested_checkpoint_step = None;
     }
 
-    /// Call at the start of a generation. With early stopping, an epoch's checkpoint follows its
-    /// evaluation, so the generation that takes over the evaluation must write it.
+    /// Call at the start of a generation. With early stopping, an epoch's checkpoint is written
+    /// after its evaluation, so a generation that takes over a pending evaluation must also write
+    /// that checkpoint.
     pub fn inherit_checkpoint(&mut self) {
         self.has_inherited_checkpoint = self.training_position.phase == Phase::Evaluate;
     }
 
-    /// Whether the job may finish before its last epoch with the evaluation that is due. Such an
-    /// evaluation can't be postponed: a checkpoint before it would take the step of the final one.
+    /// Whether the evaluation that is due could end the job by early stopping. Such an evaluation
+    /// can't be postponed, because a checkpoint saved before it would have the same step as the
+    /// final checkpoint.
     #[must_use]
     pub fn may_stop_early(&self, best: BestEvaluation) -> bool {
         self.may_stop_early_at(self.training_position.step, best)
     }
 
-    /// The checkpoint to write now if the next step is followed by an evaluation that
-    /// [may stop the job early](Self::may_stop_early). A job that is shut down while that
-    /// evaluation waits for its data then loses one step.
+    /// The checkpoint to write now if the next step is followed by an evaluation that [may stop the
+    /// job early](Self::may_stop_early). If the job is shut down while that evaluation waits for
+    /// its data, it then loses only one step.
     #[must_use]
     pub fn checkpoint_before_early_stop(&self, best: BestEvaluation) -> Option<DueCheckpoint> {
         let TrainingPosition {
@@ -243,8 +246,8 @@ impl Agenda {
 
     /// Decides the next task. `successor` is set once all members are ready to switch. The current
     /// group still does any checkpoint or evaluation that is due, and switches just before the next
-    /// step. Only a group that is ready to switch before it has trained leaves the evaluation to
-    /// the next.
+    /// step. The exception is a group that is ready to switch before its first step: it leaves a
+    /// due evaluation to the next group.
     #[must_use]
     pub fn next_task(&self, successor: Option<Successor>) -> WorkerTask {
         let TrainingPosition {
@@ -284,8 +287,9 @@ impl Agenda {
         }
     }
 
-    /// Whether an epoch ends here, and the previous checkpoint was a requested one. That must not
-    /// displace the epoch's checkpoint, which may be the best.
+    /// Whether an epoch ends here and the previous checkpoint was a requested one. The epoch's
+    /// checkpoint may be the best one, so it must not be skipped just because the requested one is
+    /// still being written.
     fn follows_requested_checkpoint(&self) -> bool {
         let ends_epoch = self.timeline.completed_epoch(self.training_position.step);
         ends_epoch.is_some()
@@ -301,7 +305,8 @@ impl Agenda {
         } = self.training_position;
         match phase {
             Phase::Train => {
-                // The previous group has written or abandoned any other checkpoint.
+                // A checkpoint at this generation's first step was normally written or abandoned by
+                // the previous group.
                 let is_own = step > generation_start || self.has_inherited_checkpoint;
                 is_own && self.is_checkpoint_planned()
             }

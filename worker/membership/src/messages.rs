@@ -30,7 +30,8 @@ pub struct MemberList {
     pub encryption: Option<RingEncryption>,
 }
 
-/// The worker uses TLS with all its peers, except those on its own node.
+/// With encryption, a worker uses TLS with all its peers except `local_workers`, which are on its
+/// own node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingEncryption {
     pub local_workers: Vec<WorkerId>,
@@ -83,7 +84,8 @@ pub enum StateSource<C> {
     Members {
         /// The rank whose state wins if the senders differ.
         source: Rank,
-        /// Those among the listed members, ascending.
+        /// The ranks that lack the state, ascending. Only those in `MemberList::listed` are
+        /// included.
         receivers: Vec<Rank>,
     },
     /// Rank `source` reads the checkpoint and sends it to all other members.
@@ -99,7 +101,7 @@ pub struct NextGroup {
     pub members: MemberList,
     /// The lowest rank that holds the state.
     pub source: Rank,
-    /// The listed ranks that lack it, ascending.
+    /// The ranks that lack the state, ascending. Only those in `members.listed` are included.
     pub receivers: Vec<Rank>,
 }
 

@@ -1,5 +1,6 @@
-//! The phases of a worker in the membership protocol, within its newest attempt to form a training
-//! group.
+//! The phases of a worker in the membership protocol. The coordinator numbers each try to form a
+//! group of workers as an *attempt*; the phase describes the worker's progress in the newest
+//! attempt that it has adopted.
 
 use convoy_common::ids::Generation;
 
@@ -7,21 +8,21 @@ use convoy_common::ids::Generation;
 pub(crate) enum Phase {
     /// No attempt has been adopted yet.
     Idle,
-    /// Leaving its group and determining its position.
+    /// The worker is leaving its group and determining how far it has trained.
     Stopping,
-    /// Has reported its position and waits for `Prepare`.
+    /// The worker has reported how far it has trained, and waits for `Prepare`.
     Stopped,
-    /// Builds the group of the adopted attempt.
+    /// The worker is connecting to the group of the adopted attempt.
     Building,
     /// The group is connected and waits for `Go`.
     Ready,
-    /// Trains this generation.
+    /// The worker is training in this generation (a committed group).
     Training { generation: Generation },
-    /// Has completed all training.
+    /// The worker has completed all training.
     Done,
-    /// Its group switched and continued without it.
+    /// The other workers switched to a new group and continued without this one.
     Left,
-    /// Its group broke or could not be built. The worker waits for a newer attempt.
+    /// The group broke or could not be built. The worker waits for a newer attempt.
     Broken,
 }
 

@@ -5,6 +5,7 @@ use convoy_common::task::FieldKind;
 
 use crate::{Metric, PredictionInfo, class_of, ratio};
 
+// The offsets of a class's three counters. The sums hold them class by class.
 const TRUE_POSITIVES: usize = 0;
 const PREDICTED: usize = 1;
 const ACTUAL: usize = 2;

@@ -22,14 +22,15 @@ pub use classes::LABEL_THRESHOLD;
 pub use confusion::{Confusions, MIN_SCORE, confident_detections, confusions};
 pub use detection::{Detection, MAX_DETECTIONS, detections, rows as boxes};
 
-/// Limit on the rows of all samples together: 128 MiB, which every worker receives and ranks after
-/// each epoch.
+/// Limits the per-sample rows of all samples together to 128 MiB, since every worker receives and
+/// ranks them after each epoch.
 const MAX_ROW_VALUES: usize = 1 << 24;
 
 /// The integer that stands for 1.0 in sums of fractions: 2^20.
 const FIXED_POINT_ONE: f64 = 1_048_576.0;
 
-/// Each returns a metric if it applies to the prediction. Metrics are reported in this order.
+/// Each constructor returns a metric if that metric applies to the prediction. Metrics are reported
+/// in this order.
 const CONSTRUCTORS: &[Constructor] = &[
     classes::metric_for,
     detection::metric_for,
@@ -91,7 +92,8 @@ impl MetricState {
 /// A test or validation split is too large for the metrics of its task.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot evaluate {samples} samples: boxes or embeddings can be kept for at most {limit}. Use a smaller split or a lower embedding dimension"
+    "cannot evaluate {samples} samples: detection and retrieval metrics support at most {limit} \
+     samples for this model. Use a smaller split or a lower embedding dimension"
 )]
 pub struct TooManySamples {
     samples: usize,

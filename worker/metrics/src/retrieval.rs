@@ -11,7 +11,7 @@ const QUANTIZED_NORM: f64 = 32_000.0;
 pub(crate) fn metric_for(
     PredictionInfo { kind, values, .. }: PredictionInfo<'_>,
 ) -> Option<Box<dyn Metric>> {
-    // Only an embedding has no kind.
+    // A prediction without a target kind is an embedding.
     kind.is_none().then(|| Box::new(Recall { values }) as _)
 }
 
