@@ -1,14 +1,17 @@
-//! Adds debugging information to an exported model. It does not affect the results.
+//! Adds debugging information to the graphs of an exported model: the source line of each call, and
+//! which value holds the per-sample losses. Neither affects the training results.
 
 use std::collections::BTreeMap;
 
 use crate::description::{Computation, NetworkDescription, Value};
 
-/// The metadata with the line of the user's code for each call, by graph. It stands beside the
-/// description, so that checkpoints and models don't carry the code. The number is its version.
+/// The metadata key under which a network file stores, for each graph, the line of user code behind
+/// each call. The lines are kept outside the network's description, so that checkpoints and trained
+/// models don't contain the user's code. The suffix is the format version.
 pub(crate) const SOURCE_LINES_KEY: &str = "convoy_source_lines_1";
 
-/// `source_lines` is the value of [`SOURCE_LINES_KEY`], which is ignored unless it fits.
+/// `source_lines` is the value of [`SOURCE_LINES_KEY`]. It is ignored if it is malformed, and a
+/// graph's list is ignored if it has more lines than the graph has calls.
 pub(crate) fn annotate(network: &mut NetworkDescription, source_lines: Option<&str>) {
     let lines = source_lines.and_then(|json| serde_json::from_str(json).ok());
     let mut lines: BTreeMap<String, Vec<Option<String>>> = lines.unwrap_or_default();
@@ -26,7 +29,8 @@ pub(crate) fn annotate(network: &mut NetworkDescription, source_lines: Option<&s
     }
 }
 
-/// What the graph adds up in its last call. Only a run tells whether that has a value per sample.
+/// If the loss graph ends with a sum, returns the index of the value being summed. Only running the
+/// graph shows whether that value has one element per sample.
 fn summed_value(loss: &Computation) -> Option<usize> {
     let last = loss
         .calls

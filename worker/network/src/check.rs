@@ -1,5 +1,5 @@
-//! Validates the description in a network file: its limits, its graphs, and that it matches the
-//! file's tensors.
+//! Validates the description in a network file (the output of `convoy model export`): its sizes are
+//! within limits, its graphs of operator calls are well formed, and it matches the file's tensors.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Serializes a network to JSON for the Python part of `convoy export`.
+//! Serializes a network to JSON for the Python part of `convoy export`, which converts a trained
+//! model to an ONNX or .pt2 file.
 
 use convoy_common::task::{FieldKind, Task};
 use serde_json::{Value as Json, json};
@@ -33,6 +34,8 @@ impl NetworkDescription {
     }
 }
 
+/// Describes one prediction: its shape per sample, and how the exported model should post-process
+/// it.
 fn prediction_json(task: &Task, name: &str, kind: Option<&FieldKind>, values: usize) -> Json {
     let mut json = json!({ "name": name, "values": values, "shape": [values] });
     match kind {

@@ -191,7 +191,8 @@ pub struct Computation {
     pub calls: Vec<Call>,
     /// Value index of the result.
     pub output: usize,
-    /// In a loss, the value index of what may be each sample's loss.
+    /// In a loss graph, the value index of the tensor that probably holds each sample's loss. Its
+    /// shape must still be checked at run time.
     #[serde(skip)]
     pub sample_losses: Option<usize>,
     /// For each call, the line of the user's code that made it. Empty if they are not known.

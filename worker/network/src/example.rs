@@ -1,5 +1,6 @@
-//! A small example network for tests in any crate that cannot rely on Python. It has a tensor of
-//! every role and a random operation.
+//! A small network file for tests in any crate that cannot rely on Python to export one. It has a
+//! tensor of every role (parameter, buffer, counter and constant) and a random operation, dropout.
+//! See `description` for the graph format.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -46,6 +47,7 @@ pub fn description(images: [usize; 3], classes: u32) -> Value {
 /// predictions.
 fn metrics() -> Value {
     let at = |value_index: usize| json!({ "at": value_index });
+    // The number of `c10::ScalarType::Double`.
     let float64 = 7;
     json!({
         "inputs": [null, null],
@@ -109,6 +111,7 @@ pub fn write_with_description(
 ) -> Result<(), CheckpointError> {
     let mut rng = SplitMix64::new(SEED);
     let mut random_values = |count: usize| -> Vec<f32> {
+        // The top 24 bits, scaled to the range from -0.5 to 0.5.
         let draw = |_| (rng.draw() >> 40) as f32 / 16_777_216.0 - 0.5;
         (0..count).map(draw).collect()
     };

@@ -28,7 +28,7 @@ pub const EXPORTER: [(&str, &str); 17] = files!(
     "convoy_export/main.py"
 );
 
-/// The modules of `convoy export`.
+/// The additional modules that `convoy export` needs to write ONNX and .pt2 files.
 const DEPLOYMENT: [(&str, &str); 7] = files!(
     "convoy_deploy/__init__.py",
     "convoy_deploy/replay.py",

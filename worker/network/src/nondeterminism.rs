@@ -69,7 +69,8 @@ impl NetworkDescription {
             .collect()
     }
 
-    /// Each call, and whether it depends on a parameter or on the input `outputs`.
+    /// Pairs each call with whether a gradient flows through it, that is, whether it depends on a
+    /// parameter or on the input with the index `outputs`.
     fn with_gradients<'a>(
         &self,
         computation: &'a Computation,

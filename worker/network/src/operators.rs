@@ -1,5 +1,5 @@
-//! The operators that a network of a member (a user who is not an admin) may call on a node without
-//! a sandbox.
+//! Restricts the operators that a network may call when a *member* (a user who is not an admin)
+//! submits it to a node without a sandbox.
 //!
 //! libtorch has thousands of operators, some of which open files, take raw memory offsets or don't
 //! validate their arguments. The list has the purely computational ones that users call from

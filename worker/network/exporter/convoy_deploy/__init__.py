@@ -1,1 +1,1 @@
-"""`convoy export`: a trained model becomes an ONNX or .pt2 file."""
+"""The Python part of `convoy export`, which converts a trained model to an ONNX or .pt2 file."""

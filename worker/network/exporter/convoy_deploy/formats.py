@@ -1,4 +1,6 @@
-"""Writes a module as ONNX or .pt2, and runs such files."""
+"""Writes a PyTorch module as an ONNX or .pt2 file for `convoy export`, and loads such a file again
+so that its outputs can be checked.
+"""
 from __future__ import annotations
 
 import importlib.util
@@ -29,6 +31,7 @@ def require_onnx() -> None:
 
 
 def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path) -> None:
+    """Exports `model` with a dynamic batch size. The suffix of `path` selects the format."""
     if path.suffix == ".onnx" and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES:
         refuse(f"the model is too large for ONNX ({size:,} bytes; the limit is {MAX_ONNX_BYTES:,}): export to a .pt2 file instead")
     shapes = (tuple({0: torch.export.Dim.DYNAMIC} for _ in example),)
@@ -55,6 +58,7 @@ def first_cause(error: BaseException) -> BaseException:
 
 
 def load(path: Path) -> Runner:
+    """Returns a function that runs the exported file on a list of input tensors."""
     if path.suffix == ".pt2":
         module = torch.export.load(path).module()
         return lambda given: list(module(*given))

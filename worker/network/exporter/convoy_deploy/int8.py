@@ -1,4 +1,6 @@
-"""Quantises an ONNX file with onnxruntime, and measures what that changes."""
+"""Implements `convoy export --int8`: quantises an ONNX file with onnxruntime, and measures the
+effect on its size, latency and metrics.
+"""
 from __future__ import annotations
 
 import statistics
@@ -19,7 +21,7 @@ TIMED_ROUNDS = 15
 
 
 def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
-    """Returns the lines of the report."""
+    """Writes a quantised copy of `source` to `path`, and returns the lines of a report."""
     import onnx
     from onnxruntime.quantization import QuantType, quantize_static
 
@@ -37,7 +39,8 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
         def get_next(self) -> dict[str, Any] | None:
             return next(feeds, None)
 
-    # Without VNNI, x86 CPUs saturate sums of full 8-bit products; 7 bits of each weight avoid that.
+    # On x86 CPUs without VNNI, sums of full 8-bit products can saturate. `reduce_range` avoids that
+    # by using only 7 bits per weight.
     quantize_static(source, path, Reader(), per_channel=True, reduce_range=True, activation_type=QuantType.QUInt8, weight_type=QuantType.QInt8,
                     nodes_to_quantize=inner)
     runners = [load(source), load(path)]
@@ -52,11 +55,12 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
 
 
 def inner_nodes(nodes: Sequence[Any]) -> list[str]:
-    """The nodes between the first and last layers. All others stay in float32, since quantising
-    them costs the most accuracy.
+    """Returns the names of the nodes between the first and last layers. All other nodes stay in
+    float32, since quantising them would cost the most accuracy.
     """
 
     def reached(order: Iterable[Any], sources: str, targets: str) -> set[str]:
+        """The nodes that come after some layer, following edges from `sources` to `targets`."""
         values: set[str] = set()
         found = set()
         for node in order:
@@ -66,18 +70,19 @@ def inner_nodes(nodes: Sequence[Any]) -> list[str]:
                 values.update(filter(None, getattr(node, targets)))
         return found
 
-    # A product of two computed tensors is no layer.
+    # A product of two computed tensors has no weights, so it does not count as a layer.
     computed = {name for node in nodes for name in node.output}
     after_layer = reached(nodes, "input", "output") | {node.name for node in nodes if node.op_type in LAYERS}
     return sorted(after_layer & reached(reversed(nodes), "output", "input"))
 
 
 def measure(plan: Any, model: Deployed, runner: Runner) -> dict[str, float]:
+    """Evaluates `runner` on the job's data, and returns the metrics."""
     return exchange(plan, "rows", lambda batch: model.rows(runner(model.inputs(batch))))
 
 
 def milliseconds(runners: Sequence[Runner], sample: Sequence[Tensor]) -> list[float]:
-    """Medians of interleaved rounds."""
+    """Returns each runner's median latency. The runners alternate, so that noise affects all."""
 
     def timed(runner: Runner) -> float:
         began = time.perf_counter()

@@ -1,4 +1,8 @@
-"""Exports a model by the plan that `convoy export` wrote, and compares the file with a worker."""
+"""The entry point of the Python part of `convoy export`.
+
+The CLI writes a JSON *plan* with the network's graphs and the export options. This module exports
+the model accordingly, then checks that the file gives the same outputs as a Convoy worker.
+"""
 from __future__ import annotations
 
 import json
@@ -18,10 +22,11 @@ from .int8 import quantise
 from .model import Deployed
 from .worker import exchange
 
-# Relative to the largest output. Rounding errors are far smaller, and a wrong operator's far
-# larger.
+# The allowed difference, relative to the largest output. Rounding errors are far smaller, and the
+# error from a wrong operator is far larger.
 TOLERANCE = 1e-3
-# Rounding may tip the choice between two classes, as at the borders in a mask.
+# The fraction of predicted values that may differ. Rounding can flip a close choice between two
+# classes, for example at the borders in a mask.
 MAX_TIPPED_SHARE = 0.01
 
 
@@ -42,8 +47,10 @@ def export(plan: Any) -> list[str]:
     out = Path(plan["out"])
     if out.suffix == ".onnx":
         formats.require_onnx()
+    # `plan["data"]` is set for --int8. The float model is then only an intermediate file.
     model, path = Deployed(plan).eval(), out.with_stem("float") if plan["data"] else out
     batches: list[list[Tensor]] = []
+    # The worker supplies batches of random inputs, each followed by its own results.
     exchange(plan, "noise", batches.append)
     example = [one[:2].clone() for one in model.inputs(batches[-1])]
     names = {"inputs": model.input_names, "outputs": model.output_names}
@@ -64,8 +71,8 @@ def export(plan: Any) -> list[str]:
 
 
 def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor]) -> float:
-    """Fails unless the results match the worker's, which are at the end of the batch. Returns the
-    relative difference of the outputs.
+    """Checks `answers`, the exported file's results, against the worker's, which are the last two
+    tensors of `batch`. Returns the relative difference of the raw outputs.
     """
     outputs, samples = batch[-2], len(answers[-1])
     if not outputs.isfinite().all():
@@ -75,7 +82,8 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
         refuse(f"the exported file was discarded: its outputs differ from Convoy's by {difference:.1e} relative to the largest output (tolerance: {TOLERANCE})")
     expected = model.predictions(batch[-1].reshape(samples, -1)) if len(batch[-1]) else {}
     found = dict(zip(model.output_names, answers, strict=True))
-    # From the file's own candidates, and by score alone: rounding may reorder boxes of equal scores.
+    # To check non-maximum suppression, run it here on the file's own candidate boxes. Compare only
+    # the scores (column 5), because rounding may reorder boxes with equal scores.
     for name, kept in model.kept(found).items():
         expected[name], found[name] = kept[..., 5], found[name][..., 5]
     for name, theirs in expected.items():

@@ -1,4 +1,6 @@
-"""The module that is exported: from pixels to predictions."""
+"""The PyTorch module that `convoy export` exports. It wraps a trained network's graphs with image
+normalisation before them, and decoding of the predictions after them.
+"""
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -9,21 +11,25 @@ from torch import Tensor, nn
 
 from .replay import read_tensors, run
 
-# Boxes that take part in non-maximum suppression: it compares each with each.
+# Only this many top-scoring boxes enter non-maximum suppression (NMS), since it compares all pairs.
 NMS_CANDIDATES = 1000
-# A round settles one more link of the chains in which a suppressed box frees the next one.
+# Suppressing a box can un-suppress the boxes that it overlapped. Each round of NMS resolves one
+# more link of such a chain.
 NMS_ROUNDS = 16
 
 
 class Deployed(nn.Module):
-    """Takes images from 0 to 1 and the named inputs. Returns the predictions, their kept boxes, and the network's own outputs."""
+    """Takes images with values from 0 to 1, and any named inputs. Returns the predictions, the
+    boxes that NMS keeps, and the network's raw outputs.
+    """
 
     def __init__(self, plan: Any) -> None:
         super().__init__()
         self.network, self.max_detections = plan["network"], plan["max_detections"]
         computations = [self.network["evaluation"], self.network["prediction"] or {"inputs": []}]
         tensors = read_tensors(plan["model"])
-        # Names of buffers have no dots.
+        # Register the tensors that the graphs use as buffers. `stored` maps each tensor's name to
+        # its buffer's name, which must not contain dots.
         used = dict.fromkeys(name for one in computations for name in one["inputs"] if name is not None)
         self.stored = {name: f"{name.replace('.', '_')}_{index}" for index, name in enumerate(used)}
         for name, own in self.stored.items():
@@ -44,11 +50,11 @@ class Deployed(nn.Module):
         return (*predicted.values(), *self.kept(predicted).values(), outputs)
 
     def kept(self, predicted: Mapping[str, Tensor]) -> dict[str, Tensor]:
-        """The boxes that non-maximum suppression leaves."""
+        """Returns the boxes that remain after NMS, for each prediction that it applies to."""
         return {f"kept_{one['name']}": suppress(predicted[one["name"]], one["nms_iou"], self.max_detections) for one in self.suppressed}
 
     def predictions(self, rows: Tensor) -> dict[str, Tensor]:
-        """From the rows that workers compute."""
+        """Splits each sample's flat row of predicted values into named, shaped tensors."""
         predicted, start = {}, 0
         for one in self.network["predictions"]:
             part = rows.flatten(1)[:, start : start + one["values"]].reshape(-1, *one["shape"])
@@ -57,19 +63,22 @@ class Deployed(nn.Module):
         return predicted
 
     def inputs(self, batch: Sequence[Tensor]) -> list[Tensor]:
-        """From the flat tensors of a worker, whose images are normalised."""
+        """Converts a worker's flat tensors to arguments of `forward`, undoing normalisation."""
         images = batch[0].reshape(-1, *self.network["images"]) * self.std + self.mean
         named = [values.reshape(-1, *one["shape"]).to(torch.int64 if one["is_integer"] else torch.float32)
                  for one, values in zip(self.network["inputs"], batch[1:], strict=False)]
         return named if self.network["without_image"] else [images, *named]
 
     def rows(self, answers: Sequence[Tensor]) -> Tensor:
-        """From what `forward` returns to the rows that workers measure."""
+        """Converts the results of `forward` to the flat rows from which workers compute metrics."""
         return torch.cat([one.flatten(1).float() for one in answers[: len(self.network["predictions"])]], 1)
 
 
 def suppress(boxes: Tensor, max_iou: float, count: int) -> Tensor:
-    """Greedy non-maximum suppression within each class, with fixed shapes (Zheng et al., Cluster-NMS, 2021). Unused rows have the score 0."""
+    """Greedy NMS within each class, with fixed shapes (Zheng et al., Cluster-NMS, 2021).
+
+    Each box is (left, top, right, bottom, class, score). Unused rows of the result have score 0.
+    """
 
     def best(rows: Tensor, scores: Tensor, most: int) -> Tensor:
         scores, order = scores.topk(min(most, scores.shape[1]), 1)
@@ -79,6 +88,8 @@ def suppress(boxes: Tensor, max_iou: float, count: int) -> Tensor:
     (left, top, right, bottom, label, _), (left2, top2, right2, bottom2, label2, _) = boxes[:, :, None].unbind(3), boxes[:, None].unbind(3)
     both = (right.minimum(right2) - left.maximum(left2)).relu() * (bottom.minimum(bottom2) - top.maximum(top2)).relu()
     area = (right - left).relu() * (bottom - top).relu()
+    # `beats[n, i, j]` is 1 if box i outscores box j, has the same class, and overlaps it too much.
+    # A box is kept if no kept box beats it.
     beats = ((both > max_iou * (area + area.transpose(1, 2) - both)) & (label == label2)).float().triu(1)
     kept = torch.ones_like(left2)
     for _ in range(NMS_ROUNDS):

@@ -1,4 +1,6 @@
-"""Runs the calls of a network file in PyTorch, so that its exporters can trace them."""
+"""Runs a network's graph (a JSON list of ATen calls) in PyTorch, so that `torch.export` can trace
+it. The graph format is documented in worker/network/src/description.rs.
+"""
 from __future__ import annotations
 
 import json
@@ -12,9 +14,9 @@ from torch import Tensor
 
 ARITHMETIC: dict[str, Any] = {f"number::{name}": function for function, name in NUMBERS.items()}
 ARITHMETIC["number::getitem"] = lambda items, index: items[index]
-# These operators have no effect on an evaluation in float32.
+# These operators have no effect on an evaluation in float32, so they are skipped.
 SWITCHES = ("grad::enable", "autocast::enable", AUXILIARY)
-# Files have numbers for the values of these types.
+# Graphs store arguments of these types as integers.
 ENUMERATIONS: dict[str, dict[int, Any]] = {
     "ScalarType": {number: dtype for dtype, number in DTYPES.items()},
     "MemoryFormat": {number: layout for layout, number in MEMORY_FORMATS.items()},
@@ -39,8 +41,10 @@ def read_tensors(path: str) -> dict[str, Tensor]:
 
 
 def run(computation: Any, tensors: Mapping[str, Tensor], given: Sequence[Tensor]) -> Tensor:
-    """`given` are the inputs that have no name."""
+    """Runs a graph. Its named inputs come from `tensors`, and the others from `given`."""
     unnamed = iter(given)
+    # `places` holds the inputs, then each call's result. An argument {"at": i} refers to
+    # `places[i]`.
     places: list[Any] = [next(unnamed) if name is None else tensors[name] for name in computation["inputs"]]
     state = [{"at": index} for index, name in enumerate(computation["inputs"]) if name is not None]
 
@@ -54,13 +58,15 @@ def run(computation: Any, tensors: Mapping[str, Tensor], given: Sequence[Tensor]
         return float(written["float"]) if "float" in written else given[0].device
 
     for name, *arguments in computation["calls"]:
-        # Buffers of whole numbers are copied back, also where nothing changed them.
+        # Also skip copies into the network's own tensors: a traced graph copies integer buffers
+        # back even if nothing changed them.
         is_void = name in SWITCHES or name == "aten::copy_" and arguments[0] in state
         places.append(None if is_void else call(name, value(arguments)))
     return places[computation["output"]]
 
 
 def call(name: str, values: list[Any]) -> Any:
+    """Calls the operator `name`. `values` has every argument of its schema, in order."""
     if name in ARITHMETIC:
         return ARITHMETIC[name](*values)
     packet, _, overload = name.removeprefix("aten::").partition(".")

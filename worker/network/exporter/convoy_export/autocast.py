@@ -1,6 +1,7 @@
-"""Records `torch.autocast(enabled=False)` as calls of an operator of our own.
+"""Records a model's `torch.autocast(enabled=False)` blocks during export, as calls to a custom
+operator, so that workers also run those blocks without mixed precision.
 
-torch.export has its own form for such blocks, but loses a `torch.no_grad()` inside of them.
+torch.export has its own representation of such blocks, but it loses any `torch.no_grad()` inside.
 """
 from __future__ import annotations
 
@@ -18,9 +19,11 @@ torch.fx.node.has_side_effect(AUTOCAST)
 
 
 def autocast_as_written() -> contextlib.AbstractContextManager[Any]:
-    """Without a GPU, `torch.autocast("cuda")` turns itself off, and would pass for a block in f32.
+    """Patches `torch.autocast` to keep its `enabled` argument as written.
 
-    This must cover the import of the network too, where decorators are made.
+    Without a GPU, `torch.autocast("cuda")` disables itself, and would be mistaken for a block with
+    `enabled=False`. The patch must also be active while the model's code is imported, because that
+    is when decorators are created.
     """
     plain = torch.autocast.__init__
 
@@ -33,7 +36,9 @@ def autocast_as_written() -> contextlib.AbstractContextManager[Any]:
 
 
 def recording_autocast() -> contextlib.AbstractContextManager[Any]:
-    """While it lasts, a block calls `AUTOCAST` at both ends, whichever device it names."""
+    """Patches `torch.autocast` so that the outermost block calls `AUTOCAST` on entry and exit,
+    whichever device it names.
+    """
     depth = 0
 
     def enter(self: Any) -> Any:

@@ -1,9 +1,10 @@
-"""What the passes of a network do besides returning a result, found before anything is traced.
+"""Finds the side effects of a PyTorch model, such as writes to its buffers, before it is exported.
+Rejects effects that would make the workers of a job diverge.
 
-Every data shard of a step starts from the same buffers, and the step keeps their mean. Parameters
-are not put back between shards, and nothing is put back after an evaluation. So only forward() in
-training may change buffers and frozen parameters freely; any other write must be one that every
-worker ends up with, however often and on whichever samples it is made.
+Each batch is split into *data shards*. Every shard of a step starts from the same buffers, and the
+step keeps their mean. Parameters are not restored between shards, and nothing is restored after an
+evaluation. Therefore only forward() in training mode may freely change buffers and frozen
+parameters. Any other write must give the same result however often it runs, and on any samples.
 """
 from __future__ import annotations
 
@@ -25,15 +26,16 @@ from .problems import explaining, note, progress, refuse
 from .python_state import changes, executed, refuse_if_used, snapshot
 from .tasks import Batch, part
 
-# Whole numbers travel between workers as float32, which is exact up to here.
+# Integer buffers are sent between workers as float32, which is exact up to this value.
 MAX_WHOLE = 1 << 24
-# Magnitudes of the random values with which a write is tried. A rescaling gives the same bits twice only by chance.
+# The magnitudes of the random values on which a write is tested for idempotence. Several are tried,
+# because a rescaling may give identical results twice by chance.
 TRIALS = (0.1, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0)
 
 
 @dataclass
 class Pass:
-    """A method of the network in one mode, with arguments for it."""
+    """One method of the model, in training or evaluation mode, with example arguments."""
 
     name: str
     method: nn.Module
@@ -46,7 +48,7 @@ class Pass:
             return self.method.train(self.is_training)(*(one.clone() for one in part(self.given, samples)))
 
     def run_with_hooks(self) -> Tensor:
-        """With a backward pass if that runs Python, which may have state too."""
+        """Also runs the backward pass if hooks are registered, since they may keep state too."""
         output = self.run()
         if REGISTERED and output.requires_grad:
             output.sum().backward()
@@ -64,7 +66,7 @@ def same(one: Tensor, other: Tensor) -> bool:
 
 @contextlib.contextmanager
 def restoring(module: nn.Module) -> Iterator[dict[str, Tensor]]:
-    """Gives copies of the module's tensors, and puts their values back at the end."""
+    """Yields copies of the module's tensors, and restores their values on exit."""
     kept = {name: one.detach().clone() for name, one in tensors_of(module).items()}
     yield kept
     for name, one in tensors_of(module).items():
@@ -75,7 +77,9 @@ def restoring(module: nn.Module) -> Iterator[dict[str, Tensor]]:
 
 @contextlib.contextmanager
 def watching(module: nn.Module) -> Iterator[dict[str, str]]:
-    """Collects the lines that write to the module's tensors, by name. Refuses those that replace one."""
+    """Yields a dict that maps each written tensor's name to the source line that writes to it.
+    Rejects code that replaces a tensor instead of changing it in place.
+    """
     tensors = tensors_of(module)
     names = {id(one): name for name, one in tensors.items()}
     storages = {one.untyped_storage().data_ptr(): name for name, one in tensors.items() if one.numel()}
@@ -100,7 +104,8 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
 
     def assigned(layer: nn.Module, name: str, new: Tensor | None) -> None:
         old = layer._buffers.get(name, layer._parameters.get(name))
-        # A cache is filled once, grows, or gets the same constant again.
+        # Caches are allowed: an assignment may fill an empty slot, change the shape, or set the
+        # same values again.
         if id(old) in names and new is not None and new is not old and new.shape == old.shape:
             lines[names[id(old)]] = current_line()
             if not same(old, new):
@@ -112,15 +117,18 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
 
 
 def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
-    """PyTorch's optimizers skip a parameter without a gradient, where workers would apply weight decay."""
+    """Freezes parameters that get no gradient. PyTorch's optimizers skip such parameters, but
+    Convoy's workers would apply weight decay to them.
+    """
     with restoring(module), explaining("running the model failed", None):
-        # The nodes of custom functions live only as long as their outputs.
+        # Keep the outputs, because the autograd nodes of custom functions live only as long as they
+        # do.
         outputs = [one.run() for one in passes if one.is_training]
     pending: list[Any] = [output.grad_fn for output in outputs]
     seen = set()
     while pending:
         node = pending.pop()
-        # A reentrant checkpoint hides the parameters within it.
+        # A reentrant checkpoint hides the parameters inside it, so freeze nothing.
         if "Checkpoint" in type(node).__name__:
             return
         if node is not None and node not in seen:
@@ -135,10 +143,12 @@ def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
 
 
 class Effects:
-    """What training does with each tensor of a module. Refuses effects that workers can't have."""
+    """Assigns each tensor of a module its role in training, and rejects unsupported effects."""
 
     def __init__(self, module: nn.Module, passes: list[Pass], first_writes: dict[str, str]) -> None:
-        """The last of `passes` is forward() in training; `first_writes` are those of earlier passes."""
+        """The last of `passes` must be forward() in training mode. `first_writes` maps the tensors
+        that were written before these passes to their source lines.
+        """
         self.module, self.passes = module, passes
         observed = [self.observe(one) for one in passes]
         self.tensors = tensors_of(module)
@@ -152,9 +162,10 @@ class Effects:
         self.writes_by_pass = [writes for writes, _ in observed]
 
     def settle(self, read: set[str]) -> None:
-        """Checks the writes, once it is known which buffers are computed with.
+        """Finalises the roles and checks the writes. `read` names the buffers that graphs read.
 
-        Workers fill in a counter only when they save it, so one that is read has to be a buffer.
+        Workers compute a step counter's value only when they save it, so a counter that a graph
+        reads must be treated as an ordinary buffer.
         """
         self.roles |= {name: "buffer" for name in read if self.roles[name] == "counter"}
         for one, writes in zip(self.passes, self.writes_by_pass, strict=True):
@@ -163,7 +174,9 @@ class Effects:
         self.check_whole_numbers()
 
     def observe(self, one: Pass) -> tuple[dict[str, str], dict[str, Tensor]]:
-        """Makes a pass twice from the same tensors: its writes, and by how much it changed each tensor."""
+        """Runs a pass twice from the same state. Returns the source line of each write, and how
+        much each tensor changed, both by tensor name.
+        """
         progress(f"checking {one.name} for side effects")
         runs, states = [], [snapshot(self.module)]
         for _ in range(2):
@@ -173,7 +186,8 @@ class Effects:
                 after = tensors_of(self.module)
                 changed = [name for name, old in before.items() if old.shape == after[name].shape and not same(old, after[name])]
                 steps = {name: after[name].detach().double() - before[name].double() for name in changed}
-            # BatchNorm's kernels don't declare what they write.
+            # Also count tensors that changed without a recorded write, because BatchNorm's kernels
+            # don't declare what they write.
             runs.append((output, dict.fromkeys(steps, "") | writes))
             states.append(snapshot(self.module))
         (first, first_writes), (second, writes) = runs
@@ -218,7 +232,9 @@ class Effects:
                 refuse(f"{writes[name]}{one.name} changes {name}, which would then differ between workers: change it in forward(), under `if self.training:`")
 
     def check_whole_numbers(self) -> None:
-        """The mean of the data shards is a whole number only if they all agree."""
+        """Checks that integer buffers don't depend on the samples. Buffers are averaged over the
+        data shards, and the mean is reliably an integer only if all shards agree.
+        """
         names = [name for name, role in self.roles.items() if role == "buffer" and not self.tensors[name].is_floating_point()]
         found: list[dict[str, Tensor]] = []
         for samples in (slice(None), slice(1, None)) if names else ():
@@ -232,9 +248,11 @@ class Effects:
 
 
 def role(tensor: Tensor, is_written: bool, step: Tensor | None) -> str:
+    """Classifies a tensor. `step` is how much one training pass changes it, if at all."""
     if tensor.requires_grad and isinstance(tensor, nn.Parameter):
         return "parameter"
     if tensor.dtype == torch.int64 and tensor.ndim == 0 and step is not None and step == 1:
         return "counter"
-    # Workers skip a step whose buffers are not finite, as a mask of attention is.
+    # Workers skip a step whose buffers are not finite, so a non-finite tensor, such as an attention
+    # mask, must be a constant.
     return "buffer" if is_written and tensor.isfinite().all() else "constant"

@@ -1,4 +1,7 @@
-"""Code that PyTorch or a training framework would call, and that no trace holds."""
+"""Checks a model for code that PyTorch or Lightning would call during training, but that tracing
+does not capture: backward hooks, custom backward functions and `training_step`. Also rejects
+BatchNorm settings that can't be exported.
+"""
 from __future__ import annotations
 
 import contextlib
@@ -16,7 +19,8 @@ from .lines import current_line, definition, is_users, origin
 from .problems import note, refuse
 from .tasks import Batch, Network, has
 
-# Hooks of the forward pass are traced like any other code.
+# The methods that register backward hooks. Forward hooks need no check, because they are traced
+# like any other code.
 REGISTRATIONS = (
     (Tensor, "register_hook"),
     (Tensor, "register_post_accumulate_grad_hook"),
@@ -26,13 +30,13 @@ REGISTRATIONS = (
 )
 # Name prefixes of the methods that Lightning calls during training, besides `training_step`.
 CALLBACKS = ("configure_", "on_train_", "on_before_", "on_after_", "optimizer_")
-# The lines that have registered hooks during this export.
+# The source lines that have registered backward hooks during this export.
 REGISTERED: set[str] = set()
 
 
 @contextlib.contextmanager
 def guarding_hooks() -> Iterator[None]:
-    """Backward hooks that are registered meanwhile refuse the network if they change a gradient."""
+    """Wraps each backward hook registered in this block, to fail if it changes a gradient."""
     REGISTERED.clear()
     with contextlib.ExitStack() as patches:
         for owner, name in REGISTRATIONS:
@@ -56,6 +60,8 @@ def guarded(hook: Callable[..., Any], line: str) -> Callable[..., Any]:
         given += [one.grad for one in given if isinstance(one, nn.Parameter) and one.grad is not None]
         versions = [one._version for one in given]
         answer = hook(*arguments)
+        # A hook changes a gradient either by returning a new tensor or by writing in place, which
+        # increments the tensor's version.
         is_new = any(one is not None and all(one is not old for old in given) for one in tree_leaves(answer))
         if is_new or versions != [one._version for one in given]:
             refuse(f"{line}this hook changes a gradient, but backward hooks can't be exported. Instead, multiply a weight by its mask in forward(), "
@@ -66,7 +72,7 @@ def guarded(hook: Callable[..., Any], line: str) -> Callable[..., Any]:
 
 
 def custom_backward(output: Tensor) -> str | None:
-    """The line of an `autograd.Function` that the gradient of `output` passes."""
+    """Returns the source line of a custom `backward` in the autograd graph of `output`, if any."""
     pending, seen = [output.grad_fn], set()
     while pending:
         node = pending.pop()
@@ -92,7 +98,9 @@ def check_batch_norms(module: nn.Module) -> None:
 
 
 def check_training_step(network: Network, loss: Callable[..., Tensor], given: Batch, targets: Batch) -> None:
-    """Workers don't call Lightning's `training_step`, so it must have the gradients of `loss`."""
+    """Workers minimise `loss` and never call Lightning's `training_step`, so check that both give
+    the same gradients.
+    """
     module, task = network.train().module, network.task
     if not has(module, "training_step"):
         return
@@ -108,10 +116,11 @@ def check_training_step(network: Network, loss: Callable[..., Tensor], given: Ba
     own = gradient(lambda batch: loss(network(*batch), *targets))
     try:
         theirs = gradient(lambda batch: module.training_step((task.taken(batch), task.named_targets(targets)), 0))
-        # As a sum or as a mean.
+        # `training_step` may return the sum or the mean over the batch.
         is_same = any((factor * theirs - own).norm() <= 1e-4 * own.norm() for factor in (1, len(given[0])))
     except Exception:  # noqa: BLE001
-        # It needs its trainer, or another kind of batch. A loss() of its own then says what is meant.
+        # `training_step` needs its Trainer, or another kind of batch. Accept the model only if it
+        # defines its loss explicitly with loss().
         is_same = has(module, "loss")
     if not is_same:
         refuse(f"{line}workers don't call training_step(), and would minimise a different loss: move what it computes into forward() "

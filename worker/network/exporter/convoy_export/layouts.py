@@ -1,9 +1,11 @@
-"""Makes a list of calls mean the same in every memory format.
+"""Makes an exported graph (a list of ATen calls) give the same results in every memory format.
 
-A network is traced on contiguous tensors and usually trained on channels_last ones. There a
-`reshape` may copy where the trace had a view, or the reverse, and an in-place call then changes
-other tensors than it did in the module. So the calls are replayed as they are written, mended
-where that can happen, and replayed under channels_last to see that nothing is left.
+A network is traced on contiguous tensors, but usually trained on channels_last ones. In that
+format a `reshape` may copy where the trace made a view, or the reverse, so that a later in-place
+call changes different tensors. This module replays the calls as traced, inserts `clone` or
+`contiguous` calls where that can happen, and replays them in channels_last to verify the repair.
+
+Calls refer to values by index: the graph's inputs come first, then the result of each call.
 """
 from __future__ import annotations
 
@@ -20,9 +22,9 @@ from .calls import AUXILIARY, MEMORY_FORMATS, NUMBERS
 from .problems import explaining, refuse
 from .tasks import Batch, Json
 
-# The strides of their first argument decide whether they return a view or a copy.
+# Operators that return either a view or a copy, depending on the strides of their first argument.
 MAY_COPY = ("aten::reshape", "aten::reshape_as", "aten::flatten", "aten::ravel", "aten::contiguous")
-# Their result, or whether they have one, depends on the strides of their first argument.
+# Operators whose result, or whether they fail, depends on the strides of their first argument.
 READ_STRIDES = ("aten::as_strided", "aten::as_strided_", "aten::view", "aten::view_as_complex")
 ARITHMETIC: dict[str, Callable[..., Any]] = {
     "number::getitem": operator.getitem,
@@ -46,16 +48,17 @@ def overload(name: str) -> Any:
 
 
 class Replay:
-    """One run of the calls as workers make them, with every value that it made."""
+    """Runs a graph the way a worker does, and keeps every value and every in-place write."""
 
     def __init__(self, computation: Json, inputs: list[Tensor], learns: bool = False) -> None:
         self.learns = learns
         self.values: list[Any] = list(inputs)
-        # By the index of their result.
+        # The calls, keyed by the index of their result.
         self.calls: dict[int, Json] = dict(enumerate(computation["calls"], len(inputs)))
-        # The index of a call, and that of a value that it changes in place.
+        # Pairs of a call's index and the index of a value that the call changes in place.
         self.writes: list[tuple[int, int]] = []
-        # The network's own tensors outlive the run, as its output does.
+        # `last_read` maps each value to the last call that reads it. The network's own tensors and
+        # the output outlive the run, so they count as read forever.
         own = [index for index, name in enumerate(computation["inputs"]) if name is not None]
         self.last_read: dict[int, float] = {}
         with torch.set_grad_enabled(learns), torch.random.fork_rng([]):
@@ -97,11 +100,11 @@ class Replay:
         return float(value["float"]) if "float" in value else torch.device("cpu")
 
     def aliases(self, index: int) -> list[int]:
-        """All values that share memory with this one, the one that allocated it first."""
+        """All values that share memory with value `index`, in order of creation."""
         return [other for other, own in enumerate(self.storages) if own & self.storages[index]]
 
     def observers(self, call: int, written: int) -> list[int]:
-        """The earlier values through which a write is seen afterwards."""
+        """The earlier values that share memory with `written` and are read after `call`."""
         earlier = (alias for alias in self.aliases(written) if alias < call)
         return [alias for alias in earlier if self.last_read.get(alias, 0) > call]
 
@@ -111,13 +114,16 @@ class Replay:
                 if call[0].partition(".")[0] in names}
 
     def may_copy(self) -> dict[int, int]:
+        """Maps each call that may return either a view or a copy to its first argument."""
         formats = (MEMORY_FORMATS[torch.contiguous_format], MEMORY_FORMATS[torch.channels_last])
         conversions = self.first_arguments(("aten::to",)).items()
         with_format = {index: one for index, one in conversions if self.calls[index][-1] in formats}
         return self.first_arguments(MAY_COPY) | with_format
 
     def behaviour(self) -> tuple[list[list[int]], list[Any]]:
-        """All that a memory format can change, apart from rounding."""
+        """Everything that the memory format can change, apart from rounding: which values see each
+        write, and the strides that stride-dependent operators get.
+        """
         strided = [self.values[one] for one in self.first_arguments(READ_STRIDES).values()]
         strides = [[step for step, size in zip(one.stride(), one.shape, strict=True) if size > 1] for one in strided]
         return [self.observers(call, written) for call, written in self.writes], strides
@@ -129,10 +135,15 @@ def storages(value: Any) -> set[int]:
 
 
 def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
-    """Calls to pass values through, by their index, so that they behave as in the trace."""
-    # A step that is computed again must find its images as they were.
+    """Returns the calls to insert so that the graph behaves as traced in any memory format, keyed
+    by the index of the value that each call takes. `arguments` indexes the runtime inputs.
+    """
+    # Clone any runtime input that is changed in place, because a step that is recomputed must find
+    # its inputs unchanged.
     changed = {alias for _, written in traced.writes for alias in arguments if traced.storages[alias] & traced.storages[written]}
     found: dict[int, Json] = {index: ["aten::clone", {"at": index}, None] for index in changed}
+    # `pinned` lists the values that must keep their traced strides. If a call copied in the trace
+    # and either side is written later, force it to copy.
     pinned = list(traced.first_arguments(READ_STRIDES).values())
     for index, source in traced.may_copy().items():
         is_view = bool(traced.storages[index] & traced.storages[source])
@@ -143,7 +154,7 @@ def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
             found[index] = ["aten::clone", {"at": index}, None]
         elif any(traced.observers(call, written) for call, written in writes):
             pinned.append(source)
-    # With the strides of the trace where memory is allocated, all views of it have them too.
+    # Fix the strides of the tensor that allocated the memory, which fixes them for all its views.
     for index in pinned:
         tensors = (alias for alias in traced.aliases(index) if isinstance(traced.values[alias], Tensor))
         root = next(tensors, index)
@@ -156,7 +167,9 @@ def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
 
 
 def inserted(computation: Json, after: dict[int, Json]) -> Json:
-    """With each of these calls right after the value that it takes, and read instead of it."""
+    """Inserts each call of `after` behind the value that it takes, and makes later calls read its
+    result instead of that value.
+    """
     inputs = len(computation["inputs"])
     moved = {index: index for index in range(inputs)}
     calls: list[Json] = []
@@ -176,7 +189,9 @@ def inserted(computation: Json, after: dict[int, Json]) -> Json:
 
 
 def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) -> Json:
-    """The calls, mended if need be. `tensors` are the network's by name, `given` its arguments."""
+    """Returns the graph, repaired if necessary. `tensors` are the network's tensors by name, and
+    `given` are example inputs.
+    """
 
     def replay(calls: Json, layout: torch.memory_format) -> Replay:
         arguments = iter(given)

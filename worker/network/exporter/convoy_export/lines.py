@@ -1,4 +1,6 @@
-"""Which line of the user's code did something."""
+"""Finds the line of the user's code that is responsible for something, so that the exporter's error
+messages can quote it.
+"""
 from __future__ import annotations
 
 import contextlib
@@ -16,11 +18,12 @@ from unittest import mock
 import torch
 from torch import nn
 
+# The BatchNorm layers that were created, keyed by `(id(layer), source line)`.
 ORIGINS: weakref.WeakValueDictionary[tuple[int, str], nn.Module] = weakref.WeakValueDictionary()
 
 
 def is_ours(file: str) -> bool:
-    """Whether it belongs to the exporter or to Python itself."""
+    """Whether `file` belongs to the exporter or to Python's standard library."""
     if is_installed(file):
         return False
     folders = (os.path.dirname(is_ours.__code__.co_filename), sysconfig.get_path("stdlib"))
@@ -28,6 +31,7 @@ def is_ours(file: str) -> bool:
 
 
 def is_installed(file: str) -> bool:
+    """Whether `file` belongs to an installed package, such as torch."""
     return "-packages" + os.sep in file or file.startswith(os.path.dirname(os.path.dirname(torch.__file__)) + os.sep)
 
 
@@ -37,12 +41,12 @@ def is_users(file: str) -> bool:
 
 
 def shown(file: str, line: int) -> str:
-    """The beginning of a message about this line."""
+    """Formats a source line as the prefix of a message: its location, then its text."""
     return f"{min(file, os.path.relpath(file), key=len)}:{line}, `{linecache.getline(file, line).strip()}`: "
 
 
 def current_line() -> str:
-    """The innermost line of the user's that is running; empty if there is none."""
+    """The innermost line of user code on the current stack, or "" if there is none."""
     frame = inspect.currentframe()
     while frame and not is_users(frame.f_code.co_filename):
         frame = frame.f_back
@@ -50,7 +54,7 @@ def current_line() -> str:
 
 
 def traced_line(stack_trace: str | None) -> str | None:
-    """The innermost line of the user's in the stack trace of an exported call."""
+    """The innermost line of user code in the stack trace of an exported call."""
     frames = [(file, int(line)) for file, line in re.findall(r'File "(.+)", line (\d+)', stack_trace or "") if is_users(file)]
     if not frames:
         return None
@@ -59,18 +63,19 @@ def traced_line(stack_trace: str | None) -> str | None:
 
 
 def definition(function: Any) -> str:
+    """The line at which `function` is defined, or "" if it has no Python source."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     return shown(code.co_filename, code.co_firstlineno) if code else ""
 
 
 def origin(layer: nn.Module) -> str:
-    """The line that made a layer; empty for a copy."""
+    """The line that created a BatchNorm layer, or "" if unknown, as for a copied layer."""
     return next((line for (_, line), made in ORIGINS.items() if made is layer), "")
 
 
 @contextlib.contextmanager
 def recording_origins() -> Iterator[None]:
-    """Remembers which line makes each BatchNorm."""
+    """Records in `ORIGINS` which line creates each BatchNorm layer."""
     base = nn.modules.batchnorm._BatchNorm
     plain = base.__init__
 

@@ -1,4 +1,7 @@
-"""Detects state that a model keeps in Python, which tracing would freeze at its current value."""
+"""Detects state that a model keeps in Python objects, which tracing would freeze at its current
+value. The exporter takes a snapshot before and after running the model, and rejects the model if
+a value changes and its code also reads that value.
+"""
 from __future__ import annotations
 
 import collections
@@ -20,26 +23,30 @@ from torch import Tensor, nn
 from .lines import is_ours, is_users, shown
 from .problems import refuse
 
-# Levels of containers and objects below a layer. State that lies deeper shows only where it changes a result.
+# How many levels of containers and objects below a layer are inspected. Deeper state is noticed
+# only if it changes a result.
 MAX_DEPTH = 5
 # Items inspected per container. Its length is always compared.
 MAX_ITEMS = 1000
-# What every module has, such as its parameters and hooks.
+# Attributes that every nn.Module has, such as its parameter dicts, which are not inspected.
 INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}
 RANDOM = "the generator of `random` or NumPy"
 RANDOM_NAMES = "random|uniform|choices?|sample|shuffle|randrange|gauss|betavariate"
 CURE = "store it with register_buffer(), update the buffer in place, and use torch.where instead of `if`"
 
-# By the path of a value, and the name by which code refers to it.
+# Maps (path of a value, name by which code refers to it) to a fingerprint of the value.
 Snapshot = dict[tuple[str, str], Any]
 
 
 def snapshot(module: nn.Module) -> Snapshot:
-    """Attributes of all layers and their classes, and globals and closures of the user's code."""
+    """Fingerprints the attributes of all layers and their classes, and the globals and closures of
+    the user's code.
+    """
     layers = dict(module.named_modules(prefix="self"))
     seen = {id(one) for one in (*layers.values(), *module.parameters(), *module.buffers())}
     numpy = sys.modules.get("numpy.random")
     found: Snapshot = {(RANDOM, RANDOM_NAMES): (random.getstate(), numpy and pickle.dumps(numpy.get_state()))}
+    # A breadth-first search over (path, name, value, depth).
     pending: collections.deque[tuple[str, str, Any, int]] = collections.deque()
     for path, layer in layers.items():
         pending += [(f"{path}.{name}", name, value, 0) for name, value in vars(layer).items() if name not in INTERNAL]
@@ -51,7 +58,8 @@ def snapshot(module: nn.Module) -> Snapshot:
             found[path, name] = repr(value)
         elif id(value) not in seen and depth <= MAX_DEPTH:
             seen.add(id(value))
-            # Some objects can't be looked into, such as the system's generator or a lazy module.
+            # Some objects can't be inspected, such as `random.SystemRandom` or a lazily imported
+            # module.
             with contextlib.suppress(Exception):
                 found[path, name] = fingerprint(value)
                 pending += [(*member, depth + 1) for member in itertools.islice(members(path, name, value), MAX_ITEMS)]
@@ -63,6 +71,7 @@ def is_users_class(kind: type) -> bool:
 
 
 def fingerprint(value: Any) -> Any:
+    """A cheap summary that changes when the state of `value` does; None for other types."""
     if isinstance(value, Tensor):
         is_plain = type(value) is Tensor and value.layout == torch.strided and value.is_cpu
         return hash(repr(value.detach().flatten()[:: 1 + value.numel() // MAX_ITEMS].tolist())) if is_plain else None
@@ -81,6 +90,7 @@ def fingerprint(value: Any) -> Any:
 
 
 def members(path: str, name: str, value: Any) -> Iterable[tuple[str, str, Any]]:
+    """The objects that `value` refers to, as (path, name, object). Skips library code."""
     if isinstance(value, dict):
         return ((f"{path}[{key!r}]", name, item) for key, item in value.items())
     if isinstance(value, (list, tuple, collections.deque)):
@@ -105,7 +115,7 @@ def changes(before: Snapshot, after: Snapshot) -> list[tuple[str, str]]:
 
 
 def executed(passes: Iterable[Callable[[], Any]]) -> list[CodeType]:
-    """The functions that these passes call."""
+    """Runs the passes under a profiler, and returns the functions that they call."""
     found: dict[CodeType, None] = {}
 
     def record(frame: FrameType, _event: str, _argument: Any) -> None:
@@ -122,9 +132,12 @@ def executed(passes: Iterable[Callable[[], Any]]) -> list[CodeType]:
 
 
 def mentions(name: str, functions: list[CodeType]) -> tuple[list[str], list[str]]:
-    """The lines that do nothing but update this variable, and those that use it; the user's first."""
+    """Searches the source of `functions` for the variable `name`. Returns the lines that only
+    update it, and the lines that use it. Lines of the user's code come first in both lists.
+    """
     pattern = name if name == RANDOM_NAMES else re.escape(name)
     word = re.compile(rf"\b({pattern})\b")
+    # Matches a statement such as `self.name += 1`, `name[i] = x` or `self.name.append(x)`.
     update = re.compile(rf"(if self\.training:\s*)?[\w.\[\]]*{word.pattern}(\[.*?\])*\s*([-+*/]?=(?!=)|\.(append|extend|add|update|\w+_)\()[^;]*$")
     updates: list[str] = []
     uses: list[str] = []
@@ -139,10 +152,13 @@ def mentions(name: str, functions: list[CodeType]) -> tuple[list[str], list[str]
 
 
 def refuse_if_used(changed: list[tuple[str, str]], functions: list[CodeType]) -> None:
-    """What is only recorded, such as a count of calls, may change."""
+    """Rejects the model if it reads a changed value. Write-only state, such as a call counter, is
+    allowed.
+    """
     for path, name in changed:
         if path == RANDOM:
-            # Libraries draw numbers for options that are off; `bits` sees those that matter.
+            # Only check the user's code, because libraries draw random numbers even for disabled
+            # options. The `bits` module detects library draws that affect the result.
             for line in mentions(name, [code for code in functions if is_users(code.co_filename)])[1]:
                 refuse(f"{line}the model draws from {RANDOM}, which can't be exported: draw random numbers with torch")
             continue

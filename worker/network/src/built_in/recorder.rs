@@ -28,11 +28,11 @@ pub(super) struct Var<'r> {
     pub(super) node: usize,
 }
 
-/// The loss of a data shard.
+/// The loss of one data shard (a fixed part of a batch).
 pub(super) struct Loss<'r> {
-    /// What is minimised, as a sum over the samples.
+    /// The value to minimise, as a sum over the samples.
     pub(super) total: Var<'r>,
-    /// One value for each sample, which is only recorded.
+    /// Each sample's loss, which is used only for reporting.
     pub(super) by_sample: Var<'r>,
 }
 
@@ -76,7 +76,8 @@ impl Recorder {
 
     fn finish_with(&self, output: usize, sample_losses: Option<usize>) -> Computation {
         let nodes = self.0.take();
-        // A computation numbers all inputs before the first call.
+        // Inputs and calls were recorded in any order, but a `Computation` numbers all inputs
+        // before the first call, so renumber the nodes.
         let is_input = |node: &&Node| matches!(node, Node::Input(_));
         let first_call = nodes.iter().filter(is_input).count();
         let (mut inputs, mut calls, mut value_indexes) = (Vec::new(), Vec::new(), Vec::new());

@@ -1,4 +1,5 @@
-//! Two convolutions with BatchNorm and two linear layers: the network of the quick start.
+//! The built-in `small_cnn` network, used in the quick start: two convolutions with BatchNorm,
+//! followed by two linear layers.
 
 use super::builder::{Activation, Builder};
 

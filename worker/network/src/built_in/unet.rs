@@ -38,7 +38,7 @@ pub(super) fn decoder(
     nn.upsample(x, images)
 }
 
-/// The loss of a data shard. It has two terms:
+/// The loss of one data shard (a fixed part of a batch). It has two terms:
 ///
 /// - the mean cross-entropy of the labelled pixels, with class weights `1 / sqrt(area)`;
 /// - the mean soft Dice loss (Milletari et al., 2016) of the classes present.

@@ -41,8 +41,7 @@ pub(super) fn mismatch_hint(spec: &ModelSpec, images: [usize; 3], file: &Weights
             };
             format!("the weights match model.name = \"{name}\" {stem}")
         }
-        None => "set model.name and model.stem to the file's architecture, use images with the same number of channels, or leave \
-                 model.init out"
+        None => "set model.name and model.stem to the file's architecture, use images with the same number of channels, or remove model.init"
             .to_owned(),
     }
 }

@@ -223,8 +223,8 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
          norm.weight, F32 [32], is only in the file; \
-         set model.name and model.stem to the file's architecture, use images with the same number of channels, or leave \
-         model.init out"
+         set model.name and model.stem to the file's architecture, use images with the same number of channels, or remove \
+         model.init"
     );
 }
 
