@@ -1,5 +1,6 @@
-//! Builds the library that `convoy_worker.pins` preloads. It is embedded, so that no further file
-//! must be installed.
+//! Compiles `redirect/redirect.c` into the shared library that `convoy_worker.pins` preloads into
+//! Python processes. The library is embedded in the worker's binary, so that no extra file has to
+//! be installed.
 
 use std::path::PathBuf;
 

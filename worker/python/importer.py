@@ -1,5 +1,5 @@
-"""Imports the package `convoy_worker` from the sources inside the extension, so that nothing must
-be installed.
+"""An import hook that loads the `convoy_worker` package from sources embedded in the Rust
+extension, so that nothing has to be installed in the user's Python environment.
 """
 
 import importlib.abc

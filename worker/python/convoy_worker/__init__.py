@@ -1,3 +1,3 @@
-"""The Python half of the script engine. Rust calls `replica.Replica`, and Python calls Rust through
-`convoy_native`.
+"""The Python half of the engine that trains a user's PyTorch script. Rust calls into this package
+through `replica.Replica`, and the package calls Rust through the `convoy_native` module.
 """

@@ -1,4 +1,6 @@
-"""Walks through Python objects, to find their random generators and to compare their attributes."""
+"""Walks the Python objects of a user's script, to find their random generators and to detect
+attributes that change or differ between workers.
+"""
 
 import functools
 import hashlib
@@ -17,23 +19,25 @@ import torch
 
 from .tensors import digest
 
-# Datasets hold millions of entries, or arrays that are mapped from disk. The first ones stand for
-# the rest.
+# Datasets may hold millions of entries, or memory-mapped arrays, so only the first entries of a
+# container and the first elements of an array are inspected.
 MAX_ENTRIES = 256
 MAX_ELEMENTS = 1 << 20
 MAX_OBJECTS = 200_000
 
 PLAIN = (type(None), str, bytes, numbers.Number, PurePath)
 COLLECTIONS = (list, tuple, deque, set, frozenset)
-# Parameters, buffers, flags and optimizers are part of the state, and are compared as such.
+# These types are not inspected. Parameters and optimizers are part of the training state, which is
+# compared separately.
 IGNORED = (types.ModuleType, logging.Logger, torch.nn.Parameter, torch.optim.Optimizer)
 MODULE_INTERNALS = frozenset(vars(torch.nn.Module()))
 
+# Maps the path of each value, such as `model.layers[0].scale`, to a description of the value.
 Snapshot = dict[str, str]
 
 
 class Attributes:
-    """What can be reached from some named objects and from the globals of the job's code."""
+    """The objects reachable from some named roots and from the globals of the job's modules."""
 
     def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = ()) -> None:
         self.roots, self.modules = roots, {module.__name__: module for module in modules}
@@ -57,6 +61,7 @@ class Attributes:
                     queue.extend((path + suffix, child) for suffix, child in self.children(value))
 
     def children(self, value: Any) -> list[tuple[str, Any]]:
+        """The objects that `value` refers to, each with the suffix that it adds to the path."""
         if isinstance(value, dict):
             entries = enumerate(itertools.islice(dict.items(value), MAX_ENTRIES))
             return [(f"[{key if isinstance(key, PLAIN) else index!r}]", item) for index, (key, item) in entries]
@@ -66,7 +71,8 @@ class Attributes:
 
     def members(self, value: Any) -> list[tuple[str, Any]]:
         if isinstance(value, torch.utils.data.ConcatDataset):
-            # Each part may have its own generator, however many there are.
+            # List all parts regardless of MAX_ENTRIES, since each may have its own random
+            # generator.
             return [*((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)), *public_items(value)]
         if isinstance(value, torch.nn.Module):
             own = [(name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS and not is_derived(value, name)]
@@ -78,7 +84,7 @@ class Attributes:
         if isinstance(value, type | types.FunctionType) and value.__module__ not in self.modules:
             return []
         if isinstance(value, types.FunctionType):
-            # An empty cell equals a new one, and has no contents.
+            # Skip empty cells, which have no contents. They compare equal to a new cell.
             cells = zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
             closure = [(name, cell.cell_contents) for name, cell in cells if cell != types.CellType()]
             return [*closure, ("__defaults__", value.__defaults__), *public_items(value)]
@@ -90,12 +96,14 @@ class Attributes:
 
 
 def global_ids(modules: Iterable[types.ModuleType]) -> set[int]:
-    """Identifies all objects that can be reached from the globals of `modules`."""
+    """The ids of all objects that are reachable from the globals of `modules`."""
     return {id(value) for _, value in Attributes({}, modules).walk()}
 
 
 def is_derived(module: torch.nn.Module, name: str) -> bool:
-    """Spectral and weight normalization and pruning compute a weight anew in each forward pass."""
+    """Whether `name` is a weight that spectral norm, weight norm or pruning recomputes in each
+    forward pass.
+    """
     return bool(module._forward_pre_hooks) and (f"{name}_orig" in module._parameters or f"{name}_g" in module._parameters)
 
 
@@ -106,6 +114,7 @@ def public_items(value: Any) -> list[tuple[str, Any]]:
 
 
 def describe(value: Any, max_elements: int | None) -> str | None:
+    """A string for comparing values, or None if values of this type are not compared."""
     if isinstance(value, torch.Tensor):
         is_readable = value.layout == torch.strided and not (value.is_meta or value.is_nested or value.is_quantized)
         return digest([value.detach().reshape(-1)[:max_elements]]) if is_readable else None
@@ -123,5 +132,5 @@ def differences(first: Snapshot, second: Snapshot) -> list[str]:
 
 
 def container_of(path: str) -> str:
-    """Names a list instead of each of its entries."""
+    """Strips trailing indexes from `path`, so that it names a list instead of one entry."""
     return re.sub(r"(\[\d+\])+$", "", path)

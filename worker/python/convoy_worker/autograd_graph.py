@@ -1,4 +1,4 @@
-"""Walks the autograd graph of a loss."""
+"""Walks the autograd graph of a loss, for example to find which parameters will get a gradient."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -19,7 +19,9 @@ def graph_nodes(loss: Tensor) -> Iterator[Any]:
 
 
 def is_opaque(node: Any) -> bool:
-    """A function in Python may do anything: run a compiled graph, or a backward pass of its own."""
+    """Whether `node` is a custom autograd function. Its inputs can't be trusted to show all
+    gradients, because it may run a compiled graph or a backward pass of its own.
+    """
     return isinstance(node, torch.autograd.function.BackwardCFunction)
 
 

@@ -1,4 +1,6 @@
-"""Measures the memory of a sample, from which `convoy new` chooses a script's batch size."""
+"""Measures how much activation memory a user's script needs per sample. `convoy new` uses this to
+choose a batch size.
+"""
 
 import torch
 from torch import Tensor, nn
@@ -7,15 +9,17 @@ from .compilation import without_compilation
 from .inspection import Inspection
 from .samples import named_tensors
 
-# A layer without gradients saves nothing, but its input, output and residual exist at once.
+# A layer without gradients saves nothing for the backward pass, but three tensors still exist at
+# once: its input, its output and the residual.
 LIVE_OUTPUTS = 3
-# BatchNorm needs two samples. The difference between two sizes leaves out the weights.
+# The rows of a small and a large test batch. BatchNorm needs at least two samples. Taking the
+# difference between the two sizes cancels out the memory of the weights.
 SMALL_ROWS = [0, 1]
 LARGE_ROWS = [0, 1, 0, 1]
 
 
 def bytes_per_sample(inspection: Inspection) -> int | None:
-    """The activations that a forward pass needs for each sample; None if it can't be measured."""
+    """The activation memory of a forward pass per sample, or None if it can't be measured."""
     try:
         growth = (
             activation_bytes(inspection, LARGE_ROWS) - activation_bytes(inspection, SMALL_ROWS)
@@ -26,6 +30,7 @@ def bytes_per_sample(inspection: Inspection) -> int | None:
 
 
 def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
+    """Estimates a forward pass's memory as the tensors saved for backward plus live outputs."""
     replica = inspection.replica
     storages: dict[int, int] = {}
     output_sizes = [0]

@@ -1,7 +1,9 @@
-"""Passes a batch from a loader to its worker as one anonymous file, which needs no room in /dev/shm
-and is gone when they are killed.
+"""Passes a batch from a data loader process to the worker in one anonymous in-memory file. Unlike
+PyTorch's shared memory, the file needs no space in /dev/shm, and it disappears even if the
+processes are killed.
 
-The file has the elements of the tensors, a pickle of the rest, and the length of that pickle.
+The file contains the raw elements of the tensors, then a pickle of everything else, then the length
+of that pickle.
 """
 
 import ctypes
@@ -24,9 +26,10 @@ class Writer(pickle.Pickler):
         super().__init__(self.rest, pickle.HIGHEST_PROTOCOL)
 
     def persistent_id(self, value: Any) -> Any:
+        """Writes a plain tensor to the file, so that the pickle holds only its offset and shape."""
         if type(value) is not Tensor or value.layout != torch.strided or value.is_nested or not value.numel():
             return None
-        # A clone is dense, and keeps a format such as channels-last.
+        # Clone a non-contiguous tensor to make it dense. This keeps a format such as channels-last.
         dense = (value if value.is_contiguous() else value.clone()).cpu().resolve_conj()
         offset = self.file.tell()
         self.file.write(memory_of(dense))
@@ -43,7 +46,7 @@ class Writer(pickle.Pickler):
 
 
 class Reader(pickle.Unpickler):
-    """Uses no file offset, so that two threads can read one batch."""
+    """Reads with `pread` and never moves the file offset, so two threads can read one batch."""
 
     def __init__(self, file: int) -> None:
         self.file = file
@@ -59,7 +62,7 @@ class Reader(pickle.Unpickler):
 
 
 def read_at(file: int, offset: int, buffer: Any) -> Any:
-    """Fills `buffer`, and returns it. One call reads at most 2 GB."""
+    """Fills `buffer` and returns it. The loop is needed because one read is limited to 2 GB."""
     rest = memoryview(buffer).cast("B")
     while rest:
         count = os.preadv(file, [rest], offset)
@@ -75,7 +78,7 @@ def identity(tensor: Tensor) -> Tensor:
 
 
 def should_pin() -> bool:
-    """Only an upload from pinned memory can overlap with kernels."""
+    """Whether to pin new tensors, so that copies to the GPU can overlap with computation."""
     return torch.cuda.is_initialized()
 
 

@@ -1,7 +1,9 @@
 """Keeps a model's buffers, such as BatchNorm's statistics, identical on all workers.
 
-Every data shard starts from the same values. A step adds the mean of the shards' changes, summed in
-fixed point. A value that no shard changes keeps its bits.
+A step's batch is split into *data shards*, and every shard starts from the same buffer values. The
+step then applies the mean of the shards' changes. The changes are summed in fixed point, so the
+result does not depend on which worker computed which shard. A value that no shard changes stays
+bit-identical.
 """
 
 import torch
@@ -9,23 +11,24 @@ from torch import Tensor, nn
 
 from .errors import ScriptError
 
-# The bits kept below the leading bit of a value, or below 1 if it is smaller. The other 30 let it
-# grow by a billion in one step.
+# The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
+# value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
 FRACTION_BITS = 32
 MAX_SUM = 2.0**62
-# Changes of an infinite value, such as a running minimum, count from here. No f32 equals it, so
-# they are never zero.
+# If a value is not finite at the start of a step, as a running minimum may be, its change is
+# measured from this base instead. No float32 equals the base, so such a change is never zero.
 NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 
 class BufferGroup:
-    """The buffers of one type, handled as one vector."""
+    """The buffers of one dtype, handled as one flat vector."""
 
     def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
         self.slots = slots
         buffers = [module._buffers[key] for module, key in slots.values()]
         lengths = [buffer.numel() for buffer in buffers]
-        # The values at the start of the step, and room for those after a shard.
+        # `start` holds the values at the start of the step, and `latest` those after the latest
+        # shard.
         self.start, self.latest = (torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2))
         self.start_views, self.latest_views = (
             [part.view(buffer.shape) for part, buffer in zip(vector.split(lengths), buffers, strict=True)] for vector in (self.start, self.latest)
@@ -33,7 +36,7 @@ class BufferGroup:
         self.sum = torch.zeros_like(self.start, dtype=torch.int64)
 
     def live(self) -> list[Tensor]:
-        """Looked up each time, because `forward` may assign to a buffer."""
+        """The model's current buffers. Looked up each time, because `forward` may reassign them."""
         buffers = [module._buffers.get(key) for module, key in self.slots.values()]
         for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
@@ -44,12 +47,13 @@ class BufferGroup:
         self.originals = self.live()
         torch._foreach_copy_(self.start_views, self.originals)
         self.base = self.start.double().nan_to_num(NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE)
-        # Clearing the fraction of a float leaves the power of two below it.
+        # Clearing the 52 fraction bits of a float64 rounds it down to a power of two.
         power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
         self.unit = power * 2.0**-FRACTION_BITS
         self.sum.zero_()
 
     def add(self, share: float) -> Tensor:
+        """Adds the latest shard's change, weighted by `share`. Returns whether it is finite."""
         torch._foreach_copy_(self.latest_views, self.live())
         is_unchanged = (self.latest == self.start) | (self.latest.isnan() & self.start.isnan())
         change = (self.latest.double() - self.base).masked_fill_(is_unchanged, 0)
@@ -57,9 +61,11 @@ class BufferGroup:
         return change.isfinite().all()
 
     def restore(self) -> None:
-        # An assigned tensor may be in use elsewhere, and must not be overwritten.
+        # Put the original tensor objects back first. A tensor that `forward` assigned may be in use
+        # elsewhere, and must not be overwritten.
         for (module, key), original in zip(self.slots.values(), self.originals, strict=True):
-            # Changed in place by a value with a gradient, it would keep that pass's graph.
+            # A buffer that was updated in place from a value with a gradient would keep that pass's
+            # autograd graph alive, so detach it.
             module._buffers[key] = original.detach() if original.grad_fn else original
         torch._foreach_copy_(self.originals, self.start_views)
 
@@ -91,8 +97,8 @@ class Buffers:
 
     @torch.no_grad()
     def add(self, share: float) -> list[Tensor]:
-        """Adds the changes of a shard with this share of the step's samples. Returns whether they
-        are finite.
+        """Adds the changes made by a shard that has the fraction `share` of the step's samples.
+        Returns, for each dtype, whether the changes are finite.
         """
         return [group.add(share) for group in self.groups]
 
@@ -103,6 +109,6 @@ class Buffers:
 
     @torch.no_grad()
     def apply(self) -> None:
-        """Adds the reduced changes."""
+        """Applies the changes to the buffers, after the sums have been all-reduced."""
         for group in self.groups:
             group.apply()

@@ -1,7 +1,9 @@
-"""Finds code whose results depend on more than the state, the step and the shard, and names the
-attributes that are to blame.
+"""Checks that a user's script is reproducible, and names the attributes to blame if it is not.
 
-The basis is a *probe*: digests of one shard's batch and of what the model computes from it.
+Any worker may compute any *data shard* (a fixed part of a batch), so results must depend only on
+the saved training state, the step and the shard. The checks compare *probes*: digests of one
+shard's batch and of what the model computes from it. To explain a mismatch, they look at *drift*:
+Python attributes outside the saved state that have changed since startup.
 """
 
 import hashlib
@@ -29,7 +31,8 @@ GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reprodu
 
 
 class Checks(ABC):
-    # The script's function that computes a data shard, and what a probe digests of it.
+    # Set by subclasses, for messages: the name of the script's function that computes a data shard,
+    # a description of what a probe digests, and the advice for a model that is not reproducible.
     function: str
     result: str
     model_cure: str
@@ -37,13 +40,14 @@ class Checks(ABC):
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.attributes = replica.attributes
+        # The attributes that a warning has already named.
         self.named: set[str] = set()
         # Set by each probe.
         self.may_have_fused_attention = False
 
     @abstractmethod
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
-        """Digests what is computed from the batch. Leaves the state unchanged."""
+        """Returns a digest of what the model computes from `batch`. Leaves the state unchanged."""
 
     @abstractmethod
     def state_digests(self) -> Snapshot:
@@ -55,7 +59,7 @@ class Checks(ABC):
 
     @abstractmethod
     def review_first_batches(self) -> None:
-        """Runs after the probes of two different batches."""
+        """Called at startup, after two different batches have been probed."""
 
     def part_digests(self) -> list[tuple[str, int]]:
         return [(name, int(digest[:16], 16)) for name, digest in self.state_digests().items()]
@@ -71,8 +75,8 @@ class Checks(ABC):
         return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
 
     def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
-        """Computes a shard, another batch, and the first again. Returns the versions in use, and a
-        digest of them and of the results.
+        """Runs the startup check: probes a shard, then another batch, then the first shard again.
+        Returns the package versions in use, and a digest of those versions and the results.
         """
         state = self.state_digests()
         self.choose_attention(first)
@@ -85,9 +89,10 @@ class Checks(ABC):
         repeated = self.probe(again, step, 0)
         self.baseline = self.attribute_snapshot()
         self.require_unchanged(state, self.function)
+        # Attributes that differ although the same batch was just computed, such as call counters.
         counters = differences(after_first, self.baseline)
-        # Values such as the latest loss follow from the batch, so they rightly differ between
-        # workers.
+        # Attributes that depend only on the latest batch, such as the latest loss, are expected to
+        # differ between workers. They are excluded from drift.
         self.recorded = set(differences(after_first, after_other)) - set(counters)
         self.judge("when a determinism check runs the same micro-batch twice", [probe, repeated], counters)
         # In "fast", only the state and the order of the samples must be equal on all workers.
@@ -102,7 +107,9 @@ class Checks(ABC):
         return ", ".join(versions), hash_of([versions, self.start])
 
     def choose_attention(self, source: BatchSource) -> None:
-        """Keeps fused attention on a GPU only if the model has some, and no operator objects."""
+        """On a GPU in "bitwise" mode, keeps fused attention only if the model may use it and every
+        operator has a deterministic kernel. Otherwise switches to unfused attention.
+        """
         kernels = self.replica.kernels
         if not kernels.is_strict:
             return
@@ -117,11 +124,13 @@ class Checks(ABC):
         kernels.unfuse_attention()
 
     def reset_baseline(self) -> None:
-        """Call after further passes that every worker makes while it loads."""
+        """Call this after any further passes that every worker makes while it loads."""
         self.baseline = self.attribute_snapshot()
 
     def describe_code(self) -> tuple[str, dict[str, str], str, str]:
-        """The files as JSON, the versions, the kernels and the results of a `ScriptFingerprint`."""
+        """Returns the fields of Rust's `ScriptFingerprint`: the source files as JSON, the package
+        versions, a digest of the CPU kernels, and a digest of the startup results.
+        """
         files = json.dumps(self.replica.sources.describe())
         versions = {shorten(name): shorten(version) for name, version in list(self.versions.items())[:MAX_VERSIONS]}
         # CPUs with the same instruction set may differ in their kernels for half precision.
@@ -131,7 +140,7 @@ class Checks(ABC):
         return files, versions, kernels, hash_of(self.start)
 
     def report(self, steps: int) -> None:
-        """Only one worker runs the script's `report`, so it must leave the state alone."""
+        """Runs the script's `report`. Only one worker does so, so it must not change the state."""
         save_model_files(self.replica.script)
         if "report" in self.replica.script.functions:
             state = self.state_digests()
@@ -146,19 +155,20 @@ class Checks(ABC):
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
-        """Refuses results that differ, and warns of attributes that differ without an effect so
-        far.
+        """Raises an error if the probes differ in "bitwise" mode. Otherwise warns of `suspects`,
+        the attributes that differed between the probes.
         """
         warnings = self.replica.script.warnings
         if all_equal(probes):
             if names := self.not_yet_named(suspects):
-                warnings.append(f"{names} will differ between workers. That is fine for a cache or a log, but no result may ever depend on it")
+                warnings.append(f"{names} will differ between workers. This is fine for a cache or a log, but training results must not depend on it")
         elif self.replica.is_bitwise:
             raise self.fault(when, probes, suspects)
         elif suspects:
             warnings.append(str(self.fault(when, probes, suspects)))
 
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
+        """Builds the error for differing probes, blaming either the dataset or the model."""
         is_data = not all_equal(probe.get("batch") for probe in probes)
         subject = "the samples of dataset()" if is_data else self.result if "result" in probes[0] else "the weights or the optimizer's state"
         related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
@@ -180,7 +190,7 @@ class Checks(ABC):
         return {"drift": hash_of(sorted(self.drift().items()))}
 
     def new_warnings(self) -> list[str]:
-        """What the worker has not logged yet."""
+        """Returns the warnings that the worker has not logged yet."""
         if names := self.not_yet_named(self.drift()):
             self.replica.script.warnings.append(f"{names} changed, but is not saved in checkpoints")
         self.replica.script.warnings.extend(self.replica.sources.pins.new_warnings())
@@ -192,22 +202,23 @@ class Checks(ABC):
         return list_names(names)
 
     def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
-        """Looks for a script bug when workers' states differ. A hardware fault would affect only
-        one worker, and no attributes.
+        """Called when the workers' states differ. Raises an error if the script is to blame. It
+        returns if faulty hardware is likelier, which would affect one worker and no attributes.
         """
         suspects = explaining(drifts, probes)
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
     def blame_shard(self, when: str, probes: list[Probe], repeated: list[Probe], drifts: list[Snapshot], is_handover: bool) -> None:
-        """The workers got different results for one shard, which each computed twice. Returns if a
-        node may be at fault.
+        """Called when workers got different results for one shard, which each then computed twice.
+        Raises an error if the script is to blame, and returns if a node may be at fault.
         """
         if all_equal(probes + repeated):
             return
         is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]
         is_data = not all_equal(probe["batch"] for probe in probes + repeated)
-        # A new worker has just proved that it computes the bits of the others.
+        # After a handover (a state transfer to a new worker), hardware is not suspected: the new
+        # worker has just shown at startup that it computes the same results as the others.
         is_systematic = all(is_stable) and (is_handover or explaining(drifts, probes))
         if is_systematic or is_data or not any(is_stable):
             raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
@@ -233,7 +244,9 @@ def all_equal(values: Iterable[Any]) -> bool:
 
 
 def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
-    """The attributes that divide the workers as their results do. A log differs on all of them."""
+    """The attributes whose values split the workers into the same groups as their probes do. This
+    rules out an attribute such as a log, which differs on every worker.
+    """
 
     def groups(values: list[Any]) -> list[int]:
         return [values.index(value) for value in values]

@@ -1,5 +1,8 @@
-"""Lets a script without ranks call `torch.distributed`, and warns where that changes its meaning.
-Each data shard counts as the whole world, whatever the number of workers.
+"""Lets a script call `torch.distributed` even though `python.ranks` is off, and warns where the
+call then means something else than under DDP.
+
+Each data shard (a fixed part of a batch) runs in a world of size 1, however many workers there are.
+A collective therefore sees only that shard, not the whole batch.
 """
 
 import contextlib
@@ -35,7 +38,7 @@ COLLECTIVES = (
     "scatter",
     "scatter_object_list",
 )
-# Most code skips its collective if this returns 1.
+# This function is watched too, because most code skips its collective if the world size is 1.
 WORLD_SIZE = "get_world_size"
 MAX_WARNINGS = 10
 
@@ -48,13 +51,13 @@ def join_world_of_one() -> None:
 
 class CollectiveCheck:
     def __init__(self, script: Path, data_shards: int, warn: Callable[[str], None]) -> None:
-        """Must precede the import of the script, which may import the functions by name."""
+        """Wraps the collectives. Call before importing the script, which may import them."""
         self.script = script
         self.data_shards = data_shards
         self.warn = warn
         self.is_in_loss = False
         self.warned: set[str] = set()
-        # A single shard is the whole batch.
+        # With a single shard, the shard is the whole batch, so there is nothing to warn about.
         if data_shards > 1 and torch.distributed.is_available():
             for name in (*COLLECTIVES, WORLD_SIZE):
                 if function := getattr(torch.distributed, name, None):
@@ -64,8 +67,9 @@ class CollectiveCheck:
         def note_call() -> None:
             self.note_call(name)
 
-        # Like `torch.compiler.assume_constant_result`, without importing the compiler before the
-        # script has configured it: it calls the function while it traces, and keeps its graph whole.
+        # Makes torch.compile call `note_call` once while tracing, without a graph break. This is
+        # what `torch.compiler.assume_constant_result` does, but that would import the compiler
+        # before the script has configured it.
         vars(note_call)["_dynamo_marked_constant"] = True
 
         @functools.wraps(function)
@@ -84,7 +88,9 @@ class CollectiveCheck:
             self.is_in_loss = False
 
     def note_call(self, name: str) -> None:
-        """Ignores what libraries call outside the loss, and torch's own questions about the world."""
+        """Warns about a call of `name`. Ignores calls that libraries make outside the loss, and
+        torch's own calls of `get_world_size`.
+        """
         if len(self.warned) >= MAX_WARNINGS or self.data_shards == 1:
             return
         stack = [frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if package_of(frame) != "convoy_worker"]

@@ -1,4 +1,4 @@
-"""The script's `sys.argv`, which notices whether the script reads its arguments."""
+"""Provides `sys.argv` for a user's script, and warns if the script never reads its arguments."""
 
 import atexit
 import shutil
@@ -15,23 +15,26 @@ HYDRA_FOLDER = "hydra.run.dir="
 
 
 def with_hydra_folder(arguments: list[str], script: Path) -> list[str]:
-    """Hydra would write a folder beside the script for each worker. That would become part of the
-    next job's code, and fail in a sandbox.
+    """Redirects the output folder of a Hydra script to a temporary folder. By default, each worker
+    would create one beside the script, which would be uploaded with the next job's code, and would
+    fail in a sandbox.
     """
     if b"hydra.main" not in script.read_bytes() or any(word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments):
         return arguments
     folder = tempfile.mkdtemp(prefix="convoy-hydra-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    # Hydra needs its overrides side by side.
+    # Hydra requires its `key=value` overrides to be adjacent, so insert this one before the first.
     index = next((index for index, word in enumerate(arguments) if "=" in word and not word.startswith("-")), len(arguments))
     return [*arguments[:index], f"{HYDRA_FOLDER}'{folder}'", *arguments[index:]]
 
 
 class CommandLine(list[str]):
+    """A `sys.argv` that records whether its arguments have been read."""
+
     is_read = False
 
     def __getitem__(self, index: Any) -> Any:
-        # Libraries ask for the name of the program.
+        # Reading only the program's name does not count, since libraries do that.
         self.is_read |= index != 0
         return super().__getitem__(index)
 
@@ -44,7 +47,7 @@ class CommandLine(list[str]):
         return super().__contains__(word)
 
     def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
-        """A spawned process gets `sys.argv`, and can't import this class."""
+        """Pickles as a plain list, since a spawned process gets `sys.argv` but not this class."""
         return list, (self.copy(),)
 
     def warnings(self) -> list[str]:

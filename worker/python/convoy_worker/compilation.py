@@ -1,7 +1,8 @@
-"""Keeps the results of `torch.compile` independent of the batches that a worker has seen.
+"""Keeps the results of `torch.compile` independent of which batches a worker has seen.
 
-A second batch size gets a dynamic graph, which then serves the first size too, so workers compute
-both sizes while they load. And a function with too many graphs would run uncompiled on some.
+There are two hazards. First, a second batch size makes Dynamo compile a dynamic graph, which then
+serves the first size too; workers therefore compute both sizes at startup. Second, a function that
+exceeds the recompile limit would silently run uncompiled on some workers, so that is made an error.
 """
 
 import contextlib
@@ -13,12 +14,14 @@ from torch import Tensor
 
 # Dynamo's limit on all graphs of one function.
 MAX_GRAPHS = 256
-# The option has had both names.
+# The option that makes hitting the limit an error. Its name depends on the PyTorch version.
 FAIL_AT_LIMIT = ("fail_on_recompile_limit_hit", "fail_on_cache_limit_hit")
 
 
 def never_run_uncompiled() -> None:
-    """Call after the optimizer was built, which imports Dynamo."""
+    """Raises the recompile limit and makes it fatal. Call after building the optimizer, which
+    imports Dynamo.
+    """
     config: Any = sys.modules.get("torch._dynamo.config")
     if config is None:
         return
@@ -34,7 +37,9 @@ def has_compiled() -> bool:
 
 
 def without_compilation() -> contextlib.AbstractContextManager[Any]:
-    """Another batch size may make torch.compile choose other kernels for later steps too."""
+    """Runs compiled functions eagerly. Compiling them for a diagnostic batch of another size could
+    change the kernels that later training steps use.
+    """
     if has_compiled() and hasattr(torch.compiler, "set_stance"):
         return torch.compiler.set_stance("force_eager")
     return contextlib.nullcontext()

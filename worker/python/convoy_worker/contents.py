@@ -1,5 +1,7 @@
-"""Describes all that a batch or a dataset holds, including what `Attributes.snapshot` leaves out:
-the rest of long lists and large arrays, images, and what `functools.cache` keeps.
+"""Fingerprints the full contents of a batch or a dataset, so that changes to them can be detected.
+
+Unlike `Attributes.snapshot`, this also covers the rest of long lists and large arrays, images, and
+the values cached by `functools.cache`.
 """
 
 import contextlib
@@ -16,17 +18,18 @@ import torch
 
 from .attributes import COLLECTIONS, MAX_ENTRIES, Attributes, Snapshot, describe
 
-# Arrays may be mapped from disk. To keep a snapshot within seconds, its values share this limit.
+# Arrays may be huge memory-mapped files. So that a snapshot takes only seconds, all its values
+# share this limit on the bytes read, though each gets at least MIN_VALUE_BYTES.
 MAX_SNAPSHOT_BYTES = 1 << 30
 MIN_VALUE_BYTES = 1 << 16
-# Their objects keep their data where only pickle finds them.
+# Objects from these packages keep their data outside Python attributes, so they must be pickled.
 OPAQUE_PACKAGES = ("PIL", "pandas", "array")
 CACHED_FUNCTION = type(functools.cache(len))
 
 
 class Contents(Attributes):
-    """Also reaches the entries at `indexes` of long containers, and of arrays with a row for each
-    of `samples`.
+    """Like `Attributes`, but also visits the entries at `indexes` in long containers and in arrays
+    with at least `samples` rows. These entries probably hold the samples with those indexes.
     """
 
     def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = (), indexes: Iterable[int] = (), samples: int = 0) -> None:
@@ -41,7 +44,7 @@ class Contents(Attributes):
         return list(dict(first + self.indexed_entries(value)).items())
 
     def indexed_entries(self, value: Any) -> list[tuple[str, Any]]:
-        # The `__getitem__` of a subclass may do anything.
+        # Bypass the `__getitem__` of subclasses, which may have side effects.
         if isinstance(value, dict) and is_long(value):
             return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
         if (type(value) in (list, tuple) and is_long(value)) or (self.indexes and has_rows(value) and len(value) >= self.samples):
@@ -57,7 +60,7 @@ def contents_of(batch: Any) -> Snapshot:
 
 
 def byte_limit(values: Iterable[Any]) -> int:
-    """How much of each value a snapshot covers."""
+    """The number of bytes of each value that a snapshot reads."""
     count = sum(map(needs_checksum, values))
     return max(MAX_SNAPSHOT_BYTES // max(count, 1), MIN_VALUE_BYTES)
 
@@ -66,15 +69,17 @@ def describe_whole(value: Any, limit: int) -> str | None:
     if not needs_checksum(value):
         return describe(value, None)
     checksum = Checksum(limit)
-    # What precedes the limit, or an object that can't be pickled, still counts.
+    # Pickling stops with an exception at the limit, or at an object that can't be pickled. The
+    # checksum of what was written until then is still useful.
     with contextlib.suppress(Exception):
         ContentPickler(checksum).dump(value)
     return f"checksum {checksum.crc}"
 
 
 def changed_paths(before: Snapshot, after: Snapshot) -> list[str]:
-    """An object is listed under only one of its paths, so a missing path means no change. One that
-    was really added or removed shows in the length of its container.
+    """The paths whose values changed. A path missing from `after` is not a change, because an
+    object is listed under only one of its paths. A real addition or removal changes the length of
+    the container instead.
     """
     return [path for path, description in before.items() if after.get(path, description) != description]
 
@@ -104,7 +109,7 @@ def is_opaque(value: Any) -> bool:
 
 
 class Checksum:
-    """The file that a value is pickled into."""
+    """A file-like sink that computes a CRC-32, and raises OverflowError after `limit` bytes."""
 
     def __init__(self, limit: int) -> None:
         self.bytes_left = limit
@@ -121,12 +126,12 @@ class Checksum:
 
 
 class ContentPickler(pickle.Pickler):
-    """Writes equal bytes for equal contents. They are never unpickled."""
+    """A pickler that writes equal bytes for equal contents. Its output is never unpickled."""
 
     def __init__(self, checksum: Checksum) -> None:
         super().__init__(checksum, pickle.HIGHEST_PROTOCOL)
         self.checksum = checksum
-        # Without a memo, it does not matter which objects are identical.
+        # Disable the memo, so that the output does not depend on which objects are identical.
         self.fast = True
 
     def reducer_override(self, value: Any) -> Any:
@@ -139,7 +144,9 @@ class ContentPickler(pickle.Pickler):
         return NotImplemented
 
     def add_array(self, array: Any) -> None:
-        """Bypasses the pickler's buffer, which is lost at the limit."""
+        """Adds an array directly to the checksum. Data in the pickler's buffer would be lost when
+        the limit is reached.
+        """
         if isinstance(array, torch.Tensor) and not array.is_cpu:
             # A forked loader must not touch the GPU.
             return

@@ -1,4 +1,8 @@
-"""Takes the place of `DistributedDataParallel`, whose buckets and sums depend on its history."""
+"""Replaces `DistributedDataParallel` (DDP) for scripts with `python.ranks`.
+
+PyTorch's DDP arranges its gradient buckets by what it has seen in earlier steps, so a replacement
+worker could compute different sums. This version averages gradients with `GradientAverage`.
+"""
 
 from typing import Any, NoReturn
 
@@ -13,7 +17,7 @@ from .rank import Rank
 
 
 class DistributedDataParallel(nn.parallel.DistributedDataParallel):
-    """Inherits `no_sync` and what other parts of torch ask of the class."""
+    """Subclasses PyTorch's DDP to inherit `no_sync` and whatever else torch expects of it."""
 
     def __init__(
         self,
@@ -45,8 +49,8 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         return torch.distributed.group.WORLD
 
     def new_average(self) -> GradientAverage:
-        # If ranks use different parameters, their buckets would be ready between different
-        # collectives.
+        # Don't overlap the reduction with the backward pass if ranks may use different parameters:
+        # their buckets would become ready at different points between other collectives.
         overlaps = not (self.find_unused_parameters or self.static_graph)
         return GradientAverage(self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ()))
 
@@ -58,6 +62,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
 
     @outside_graphs
     def before_forward(self) -> None:
+        # `lockstep` is set only while the ranks are running a step together.
         lockstep = Rank.current.lockstep
         if not lockstep:
             return
@@ -86,7 +91,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
 
 
 def install() -> None:
-    """Must precede the import of the script."""
+    """Patches torch to use Convoy's versions. Call before importing the script."""
     nn.parallel.DistributedDataParallel = DistributedDataParallel
     nn.parallel.distributed.DistributedDataParallel = DistributedDataParallel
     nn.SyncBatchNorm.forward = outside_graphs(sync_batch_norm.forward)
@@ -94,7 +99,7 @@ def install() -> None:
 
 
 def unwrapped(module: nn.Module) -> nn.Module:
-    """Without the wrappers that put a prefix before the names of its weights."""
+    """Removes the DDP and torch.compile wrappers, which add a prefix to the weights' names."""
     if isinstance(module, DistributedDataParallel):
         return unwrapped(module.module)
     inner = module._modules.get("_orig_mod")

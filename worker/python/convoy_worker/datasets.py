@@ -1,4 +1,5 @@
-"""Makes batches from the script's datasets or from Convoy's readers, and moves them to the device.
+"""Makes batches for a user's script, either from its own `dataset()` and `validation_dataset()` or
+from Convoy's built-in data readers, and moves them to the device.
 """
 
 import copy
@@ -18,7 +19,7 @@ from .samples import Image, file_of, find_images, innermost
 from .script import Script
 from .seeding import Seeder
 
-# Returns a new copy of a batch with each call.
+# A function that returns a new copy of one batch on each call.
 BatchSource = Callable[[], Any]
 
 
@@ -30,11 +31,13 @@ class Datasets:
         self.samples, self.validation_samples = (0 if dataset is None else len(dataset) for dataset in (self.training, self.validation))
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
-        # Describes the sizes of the data shards, unless they are equal and even.
+        # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
+        # batch). It is None if their sizes are equal and even.
         self.size_hint: str | None = None
 
     def open(self, name: str) -> Any:
-        # The same seed for both, so that two calls of `random_split` give the same split.
+        # Use the same seed for both datasets, so that two calls of `random_split` give the same
+        # split.
         self.seeder.seed("dataset")
         dataset = self.script.call(name)
         if dataset is None and name != "dataset":
@@ -56,20 +59,22 @@ class Datasets:
         if len(self.training) != self.samples:
             raise ScriptError(f"set_epoch({epoch}) changes the number of samples from {self.samples} to {len(self.training)}: keep it the same")
         self.epoch = epoch
-        # It may have built new transforms.
+        # `set_epoch` may have built new transforms, so search for random generators again.
         self.seeder.find_again()
 
     def load(self, request: Request) -> Any:
         is_training, epoch, indexes, rows, variant, position, keys = request
         dataset = self.training if is_training else self.validation
-        # Also for validation, whose samples may come from the same object.
+        # Set the epoch for validation too, since its samples may come from the same dataset object.
         self.set_epoch(epoch)
-        # No other batch of the epoch has this number. Validation batches are alike in all epochs.
+        # `number` is unique among the batches of an epoch, so each batch gets its own seed. The
+        # seeds of validation batches are the same in every epoch.
         number = indexes[0] if position is None else position
         self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, number)
         samples = dataset.__getitems__(keys or indexes) if getattr(dataset, "__getitems__", None) else read_samples(dataset, request)
         if rows is not None:
-            # All are read first, so that each gets its usual random numbers.
+            # Select rows only after reading all samples, so that each gets its usual random
+            # numbers.
             samples = [copy.deepcopy(samples[row]) for row in rows]
         collate = self.script.bound.get("collate", default_collate)
         if not is_training:
@@ -88,7 +93,7 @@ class Datasets:
 
 
 def read_samples(dataset: Any, request: Request) -> list[Any]:
-    """Notes each sample, for `convoy stack` and for errors."""
+    """Reads the samples one by one, recording the current one for `convoy stack` and for errors."""
     split = "training" if request.is_training else "validation"
     samples = []
     previous = convoy_native.set_activity("")
@@ -106,7 +111,7 @@ def read_samples(dataset: Any, request: Request) -> list[Any]:
 
 
 def with_set_epoch(dataset: Any) -> list[Any]:
-    """The datasets that want to know the epoch, also inside a Subset or a ConcatDataset."""
+    """The datasets that have a `set_epoch` method, including those in a Subset or ConcatDataset."""
     if hasattr(dataset, "set_epoch"):
         return [dataset]
     parts = [dataset.dataset] if isinstance(dataset, Subset) else dataset.datasets if isinstance(dataset, ConcatDataset) else []
@@ -114,8 +119,8 @@ def with_set_epoch(dataset: Any) -> list[Any]:
 
 
 def reader_batch(batch: Any, samples: int, image_shape: list[int], fields: list[tuple[str, list[int], bool]]) -> BatchSource:
-    """Reads a `ReaderBatch`. Each field has its name, its shape and whether it holds integers. Only
-    a classifier's batch has none.
+    """Converts a `ReaderBatch` from Convoy's readers to tensors. Each of `fields` is (name, shape,
+    whether it holds integers). A classifier's batch has no fields, only labels.
     """
 
     def empty(shape: list[int], dtype: torch.dtype) -> torch.Tensor:

@@ -1,4 +1,6 @@
-"""Runs `pdb` in the user's code for one data shard of a replayed step, and after an exception."""
+"""Runs `pdb` on the user's code while a training step is replayed. It stops at the start of one
+chosen data shard (a fixed part of the batch), and after an exception.
+"""
 
 import contextlib
 import os
@@ -14,20 +16,20 @@ from .compilation import without_compilation
 from .errors import ConvoyError, ScriptError
 from .importing import is_job_code
 
-# Where the step of a script begins that has none of its own code in it.
+# The library functions to stop at if a step runs none of the script's own code, as with a Trainer.
 LIBRARY_ENTRIES = ("compute_loss", "training_step")
 SKIPPED_MODULES = ("convoy_worker*", "contextlib")
 
 
 class Debugger:
     def __init__(self, script: Path, shard: int, terminal: str) -> None:
-        """`terminal` is the path of the command's standard input."""
+        """`terminal` is the path of the standard input of the user's `convoy` command."""
         self.script = script
-        # None once it has stopped there, since a step may be run twice.
+        # The shard to stop in. Set to None after the first stop, since a step may be run twice.
         self.shard: int | None = shard
         self.has_ended = False
         self.exits = contextlib.ExitStack()
-        # The worker's own standard input carries its requests.
+        # The worker's own standard input carries its requests, so replace it until `close`.
         try:
             commands = os.open(terminal, os.O_RDONLY)
         except OSError as error:
@@ -39,13 +41,13 @@ class Debugger:
         self.session.reset()
 
     def close(self) -> bool:
-        """Returns whether the user has ended the step, or has seen its exception."""
+        """Returns whether the step ended early: the user quit, or has examined an exception."""
         self.exits.close()
         return self.has_ended
 
     @contextlib.contextmanager
     def watching_shard(self, shard: int) -> Iterator[None]:
-        """Stops at the first call of the user's code within, if this is the chosen shard."""
+        """If this is the chosen shard, stops at the first call of user code inside the block."""
         with self.examining_exceptions(f"data shard {shard}"):
             if shard == self.shard:
                 self.shard = None
@@ -71,7 +73,7 @@ class Debugger:
         return self.session.trace_dispatch
 
     def examine(self, error: BaseException, subject: str) -> None:
-        # An exception passes through several contexts.
+        # An exception passes through several nested contexts; examine it only once.
         if self.has_ended or isinstance(error, ConvoyError):
             return
         self.has_ended = True
@@ -82,8 +84,8 @@ class Debugger:
 
 
 def until_job_code(first: types.TracebackType | None, script: Path) -> types.TracebackType | None:
-    """Cuts off Convoy's calls, and those within libraries, so that the debugger opens in the user's
-    line.
+    """Trims the traceback to the span from the first to the last frame of the user's code, so that
+    the debugger opens at the user's line instead of inside Convoy or a library.
     """
     entries = []
     while first:

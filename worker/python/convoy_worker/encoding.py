@@ -1,5 +1,5 @@
-"""Stores nested Python values as JSON beside named tensors. Unlike pickle, reading them runs no
-code.
+"""Encodes nested Python values, such as an optimizer's state, as a dict of named tensors, one of
+which holds JSON. Checkpoints use this instead of pickle, so that loading them runs no code.
 """
 
 import json
@@ -19,11 +19,14 @@ JSON_NAME = f"{ROOT}.json"
 
 
 class Encoder:
-    """Each value that JSON lacks becomes a list that begins with its kind."""
+    """Encodes `value` into `self.tensors`. A value that JSON can't represent becomes a list whose
+    first item names its kind.
+    """
 
     def __init__(self, value: Any) -> None:
         self.tensors: Tensors = {}
-        # Functions and other objects are not stored: a reader uses its own from the same path.
+        # Functions and other objects are not stored, only listed here by path. When decoding, the
+        # receiver substitutes its own object from the same path.
         self.objects: dict[str, Any] = {}
         self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))
 
@@ -45,14 +48,15 @@ class Encoder:
         if numpy and isinstance(value, numpy.ndarray | numpy.generic) and not value.dtype.hasobject:
             return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
         self.objects[path] = value
-        # For example the scheduler inside a warm-up scheduler.
+        # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
         has_state = hasattr(value, "load_state_dict") and not isinstance(value, type | torch.optim.Optimizer)
         return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
 
     def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
         name = f"{path}.{len(self.tensors)}" if path in self.tensors else path
         self.tensors[name] = tensor if tensor.dtype in DTYPE_NAMES else host_bytes(tensor)
-        # Kernels are chosen by strides, so these can change the bits of an update.
+        # Store the strides, because they select the kernel and so can change the result of an
+        # update.
         strides = (tensor if tensor.is_contiguous() else torch.empty_like(tensor)).stride()
         return ["tensor", name, str(tensor.dtype).removeprefix("torch."), tensor.shape, strides, tensor.is_cpu]
 
@@ -62,7 +66,8 @@ class Decoder:
 
     def __init__(self, tensors: Tensors, device: torch.device, objects: dict[str, Any]) -> None:
         self.tensors, self.device, self.objects = tensors, device, objects
-        # Objects with a stored state, which the caller loads once it accepts the whole.
+        # Objects and their stored states. The caller loads these only after accepting the whole
+        # state.
         self.object_states: list[tuple[Any, Any]] = []
         self.value = self.decode(json.loads(to_text(tensors[JSON_NAME])))
 

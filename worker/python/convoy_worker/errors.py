@@ -1,4 +1,6 @@
-"""Converts exceptions into the failure reason of a job or worker."""
+"""Converts an exception from a user's script into a failure message, and decides whether it ends
+the whole job (`ScriptError`) or only this worker (`NodeError`).
+"""
 
 import contextlib
 import re
@@ -8,7 +10,8 @@ from collections.abc import Iterable, Iterator
 
 from .pins import explain_missing
 
-# The cause is stored in the coordinators' state. The log has the whole text.
+# The message is stored in the coordinators' state, so its size is limited. The worker's log gets
+# the whole text.
 MAX_CAUSE_BYTES = 4000
 MAX_SUMMARY_BYTES = 1500
 MAX_SAMPLE_BYTES = 1000
@@ -16,13 +19,13 @@ MAX_LISTED_NAMES = 5
 # The exception attribute that describes the sample that the dataset was reading.
 SAMPLE_ATTRIBUTE = "convoy_sample"
 
-# As in `common/src/script_failure.rs`.
+# Must match the marker in `common/src/script_failure.rs`.
 EXCEPTION_MARKER = "the script raised "
 
-# Failures that another node may not have.
+# Failures that might not happen on another node.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
 DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
-# These may be only the consequence of a kernel that failed earlier.
+# These library errors may be only a consequence of a kernel that failed earlier.
 LIBRARY_ERROR = re.compile("CUDNN_STATUS|CUBLAS_STATUS")
 # A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
 DEVICE_ASSERT = "device-side assert triggered"
@@ -33,7 +36,7 @@ HINTS = {
     NONDETERMINISTIC_OPERATOR: 'This operator is nondeterministic, and the startup check did not reach it. Avoid it, or set training.reproducibility = "fast".',
     "LimitHit": 'torch.compile hit its recompile limit. Pass dynamic=True to torch.compile, or set training.reproducibility = "fast".',
 }
-# An exception that the size of a batch may have caused.
+# Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
 DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort file lists, and keep no state between reads."
@@ -45,7 +48,7 @@ class ConvoyError(Exception):
 
 
 class ScriptError(ConvoyError):
-    """The script breaks the contract or a rule."""
+    """The script failed or broke one of Convoy's rules for scripts. This ends the job."""
 
 
 class StateMismatch(ScriptError):
@@ -53,11 +56,13 @@ class StateMismatch(ScriptError):
 
 
 class NodeError(ConvoyError):
-    """This worker can't go on, but another may."""
+    """This worker can't continue, but a worker on another node might succeed."""
 
 
 def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
-    """Decides who is at fault, and puts a summary line, any hint and the traceback into the message."""
+    """Wraps `error` in a ScriptError or NodeError, whose message has a summary line, any hint and
+    the traceback.
+    """
     if isinstance(error, ConvoyError):
         return error
     report = traceback.TracebackException.from_exception(error)
@@ -83,6 +88,7 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     whole = "".join(report.format()).rstrip().encode(errors="replace")
     if len(head + whole) > MAX_CAUSE_BYTES:
         print(whole.decode(), file=sys.stderr)
+    # Keep as much of the end of the traceback as fits.
     tail = whole[len(head) - MAX_CAUSE_BYTES :]
     is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
     kind = NodeError if isinstance(error, NODE_ERRORS) or is_device_fault else ScriptError
@@ -90,7 +96,7 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
 
 
 def pending_gpu_error() -> str:
-    """The error of an earlier kernel, which CUDA repeats in every call."""
+    """The error of an earlier failed kernel, which CUDA reports again on every call, or ""."""
     cuda = sys.modules.get("torch.cuda")
     try:
         if cuda and cuda.is_initialized():
@@ -113,7 +119,7 @@ def noting(note: str | None) -> Iterator[None]:
 
 @contextlib.contextmanager
 def explaining_sizes(hint: str | None) -> Iterator[None]:
-    """Adds the hint on the sizes of data shards to an exception that they may have caused."""
+    """Adds `hint`, which describes the batch sizes, to an exception that they may have caused."""
     try:
         yield
     except (AssertionError, IndexError, RuntimeError, ValueError) as error:

@@ -1,5 +1,6 @@
-"""Measures the script's metrics for each data shard, and merges the results in shard order, so
-that the final metrics do not depend on which worker evaluated which shard.
+"""Computes the validation metrics of a user's script separately for each data shard (a fixed part
+of the data), and merges the results in shard order. The final metrics therefore do not depend on
+which worker evaluated which shard.
 """
 
 import sys
@@ -46,6 +47,7 @@ class Evaluation:
 
     def reset(self) -> None:
         """Clears the results of the current shard."""
+        # Rows of (metric name, sum, count).
         self.sums: list[tuple[str, Any, Any]] = []
         # For each batch, the index of its first sample (for sorting) and `BatchOutputs.outputs`.
         self.outputs: list[tuple[int, Any]] = []

@@ -1,5 +1,9 @@
-"""The collectives from which all others are made. Their results don't depend on which worker has
-which rank: values are gathered and then reduced in the order of the ranks, or summed as integers.
+"""The basic collectives (gather, broadcast and all-reduce) from which Convoy builds the rest of
+`torch.distributed` for scripts with `python.ranks`.
+
+One worker may run several ranks. Results don't depend on which worker runs which rank, because
+values are either gathered and then reduced in rank order, or summed as integers. Each class is a
+`Call`, whose *answer* is what the collective returns to every rank.
 """
 
 import functools
@@ -27,8 +31,8 @@ REDUCTIONS: dict[str, Callable[[Tensor, Tensor], Tensor]] = {
     "BOR": torch.bitwise_or,
     "BXOR": torch.bitwise_xor,
 }
-# Gathering sends each rank's tensor to all. Beyond this many elements in all, and with more than
-# two ranks, it is cheaper to sum floats in fixed point.
+# Gathering sends each rank's tensor to all others. With more than two ranks and more than this many
+# elements in total, it is cheaper to sum floats in fixed point.
 MAX_GATHERED_ELEMENTS = 1 << 20
 # The bits of an int64 that a sum may fill.
 SUM_BITS = 62
@@ -36,11 +40,11 @@ SUM_BITS = 62
 
 class Barrier(Call):
     def answer_outside_step(self) -> None:
-        """There is nobody to wait for."""
+        """Does nothing: outside a step, ranks run one at a time, so there is nobody to wait for."""
 
 
 class Gather(Call):
-    """The answer has the tensors of all ranks, stacked."""
+    """Returns the tensors of all ranks, stacked."""
 
     def __init__(self, name: str, tensor: Tensor) -> None:
         super().__init__(f"{name} of {str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}")
@@ -55,10 +59,12 @@ class Gather(Call):
         stacked = self.collect(calls, list(peers.ranks), peers)
         if len(stacked) == Rank.world.size:
             return stacked
+        # Only some ranks take part, as in an evaluation. Fill in the missing ones with the last
+        # row.
         return torch.stack([stacked[peers.ranks.index(rank) if rank in peers.ranks else -1] for rank in range(Rank.world.size)])
 
     def collect(self, calls: list[Any], senders: list[int], peers: Peers) -> Tensor:
-        """Each sender fills its own row of a sum."""
+        """Gathers by all-reducing a zeroed buffer in which each sender fills only its own row."""
         own = self.tensor
         words = torch.zeros(len(senders), max(words_for(own.nbytes), 1), dtype=torch.int64, device=peers.device)
         rows = words.view(torch.uint8)[:, : own.nbytes]
@@ -70,7 +76,7 @@ class Gather(Call):
 
 
 class Broadcast(Gather):
-    """The answer is the tensor of one rank."""
+    """Returns the tensor of the rank `source`."""
 
     def __init__(self, name: str, tensor: Tensor, source: int) -> None:
         super().__init__(f"{name} from rank {source}", tensor)
@@ -79,10 +85,11 @@ class Broadcast(Gather):
         self.source = source
 
     def digest(self) -> str:
-        # A receiver's tensor may hold anything.
+        # Only the source's tensor matters, since a receiver's may hold arbitrary values.
         return super().digest() if self.rank.index == self.source else ""
 
     def answer_outside_step(self) -> Tensor:
+        """Records rank 0's broadcasts, and replays them to the other ranks, which run later."""
         rank = self.rank
         if self.source != 0:
             return super().answer_outside_step()
@@ -97,13 +104,14 @@ class Broadcast(Gather):
         if self.source in peers.ranks:
             return self.collect(calls, [self.source], peers)[0]
         if self.source == 0:
-            # Only evaluations and inspections lack rank 0; the checks that compare bits have it.
+            # Rank 0 is absent only in evaluations and inspections, so using the local value is
+            # safe. The checks that need bit-identical results always include rank 0.
             return self.tensor.clone()
         raise MissingRank(f"{self.line}: {self.signature} can only be called during a training step")
 
 
 class AllReduce(Gather):
-    """The answer is the reduced tensor."""
+    """Returns the reduced tensor."""
 
     def __init__(self, name: str, tensor: Tensor, operation: str) -> None:
         super().__init__(f"{name} ({operation})", tensor)
@@ -112,6 +120,7 @@ class AllReduce(Gather):
         self.operation = operation
 
     def measure(self, calls: list[Any]) -> list[float]:
+        """Returns the largest absolute value if the sum should use fixed point; otherwise []."""
         size = Rank.world.size
         is_float_sum = self.operation in ("SUM", "AVG") and self.tensor.is_floating_point() and self.tensor.dtype != torch.float64
         if not is_float_sum or size <= 2 or size * self.tensor.numel() <= MAX_GATHERED_ELEMENTS:
@@ -128,7 +137,7 @@ class AllReduce(Gather):
         return torch.div(total, Rank.world.size, rounding_mode=None if total.is_floating_point() else "trunc")
 
     def sum_in_fixed_point(self, calls: list[Any], magnitude: float, peers: Peers) -> Tensor:
-        """Values down to a millionth of the largest keep all their bits, even with 4,096 ranks."""
+        """Values down to a millionth of the largest lose no precision, even with 4,096 ranks."""
         size = Rank.world.size
         scale = 2.0 ** (SUM_BITS - (size - 1).bit_length() - math.frexp(magnitude)[1])
         total = torch.zeros(self.tensor.shape, dtype=torch.int64, device=peers.device)

@@ -1,4 +1,6 @@
-"""The `training` and `requires_grad` flags of a model, which are part of a job's state."""
+"""Tracks the `training` flag of each module and the `requires_grad` flag of each parameter. A
+script may change these flags during training, so they are saved with the job's state.
+"""
 
 from collections.abc import Iterable
 
@@ -13,10 +15,11 @@ class Flags:
         self.saved = self.initial
 
     def current(self) -> bytes:
+        """One byte per module, followed by one byte per parameter."""
         return bytes([module.training for module in self.modules] + [parameter.requires_grad for parameter in self.parameters])
 
     def save(self) -> None:
-        """Makes the flags part of the state, as a step has left them."""
+        """Records the current flags as those to restore. Call this at the end of a step."""
         self.saved = self.current()
 
     def set(self, flags: Iterable[int]) -> None:
@@ -31,7 +34,9 @@ class Flags:
             parameter.requires_grad = bool(flag)
 
     def changes(self) -> dict[int, int]:
-        """Relative to the start, so that a fork may begin with other layers frozen."""
+        """The saved flags that differ from their initial values, by index. Only differences are
+        stored, so that a fork of the job can start with different layers frozen.
+        """
         return {index: flag for index, flag in enumerate(self.saved) if flag != self.initial[index]}
 
     def load_changes(self, changes: dict[int, int]) -> None:

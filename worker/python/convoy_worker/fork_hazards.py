@@ -1,4 +1,6 @@
-"""Finds the objects of a dataset that don't work in the loaders, which inherit them by a fork."""
+"""Warns about objects in a dataset, such as process pools and video readers, that stop working when
+the data loader processes inherit them through `fork`.
+"""
 
 from collections.abc import Iterator
 from typing import Any
@@ -21,7 +23,7 @@ UNSAFE_TYPES = frozenset(
 
 
 def fork_warnings(datasets: Attributes) -> Iterator[str]:
-    """Call it before any sample is read."""
+    """Yields a warning if the datasets hold such objects. Call this before any sample is read."""
     paths = [container_of(path) for path, value in datasets.walk() if is_unsafe(value)]
     if paths:
         yield (
@@ -34,7 +36,8 @@ def is_unsafe(value: Any) -> bool:
     names = {f"{kind.__module__}.{kind.__qualname__}" for kind in type(value).__mro__}
     if "subprocess.Popen" in names:
         return value.stdout is not None and not value.stdout.closed and value.poll() is None
-    # A closed pool or an executor that is shut down has only prepared the data.
+    # A pool or executor that is already shut down was only used to prepare the data, and is
+    # harmless.
     return bool(names & UNSAFE_TYPES) and not is_closed(value)
 
 

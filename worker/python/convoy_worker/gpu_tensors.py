@@ -1,4 +1,6 @@
-"""Hashes and reads tensors on a GPU, with one wait and without downloading large ones."""
+"""Hashes and reads GPU tensors efficiently: each function synchronizes with the GPU only once, and
+hashing does not copy the tensors to the host. A *word* is an int64.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -16,8 +18,8 @@ MIXERS = ((30, -0x40A7B892E31B1A47), (27, -0x6B2FB644ECCEEE15))
 
 
 def word_chunks(tensors: Iterable[Tensor], device: torch.device) -> Iterator[Tensor]:
-    """The bytes of the tensors on `device`, each padded to whole words. All chunks but the last
-    have `CHUNK_BYTES`.
+    """Concatenates the bytes of the tensors on `device`, padding each tensor to whole words, and
+    yields them in chunks. Every chunk but the last has `CHUNK_BYTES`.
     """
     zeros = torch.zeros(WORD_BYTES, dtype=torch.uint8, device=device)
     parts: list[Tensor] = []
@@ -37,21 +39,25 @@ def word_chunks(tensors: Iterable[Tensor], device: torch.device) -> Iterator[Ten
 
 
 def digest_on(device: torch.device, tensors: Iterable[Tensor]) -> str:
-    """Like `digest`. A GPU reduces each chunk to one word, so its digests are not a CPU's."""
+    """Like `digest`, but a GPU first reduces each chunk to one word, so the result differs from a
+    CPU's for the same data.
+    """
     if device.type == "cpu":
         return digest(tensors)
     keys = None
     sums = []
     for chunk in word_chunks(tensors, device):
         values = chunk.view(torch.int32)
-        # The first chunk is the longest.
+        # The first chunk is the longest, so its keys suffice for all chunks.
         keys = odd_keys(len(values), device) if keys is None else keys
-        # The sum wraps around. With odd keys, a change of any one value changes it.
+        # The sum wraps around modulo 2^64. Because the keys are odd, changing any single value
+        # changes the sum.
         sums.append((values * keys[: len(values)]).sum())
     return digest([torch.stack(sums)] if sums else [])
 
 
 def odd_keys(count: int, device: torch.device) -> Tensor:
+    """Returns `count` fixed pseudo-random odd multipliers."""
     keys = torch.arange(1, count + 1, dtype=torch.int64, device=device).mul_(GOLDEN_RATIO)
     for shift, factor in MIXERS:
         keys.bitwise_xor_(keys >> shift).mul_(factor)

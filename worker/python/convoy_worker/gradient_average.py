@@ -1,7 +1,10 @@
-"""Averages the gradients of a module over all ranks during a backward pass, as DDP does.
+"""Averages the gradients of a module over all ranks during a backward pass, as DDP does. This is
+used for scripts with `python.ranks`, where one worker may run several ranks.
 
-In "bitwise" the ranks first agree on each gradient's magnitude, in the header of its bucket, and
-then sum integers. So the scales need no history, and can't overflow.
+Gradients are reduced in *buckets* of several parameters. With `reproducibility = "bitwise"`, the
+ranks first agree on each gradient's *magnitude* (largest absolute value), which travels in the
+header that precedes each collective. They then scale the gradients to integers and sum those. The
+scales therefore don't depend on earlier steps, and the sums can't overflow.
 """
 
 import contextlib
@@ -35,8 +38,8 @@ torch_backward = torch.autograd.backward
 
 class GradientAverage:
     def __init__(self, module: nn.Module, overlaps: bool, ignored: Sequence[str] = ()) -> None:
-        """With `overlaps`, all ranks must use the same parameters. `ignored` names parameters and
-        buffers.
+        """`overlaps` reduces buckets while the backward pass is still running, which requires all
+        ranks to use the same parameters. `ignored` names parameters and buffers to skip.
         """
         rank = Rank.current
         if not rank.is_replica or rank.lockstep:
@@ -51,20 +54,22 @@ class GradientAverage:
         rank.averages.append(self)
         self.sums = shared_sums(self.number, self.parameters)
         self.hooks = [add_gradient_hook(parameter, functools.partial(self.on_gradient, index)) for index, parameter in enumerate(self.parameters)]
-        # Whether the next forward pass begins with the buffers of rank 0.
+        # Whether the next forward pass first copies the buffers from rank 0.
         self.syncs_buffers = True
         self.disarm()
 
     def arm(self) -> None:
-        """The next backward pass that reaches the module averages its gradients."""
+        """Makes the next backward pass that reaches the module average its gradients."""
         self.is_armed = True
 
     def disarm(self) -> None:
         self.is_armed = False
-        # The parameters that each bucket still waits for; None until a backward pass gets here.
+        # The parameters that each bucket still waits for; None until a backward pass reaches the
+        # module.
         self.awaited: list[set[int]] | None = None
         self.next_bucket = 0
-        # For the worker's first rank: what divides the sum of each parameter that has a gradient.
+        # The divisor that turns each parameter's sum into its mean, for parameters that have a
+        # gradient. It is filled in only for the worker's first rank.
         self.scales: dict[int, float] = {}
 
     def begin_pass(self) -> list[set[int]]:
@@ -98,7 +103,7 @@ class GradientAverage:
 
     @torch.no_grad()
     def assign(self, indexes: list[int]) -> None:
-        """Copies the means of these parameters, since the worker's ranks share the sums."""
+        """Sets these parameters' gradients to copies of the means, which all local ranks share."""
         targets = []
         sources = []
         for index in indexes:
@@ -117,13 +122,14 @@ class GradientAverage:
 
     @torch.no_grad()
     def broadcast_parameters(self) -> None:
-        """For `setup()`, which may seed each rank differently and then copy the weights."""
+        """Copies rank 0's weights, as DDP does, since `setup()` may seed each rank differently."""
         for parameter in self.parameters:
             parameter.copy_(Broadcast("the broadcast of DistributedDataParallel's parameters", parameter, 0).send())
 
     @torch.no_grad()
     def broadcast_buffers(self) -> None:
-        # With the widest first, each begins at a multiple of its element size.
+        # Sort by element size, largest first, so that each buffer is aligned in the flat byte
+        # tensor.
         buffers = [buffer.data for name, buffer in self.module.named_buffers() if name not in self.ignored and buffer.numel()]
         buffers.sort(key=lambda buffer: -buffer.element_size())
         if not buffers:
@@ -139,15 +145,17 @@ class GradientAverage:
                 buffer.copy_(part.view(buffer.dtype).view(buffer.shape))
 
     def remove_hooks(self) -> None:
-        """Frees the parameters, which the hooks keep in a cycle."""
+        """Lets the parameters be freed; the hooks keep them in a reference cycle."""
         for hook in self.hooks:
             hook.remove()
 
 
 def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
+    """The sums for each rank's `number`-th GradientAverage, which all local ranks share."""
     world = Rank.world
     if number == len(world.sums):
-        # Frozen parameters need no reduction, and a header has room for only so many magnitudes.
+        # Put frozen parameters in buckets of their own, which need no reduction. Also limit the
+        # parameters per bucket, because a header holds at most MAX_MAGNITUDES magnitudes.
         keys = [(parameter.requires_grad, index // MAX_MAGNITUDES) for index, parameter in enumerate(parameters)]
         groups = sorted(set(keys))
         world.sums.append(BucketSums(parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise))
@@ -160,7 +168,7 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
 
 
 class BucketAverage(Call):
-    """Starts the sum of one bucket, while the backward pass goes on."""
+    """The collective that starts summing one bucket, while the backward pass continues."""
 
     is_blocking = False
 
@@ -191,7 +199,8 @@ class BucketAverage(Call):
         scales = {index: 2.0**exponent if sums.is_bitwise else 1.0 for index, exponent in exponents.items()}
         self.add([call.gradients for call in contributing(calls)], Rounding(scales, 2.0 ** (SUM_BITS - rank_bits)))
         peers.submit(sums.buckets[self.bucket], "sum")
-        # An overflow on one rank reaches all, so that every GradScaler skips its update.
+        # If any rank's gradient is not finite, make it NaN on all ranks, so that every GradScaler
+        # skips its update.
         self.average.scales.update({index: scale * len(peers.ranks) if math.isfinite(present[index]) else math.nan for index, scale in scales.items()})
 
     def add(self, contributions: list[dict[int, Tensor]], rounding: Rounding) -> None:
@@ -210,7 +219,7 @@ class BucketAverage(Call):
 
 
 class EndOfBackward(Call):
-    """Waits for the sums. The answer has, for each average, the parameters with a gradient."""
+    """Waits for the sums. Returns, for each average, the parameters that have a gradient."""
 
     def __init__(self, averages: list[GradientAverage]) -> None:
         super().__init__(f"the end of a backward pass through DistributedDataParallel number {', '.join(str(one.number + 1) for one in averages)}")
@@ -238,7 +247,7 @@ def finish_averages(rank: Rank) -> None:
 
 
 def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
-    """Takes the place of `torch.autograd.backward`."""
+    """Replaces `torch.autograd.backward`, to finish averaging when the backward pass ends."""
     rank = Rank.current
     with contextlib.ExitStack() as stack:
         # Reentrant activation checkpointing nests backward passes.

@@ -1,5 +1,9 @@
-"""Adds up the gradients of a worker's data shards for a script without ranks. Their buckets are
-all-reduced during the last backward pass.
+"""Sums the gradients of a worker's data shards (fixed parts of the batch), for a script without
+`python.ranks`.
+
+The sums are grouped into *buckets*. During the backward pass of the worker's last shard, each
+bucket is handed to `link`, the Rust side, to be all-reduced with the other workers. A gradient's
+*magnitude* is its largest absolute value.
 """
 
 import functools
@@ -17,7 +21,7 @@ from .tensors import Tensors
 
 
 class GradientSums(BucketSums):
-    """In "bitwise" the sums are integers, and Rust chooses their `scales`."""
+    """In "bitwise" mode the sums are integers, and the Rust side chooses their `scales`."""
 
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
         self.names = list(parameters)
@@ -25,8 +29,9 @@ class GradientSums(BucketSums):
         # On a GPU, frozen parameters get buckets of their own, which need no reduction.
         groups = [int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters]
         super().__init__(self.parameters, groups, device, is_bitwise)
-        # Autograd ties each of these nodes to the stream on which it was made, and runs the hook
-        # there. New ones would be made on any stream that a forward pass uses.
+        # Keep each parameter's AccumulateGrad node alive. Autograd runs the hook on the CUDA stream
+        # on which that node was created, and a new node could be created on any stream that a
+        # forward pass uses.
         self.accumulators: list[Any] = []
         for index, parameter in enumerate(self.parameters):
             add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
@@ -35,13 +40,15 @@ class GradientSums(BucketSums):
             parameter.requires_grad_(requires_grad)
         # Set during a backward pass whose gradients are summed.
         self.link: Any = None
-        # The buckets of a GPU that this worker has added to since they were zeroed.
+        # On a GPU, the buckets that this worker has added to since they were last zeroed.
         self.written: set[int] = set()
         # If set, receives the digest of each gradient.
         self.digests: dict[int, str] | None = None
 
     def begin(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
-        """`idle_buckets` got no gradient on any worker in the previous run, and are not submitted."""
+        """Resets the sums. `idle_buckets` got no gradient on any worker the previous time, so they
+        are not all-reduced.
+        """
         self.scales, self.limit = scales, limit
         self.idle_buckets = idle_buckets
         self.magnitudes = [ABSENT] * len(self.parameters)
@@ -83,7 +90,8 @@ class GradientSums(BucketSums):
         if index not in awaited:
             raise ScriptError(f"model.{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint")
         awaited.remove(index)
-        # All workers submit the buckets in one order, however their gradients arrive.
+        # All workers must submit the buckets in the same order, whatever order their gradients
+        # arrive in.
         while self.next_bucket < len(self.buckets) and not self.awaited[self.next_bucket]:
             self.add_next_bucket()
 

@@ -1,7 +1,7 @@
-"""The buffers in which a state is copied to another worker.
+"""Provides the buffers for a *handover*, in which one worker sends its training state to another.
 
-They hold the words of `tensors.pack`: in one piece between CPUs, and in chunks between GPUs, where
-NCCL copies them.
+The buffers hold the state as int64 *words*, in the format of `tensors.pack`. CPUs send it in one
+piece, and GPUs send it in chunks through NCCL.
 """
 
 from collections.abc import Iterator
@@ -26,11 +26,11 @@ class Handover:
         return word_chunks(with_header(tensors), self.device)
 
     def allocate(self, words: int) -> Tensor:
-        """The buffer for a packed state. It is in main memory if the GPU has too little."""
+        """Allocates the buffer for a received state, in host memory if the GPU has too little."""
         if self.device.type == "cpu":
             return zero_words(words)
         try:
-            # Loading the state makes another copy of it.
+            # Test for twice the size, because loading the state makes another copy of it.
             torch.empty(2 * words, dtype=torch.int64, device=self.device)
         except torch.OutOfMemoryError:
             return zero_words(words)
@@ -38,12 +38,14 @@ class Handover:
         return torch.empty(words, dtype=torch.int64, device=self.device)
 
     def release_memory(self) -> None:
-        """Otherwise long-lived tensors would be cut from a large block, which NCCL can't use."""
+        """Empties PyTorch's GPU cache. Otherwise long-lived tensors would be carved out of a large
+        cached block, which would keep that memory unavailable to NCCL.
+        """
         if self.device.type != "cpu":
             torch.cuda.empty_cache()
 
     def incoming(self, packed: Tensor) -> Iterator[Tensor]:
-        """Fills `packed`. Each buffer must be received before the next is taken."""
+        """Yields the buffers that fill `packed`. Receive into each before requesting the next."""
         if self.device.type == "cpu":
             yield packed
             return

@@ -1,7 +1,8 @@
-"""Keeps the memory that a step has freed for the next step.
+"""Tunes glibc's malloc to keep the memory that one training step frees for the next step.
 
-A rank drops its gradients last, which empties the top of glibc's heap. By default that goes back to
-the kernel, and a tenth of the next step is then spent on page faults.
+With `python.ranks`, a step frees its gradients last, which empties the top of the heap. By default,
+glibc returns that memory to the kernel, and the next step then spends a tenth of its time on page
+faults.
 """
 
 import ctypes
@@ -10,9 +11,9 @@ import ctypes
 M_TRIM_THRESHOLD = -1
 M_TOP_PAD = -2
 M_MMAP_THRESHOLD = -3
-# Where glibc's own adjustment of its thresholds ends.
+# The settings when not retaining. The thresholds are the largest that glibc would choose by itself.
 USUAL = {M_TRIM_THRESHOLD: 64 << 20, M_TOP_PAD: 128 << 10, M_MMAP_THRESHOLD: 32 << 20}
-# The padding exceeds the heap of a thread, which keeps empty ones mapped.
+# The top padding is larger than a thread's heap, which stops glibc from unmapping empty heaps.
 RETAINING = USUAL | {M_TRIM_THRESHOLD: 2**31 - 1, M_TOP_PAD: 128 << 20}
 
 

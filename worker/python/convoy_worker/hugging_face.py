@@ -1,4 +1,8 @@
-"""Supplies the functions of a script from its Hugging Face `Trainer`, whose own loop never runs."""
+"""Runs a script that uses a Hugging Face `Trainer`.
+
+The Trainer's own training loop never runs. Instead, this module builds the functions that Convoy
+expects from a script, such as `model()`, `dataset()` and `loss()`, out of the Trainer's methods.
+"""
 
 import copy
 import math
@@ -22,11 +26,12 @@ from .replica import AUTOCAST_TYPES
 from .script import Script
 from .takeover import TrainerCall
 
-# The Trainer pads the outputs of batches with this.
+# The value with which the Trainer pads outputs when it concatenates batches.
 PADDING = -100
 
 
 def adapt(script: Script, call: TrainerCall) -> None:
+    """Adds the functions to `script`. `call` is its intercepted call of `Trainer.train()`."""
     adapter = Adapter(script, call)
     script.functions.update(
         model=adapter.model,
@@ -59,11 +64,12 @@ class Adapter:
         set_generation_options(self.trainer)
         remove_collator_seed(self.trainer.data_collator)
         self.train_loader = self.trainer.get_train_dataloader()
-        # Generators are searched for among the globals.
+        # Expose the collator as a global of the script, because Convoy searches the globals for
+        # random generators to seed.
         vars(script.module)["data_collator()"] = self.train_loader.collate_fn
         script.ignored_objects.append(self.trainer.state)
         self.logged: dict[str, Any] = {}
-        # On the base class, so that the method of a subclass still runs.
+        # Capture logged values. Patch the base class, so that a subclass's override still runs.
         transformers.Trainer.log = lambda _trainer, values, *_, **__: self.logged.update(values)
         if isinstance(self.train_loader.dataset, data.IterableDataset):
             raise ScriptError("the Trainer's train_dataset is streamed, but workers load samples by index: load it without streaming=True")
@@ -84,7 +90,8 @@ class Adapter:
         if vars(self.trainer.args).get("gradient_checkpointing") and not model.is_gradient_checkpointing:
             model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
         if dtype := AUTOCAST_TYPES.get(self.script.training["precision"]):
-            # A cached cast from a pass without gradients would last for the whole data shard.
+            # Disable the cast cache: a weight that was cast in a pass without gradients would stay
+            # cached, without its gradient, for the whole data shard.
             autocast = torch.autocast(self.device_type, dtype, cache_enabled=False)
             wrap_forward(model, lambda forward: convert_outputs_to_fp32(autocast(forward)))
         return model.train()
@@ -97,7 +104,8 @@ class Adapter:
         trainer = self.trainer
         trainer.state.max_steps = steps
         trainer.create_optimizer_and_scheduler(steps)
-        # It is part of the state, though a global Trainer leads to it too.
+        # The scheduler is saved with the job's state, so don't report its changes when it is also
+        # reached through a global Trainer.
         self.script.ignored_objects.append(trainer.lr_scheduler)
         if callable(getattr(trainer.optimizer, "train", None)):
             raise ScriptError(f"{type(trainer.optimizer).__name__} is not supported because it changes the weights for each evaluation: choose another --optim")
@@ -119,8 +127,9 @@ class Adapter:
         self.logged = {}
         inputs = trainer._prepare_inputs(batch)
         _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
-        # Convoy averages the data shards. Scaling both the count and the loss gives the Trainer's
-        # sum, whether or not the loss divides by that count.
+        # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
+        # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
+        # the loss divides by that count.
         scale = trainer.args.gradient_accumulation_steps if sums_accumulated_losses(trainer, items) else 1
         with self.in_full_precision(), trainer.compute_loss_context_manager():
             loss = trainer.compute_loss(model, inputs, num_items_in_batch=None if items is None else items * scale)
@@ -154,14 +163,15 @@ class Adapter:
         return numbers
 
     def save_model_files(self, folder: Path) -> None:
-        """What `from_pretrained` needs beside the weights."""
+        """Saves the files that `from_pretrained` needs besides the weights."""
         model = self.trainer.model
         if isinstance(model, transformers.PreTrainedModel):
             config = copy.deepcopy(model.config)
             config.architectures = [type(model).__name__]
             config.save_pretrained(folder)
             if model.can_generate():
-                # `save_pretrained` raises for settings that `generate` only warns of.
+                # Avoid `save_pretrained`, which raises an error for settings that `generate` only
+                # warns about.
                 model.generation_config.to_json_file(folder / transformers.utils.GENERATION_CONFIG_NAME)
         processor = self.trainer.processing_class
         if processor is None:
@@ -171,7 +181,9 @@ class Adapter:
 
 
 def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
-    """The Trainer sums the losses of a step if it expects them to divide by the step's `items`."""
+    """Whether the Trainer sums the micro-batch losses of a step instead of averaging them. It does
+    so if it expects each loss to be divided by the step's total number of `items`.
+    """
     stated = getattr(trainer, "loss_is_scaled_for_ga", None)
     if stated is not None:
         return stated
@@ -220,7 +232,7 @@ def check_supported(script: Script, call: TrainerCall) -> None:
 
 
 def copy_to_host(value: Any) -> Any:
-    """Also turns the library's own mappings into dicts, which workers can exchange."""
+    """Copies nested tensors to the CPU, and turns mappings into dicts that workers can exchange."""
     if isinstance(value, Mapping):
         return {key: copy_to_host(item) for key, item in value.items()}
     if isinstance(value, list | tuple):

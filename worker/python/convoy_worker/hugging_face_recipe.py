@@ -1,4 +1,7 @@
-"""Reads the recipe of a Hugging Face `Trainer`."""
+"""Reads the *recipe* of a Hugging Face `Trainer`: its batch size, training length, precision and
+similar settings. Each is stated as the job spec key that replaces it, and settings that Convoy
+ignores are listed in warnings.
+"""
 
 import math
 from typing import Any
@@ -35,7 +38,8 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     steps_per_pass = math.ceil(batches / accumulation)
     steps = arguments.max_steps if arguments.max_steps > 0 else math.ceil(arguments.num_train_epochs * steps_per_pass)
     recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
-    # The script has used its seed already, so another one in the spec is no contradiction.
+    # Only suggest the seed. The script has already used it, so a different seed in the spec is not
+    # a conflict.
     need("training.seed", arguments.seed)
     precisions = {"bf16": arguments.bf16, "f16": arguments.fp16}
     recipe.state_optional("training.precision", next((name for name, is_on in precisions.items() if is_on), None))
@@ -55,7 +59,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
 def evaluation_interval(arguments: Any, steps: int) -> int | None:
     if arguments.eval_strategy != "steps":
         return None
-    # A value below 1 is a share of all steps.
+    # A value below 1 is a fraction of all steps.
     return math.ceil(arguments.eval_steps * steps) if arguments.eval_steps < 1 else int(arguments.eval_steps)
 
 

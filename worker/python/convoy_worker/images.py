@@ -1,4 +1,6 @@
-"""Turns what `report()` returns for an image into a PNG file."""
+"""Converts an image that a script's `report()` returns (a tensor, array, PIL image or Matplotlib
+figure) into a PNG file.
+"""
 
 import io
 import math
@@ -13,7 +15,7 @@ from .errors import ScriptError
 MAX_SIDE = 4096
 MAX_FILE_BYTES = 8 << 20
 CHANNELS = (1, 3, 4)
-# Between the images of a batch.
+# The gap in pixels between the images of a batch in a grid.
 GAP = 2
 KINDS = "a tensor or array of the shape [H, W], [C, H, W], [H, W, C] or [N, C, H, W] with 1, 3 or 4 channels, a PIL image or a Matplotlib figure"
 
@@ -47,13 +49,13 @@ def encode_pixels(planes: Tensor) -> bytes:
 
 
 def as_batch(name: str, image: Any) -> Tensor:
-    """The shape is [N, 3, H, W]."""
+    """Converts any supported image except a figure to a tensor of shape [N, 3, H, W]."""
     if hasattr(image, "convert") and hasattr(image, "tobytes"):
         check_size(image.width, image.height)
         content = bytearray(image.convert("RGB").tobytes())
         return torch.frombuffer(content, dtype=torch.uint8).view(1, image.height, image.width, 3).permute(0, 3, 1, 2)
     if not isinstance(image, Tensor) and hasattr(image, "__array__"):
-        # A copy, since the array may have negative strides.
+        # Copy the array, since it may have negative strides, which torch does not support.
         image = torch.from_numpy(image.__array__().copy())
     if not isinstance(image, Tensor):
         raise ScriptError(f"report() returns a {type(image).__name__} as {name!r}, but an image must be {KINDS}")
@@ -68,7 +70,7 @@ def as_batch(name: str, image: Any) -> Tensor:
 
 
 def as_bytes(batch: Tensor) -> Tensor:
-    """Values outside 0 to 1, as from tanh or a normalisation, are scaled into that range."""
+    """Converts to uint8. If values lie outside 0 to 1, as after tanh, all are first rescaled."""
     if batch.dtype == torch.uint8:
         return batch
     values = batch.float().nan_to_num(0, 0, 0)

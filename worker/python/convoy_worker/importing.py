@@ -1,5 +1,7 @@
-"""Imports a script as `python script.py` would run it, except that `__name__` is "__main__" only
-with `python.main`.
+"""Imports a user's script as `python script.py` would run it, except that `__name__` is "__main__"
+only if the spec sets `python.main`. Also tells the job's own code apart from libraries.
+
+Workers import from the *pinned copy*: the snapshot of the code taken when the job was submitted.
 """
 
 import functools
@@ -26,7 +28,7 @@ class UncachedLoader(machinery.SourceFileLoader):
 
 
 def code_folder(script: Path) -> Path:
-    """The script's own folder, or its project."""
+    """The root of the job's code: the pinned copy if there is one, else the script's folder."""
     return Path(COPY).absolute() if COPY else script.parent
 
 
@@ -44,22 +46,24 @@ def calling_line(script: Path) -> str:
 
 @functools.cache
 def short_name(file: str, script: Path) -> str | None:
-    """None unless the file is the job's code."""
+    """The file's path relative to the script's folder, or None if it is not the job's code."""
     return os.path.relpath(file, script.parent) if is_job_code(file, script) else None
 
 
 def is_code_in(file: str, folder: Path) -> bool:
-    """An environment may lie inside the folder."""
+    """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
     is_installed = "/site-packages" in file or file.startswith((f"{sys.prefix}/lib", f"{sys.base_prefix}/lib"))
     return f"{file}/".startswith(f"{folder}/") and not is_installed
 
 
 def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> tuple[types.ModuleType, TrainerCall | None]:
-    """Also returns the call with which the script has started a Trainer, which ends it."""
+    """Returns the module, and the script's call to start a Trainer if it made one. Such a call is
+    intercepted, and ends the import.
+    """
 
     def find_in(folder: str) -> machinery.FileFinder:
-        # The working directory is the original of the pinned copy, which `sys.path.append("src")`
-        # means.
+        # A path hook. Entries such as `sys.path.append("src")` point into the working directory,
+        # which holds the original code, so redirect them to the pinned copy.
         absolute = Path(os.path.abspath(folder))
         if not is_job_code(folder, path) and is_code_in(str(absolute), Path(START_FOLDER)):
             folder = str(code_folder(path) / absolute.relative_to(START_FOLDER))

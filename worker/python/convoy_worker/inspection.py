@@ -1,4 +1,7 @@
-"""Computes a data shard again, whole or in parts, without changing the state."""
+"""Recomputes one data shard (a fixed part of a step's batch) for diagnosis, without changing the
+training state. It can compute the whole shard while observing each operation, or only some rows,
+for example to find the samples that cause a NaN.
+"""
 
 import contextlib
 from abc import ABC, abstractmethod
@@ -21,9 +24,12 @@ from .samples import Image, find_images, named_tensors
 @dataclass
 class ObservedPass:
     operations: list[Operation]
+    # Each sample's loss, label and predicted class, as far as they are known.
     results: tuple[list[float], list[int], list[int]]
     is_finite: bool
+    # The index of the operation that produced a non-finite loss, if any.
     bad_loss: int | None
+    # The name of a buffer that the pass made non-finite, if any.
     bad_buffer: str | None
 
 
@@ -31,13 +37,13 @@ class ShardInStep(NamedTuple):
     step: int
     shard: int
     samples: int
-    # Of all shards.
+    # The number of samples in all shards of the step.
     step_samples: int
 
 
 class Inspection(ABC):
     def __init__(self, replica: Replica, model: Any, source: BatchSource, samples: int) -> None:
-        """`model` has the methods `named_modules` and `named_parameters`."""
+        """`model` need only have the methods `named_modules` and `named_parameters`."""
         self.replica = replica
         self.model = model
         self.source = source
@@ -55,10 +61,12 @@ class Inspection(ABC):
         """Computes at least the forward pass of the batch."""
 
     def fails(self, start: int, end: int) -> bool:
-        """Whether these rows are not finite as a batch of their own."""
+        """Whether these rows give non-finite results when computed as a batch of their own."""
+        # Without `set_stance`, a new batch size would trigger a recompilation that could affect
+        # training.
         if has_compiled() and not hasattr(torch.compiler, "set_stance"):
             return False
-        # BatchNorm needs two samples.
+        # Repeat a single row, because BatchNorm needs two samples.
         rows = list(range(start, end)) * (2 if end - start == 1 else 1)
         try:
             return not self.compute(self.replica.fetch(self.select(rows)), len(rows), None).is_finite
@@ -72,7 +80,8 @@ class Inspection(ABC):
         return lambda: tree_map(lambda tensor: tensor[rows], self.source())
 
     def images(self) -> list[Image]:
-        # The task declares the targets of Convoy's readers, so those need no guessing.
+        # Guess at targets only for the script's own datasets. With Convoy's readers, the task
+        # declares them.
         return find_images(self.source(), self.samples, with_targets=isinstance(self.source, Batch))
 
     def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:

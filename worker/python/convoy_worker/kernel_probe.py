@@ -1,4 +1,6 @@
-"""A fixed computation, which tells whether different results are due to the CPU or to the script."""
+"""Fingerprints the CPU's numerical kernels with a fixed computation. If two workers get different
+results from a script, this shows whether their CPUs or the script are the cause.
+"""
 
 import torch
 
@@ -6,7 +8,7 @@ from .tensors import digest
 
 
 def kernel_digest() -> str:
-    """Uses ATen's own kernels, BLAS and oneDNN, each of which chooses its instructions itself."""
+    """Exercises ATen's own kernels, BLAS and oneDNN, since each picks its own instruction set."""
     values = torch.arange(4 * 16 * 24 * 24, dtype=torch.float32, device="cpu").sin()
     matrix = values.view(96, -1)
     filters = values[: 16 * 16 * 9].view(16, 16, 3, 3)

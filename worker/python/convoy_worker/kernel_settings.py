@@ -1,4 +1,6 @@
-"""Sets PyTorch's global options for a job's precision and reproducibility."""
+"""Sets PyTorch's global options according to a job's `training.precision` and
+`training.reproducibility`.
+"""
 
 import contextlib
 import os
@@ -24,7 +26,8 @@ class KernelSettings:
         self.precision: str = training["precision"]
         self.is_bitwise: bool = training["reproducibility"] == "bitwise"
         self.on_gpu: bool = device.type != "cpu"
-        # Fused attention is deterministic only while operators that aren't raise an error.
+        # In strict mode, a nondeterministic operator raises an error instead of a warning. PyTorch
+        # makes fused attention deterministic only in that mode.
         self.is_strict = self.is_bitwise and self.on_gpu
 
     def apply(self) -> None:
@@ -36,8 +39,8 @@ class KernelSettings:
             torch.backends.cudnn.allow_tf32 = uses_tf32
         if not self.is_bitwise:
             return
-        # An operator without a deterministic kernel may still give equal results, which the checks
-        # find out.
+        # Only warn here: an operator without a deterministic kernel may still give equal results,
+        # which Convoy's reproducibility checks will verify.
         torch.use_deterministic_algorithms(True, warn_only=True)
         torch.utils.deterministic.fill_uninitialized_memory = False
         torch.backends.cudnn.benchmark = False
@@ -50,7 +53,7 @@ class KernelSettings:
 
     @contextlib.contextmanager
     def strict_determinism(self) -> Iterator[None]:
-        """For a training pass. Evaluation and the update may use any operator."""
+        """Applies strict mode to a training pass. Evaluation and updates may use any operator."""
         if not self.is_strict:
             yield
             return
@@ -61,17 +64,19 @@ class KernelSettings:
             torch.use_deterministic_algorithms(True, warn_only=True)
 
     def unfuse_attention(self) -> None:
-        """Operators without a deterministic kernel are allowed from now on."""
+        """Switches to unfused attention, and leaves strict mode, which is then no longer needed."""
         self.is_strict = False
         torch.backends.cuda.enable_flash_sdp(False)
         torch.backends.cuda.enable_mem_efficient_sdp(False)
         if "torch._dynamo" in sys.modules:
-            # Compiled graphs have chosen their attention already.
+            # Existing compiled graphs still contain fused attention, so discard them.
             torch.compiler.reset()
 
 
 def needs_unfused_attention(error: Exception) -> bool:
-    """Fused attention also lacks a second derivative."""
+    """Whether `error` is about a nondeterministic operator in strict mode, or about the missing
+    second derivative of fused attention.
+    """
     message = str(error)
     return NONDETERMINISTIC_OPERATOR in message or "derivative for aten::_scaled_dot" in message
 

@@ -1,4 +1,12 @@
-"""Supplies the functions of a script from its LightningModule. Lightning's Trainer never runs."""
+"""Runs a script that uses a LightningModule.
+
+Lightning's Trainer never runs. Instead, `Adapter` builds the functions that Convoy expects from a
+script, such as `model()`, `dataset()`, `loss()` and `evaluate()`, out of the module's hooks, and
+warns about hooks and settings that have no effect.
+
+With `python.ranks`, each data shard (a fixed part of the batch) acts as one `torch.distributed`
+*rank*, with its own copy of the module.
+"""
 
 import ast
 import contextlib
@@ -28,10 +36,10 @@ from .script import Script, is_function
 
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 SUPPORTED_HOOKS = (*BATCH_HOOKS, "configure_model", "configure_optimizers", "on_validation_epoch_start", "on_validation_epoch_end")
-# Also run with manual optimization.
+# These additional hooks run only with manual optimization.
 TRAINING_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start", "on_train_epoch_end", "on_train_batch_start", "on_train_batch_end")
 HOOK_NAME = re.compile(r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step")
-# What takes the place of a hook or of an argument of the Trainer.
+# The Convoy feature to suggest instead of a hook or Trainer argument, by a regex for its name.
 REPLACEMENTS = {
     "max_epochs": "training.epochs",
     "max_steps": "training.steps",
@@ -47,8 +55,9 @@ LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "trai
 
 
 class Trainer(SimpleNamespace):
-    """What hooks see as `self.trainer`. Nothing in it depends on the workers: it has one device,
-    unless the script states their number or has ranks.
+    """A stand-in for Lightning's Trainer, which hooks see as `self.trainer`. Nothing in it depends
+    on the number of workers. It reports one device, unless the script sets the number of devices or
+    uses ranks.
     """
 
     world_size = num_devices = num_nodes = accumulate_grad_batches = 1
@@ -74,8 +83,8 @@ class Trainer(SimpleNamespace):
 
 
 class Adapter:
-    """Builds the module and its data on first use, since the module may be the one that has the
-    data.
+    """Provides Convoy's script functions for a LightningModule. The module and its data are built
+    lazily, because the data loaders may be defined by the module itself.
     """
 
     def __init__(self, script: Script) -> None:
@@ -94,10 +103,10 @@ class Adapter:
         # Remove the progress counters in loader processes, where they would never advance.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
         self.logged: list[Any] = []
-        # What each rank has logged in the training step that it is in.
+        # The values that each rank has logged in its current training step.
         self.training_values: dict[int, dict[str, Any]] = {}
         for module_type in self.module_types:
-            module_type.log = self.log  # On the class, to cover nested and copied modules.
+            module_type.log = self.log  # Patch the class, to cover nested and copied modules.
         if script.has_data:
             script.notes.append("the spec's [data] replaces any LightningDataModule, train_dataloader() and val_dataloader()")
         script.notes.append("Lightning: no Trainer or callback runs, and batch_idx is 0 in validation_step")
@@ -132,16 +141,17 @@ class Adapter:
             self.script.warnings.append(warning)
 
     def classes_from(self, base: str) -> list[str]:
-        """The classes that the script defines, imports or calls by this name or derives from it."""
+        """Names the subclasses of `base` among the script's globals, and `base` if it is called."""
         classes = {name: value for name, value in vars(self.script.module).items() if isinstance(value, type)}
         return [name for name, value in classes.items() if base in (parent.__name__ for parent in value.__mro__[1:])] + [base] * bool(self.calls_of(base))
 
     def calls_of(self, name: str) -> list[ast.Call]:
+        """The calls in the script's source of the form `name(...)` or `name.method(...)`."""
         return [call for call in self.calls if name in ast.unparse(call.func).split(".")[-2:]]
 
     def find_builder(self, function: str, bases: tuple[type, ...]) -> Callable[[], Any]:
-        """The script's `function`, else its only subclass of `bases`, else a function that returns
-        None.
+        """Returns the script's `function` if it exists, or else its only subclass of `bases`, or
+        else a function that returns None.
         """
         builder: Any = vars(self.script.module).get(function)
         if is_function(builder):
@@ -162,6 +172,7 @@ class Adapter:
         return hasattr(base, hook) and getattr(type(owner), hook) is not getattr(base, hook)
 
     def set_up(self, owner: Any) -> None:
+        """Runs `prepare_data` and `setup` of a module or data module. Warns of unused hooks."""
         name = type(owner).__name__
         supported = SUPPORTED_HOOKS + TRAINING_HOOKS * (self.script.form == "step")
         hooks = [hook for hook in dir(type(owner)) if HOOK_NAME.fullmatch(hook) and hook not in supported and self.overrides(owner, hook)]
@@ -183,8 +194,8 @@ class Adapter:
 
     @cached_property
     def source(self) -> Any:
-        """A LightningDataModule, DataLoader or Dataset; None if the module or the spec has the
-        data.
+        """The script's LightningDataModule, DataLoader or Dataset. It is None if the data comes
+        from the module or from the job spec.
         """
         source = self.build_data()
         if isinstance(source, self.data_types):
@@ -216,16 +227,18 @@ class Adapter:
             raise ScriptError(f'{name} uses {kind} optimization: set python.form = "{form}"')
 
     def module_for_rank(self) -> Any:
-        """A new module for the current rank. `self.module` only supplies the data and the metrics.
+        """Builds a new module for the current rank. With ranks, `self.module` only supplies the
+        data and the metrics.
         """
-        # Only the first call builds them, and its random numbers must not differ for that.
+        # The metrics are built on first use, so keep that from changing the first rank's random
+        # numbers.
         with self.utilities.seed.isolate_rng():
             metrics = self.module_metrics
         module = self.build_module()
         module.trainer = rank_trainer(self.trainer, module)
         module.setup("fit")
         module.configure_model()
-        # Convoy merges one set of metrics for each worker.
+        # All of a worker's ranks share one set of metrics, which Convoy merges across workers.
         for path, metric in metrics.items():
             parent, _, name = path.rpartition(".")
             module.get_submodule(parent)._modules[name] = metric
@@ -245,14 +258,15 @@ class Adapter:
             source = loaders[0]
         if not isinstance(source, data.DataLoader):
             return SimpleNamespace(dataset=source, collate_fn=self.collate if hook == "train_dataloader" else self.train_loader.collate_fn)
-        vars(self.script.module)[f"{hook}().collate_fn"] = source.collate_fn  # Generators are searched for among the globals.
+        vars(self.script.module)[f"{hook}().collate_fn"] = source.collate_fn  # Convoy searches the globals for generators to seed.
         if source.batch_sampler is None:
             raise ScriptError(f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set return single samples, and set a batch_size")
         if hook == "train_dataloader":
             self.read_training_loader(source)
         sampler = sampler_of(source)
         if isinstance(sampler, data.SubsetRandomSampler):
-            # Ignoring a split by samplers would train on the validation samples.
+            # The sampler selects a subset, probably as a train/validation split. Ignoring it would
+            # train on the validation samples.
             return SimpleNamespace(dataset=data.Subset(source.dataset, sampler.indices), collate_fn=source.collate_fn)
         is_training = hook == "train_dataloader"
         unused = ["worker_init_fn"] * bool(source.worker_init_fn)
@@ -335,10 +349,11 @@ class Adapter:
         return {"self.log": self.records, **self.module_metrics}
 
     def epoch_progress(self, progress: Any) -> Any:
-        """`progress` in the epochs that Lightning would count."""
+        """Converts `progress` to epochs as Lightning counts them. A subclass overrides this."""
         return progress
 
     def enter(self, model: Any, progress: Any, training: bool) -> None:
+        """Updates the stand-in trainer before a training or validation hook runs."""
         progress = self.epoch_progress(progress)
         # With ranks, the module has a trainer of its own.
         for trainer in (self.trainer, model.trainer):
@@ -348,6 +363,7 @@ class Adapter:
         self.logged = []
 
     def transfer(self, model: Any, batch: Any) -> Any:
+        """Runs the three batch transfer hooks, preferring the data module's versions."""
         owners = [self.source if self.overrides(self.source, hook) else model for hook in BATCH_HOOKS]
         if self.overrides(owners[0], BATCH_HOOKS[0]):
             batch = owners[0].on_before_batch_transfer(self.utilities.move_data_to_device(batch, "cpu"), 0)
@@ -366,7 +382,7 @@ class Adapter:
         with self.collecting_values() as values:
             batch_index = progress.step % self.epoch_progress(progress).steps_per_epoch * model.trainer.accumulate_grad_batches
             output = call_step(model.training_step, self.transfer(model, batch), batch_index)
-        model.trainer.global_step += 1  # As Lightning's schedulers see it.
+        model.trainer.global_step += 1  # In Lightning, schedulers see the incremented step.
         self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output
         if loss is None:
@@ -378,7 +394,7 @@ class Adapter:
 
     @contextlib.contextmanager
     def collecting_values(self) -> Iterator[dict[str, Any]]:
-        """The dict receives what the current rank logs."""
+        """Yields a dict that collects what the current rank logs inside the block."""
         rank = self.current_rank()
         self.training_values[rank] = {}
         try:
@@ -388,19 +404,21 @@ class Adapter:
 
     def log_training(self, name: str, value: Any) -> None:
         if isinstance(value, Metric):
-            # Its value for the latest batch, if it was called and not only updated.
+            # Use the metric's value for the latest batch, which exists if it was called rather than
+            # only updated.
             value = value._forward_cache
         if isinstance(value, torch.Tensor):
-            # The step may go on to change it in place.
+            # Copy the tensor, because the step may go on to change it in place.
             value = value.detach().clone()
         self.training_values.get(self.current_rank(), {})[name] = value
 
     def skip_loss(self, progress: Any) -> None:
-        """Leaves the trainer as `loss` would."""
+        """Advances the trainer as `loss` would, on a worker that computes no loss in this step."""
         self.enter(self.module, progress, training=True)
         self.trainer.global_step += 1
 
     def log(self, name: str, value: Any, *_: Any, reduce_fx: Any = "mean", batch_size: int | None = None, **_options: Any) -> None:
+        """Replaces `LightningModule.log`."""
         if self.trainer.training:
             self.log_training(name, value)
             return
@@ -421,6 +439,8 @@ class Adapter:
         if starts_shard:
             model.on_validation_epoch_start()
         before = own_attributes(model) if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
+        # Lists that start empty collect outputs for on_validation_epoch_end. Move their items into
+        # `records`, so that they are merged across workers.
         lists = [name for name, value in vars(model).items() if is_empty_list(value)]
         call_step(model.validation_step, self.transfer(model, batch), 0)
         size = self.utilities.data.extract_batch_size

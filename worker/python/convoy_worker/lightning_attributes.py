@@ -1,7 +1,7 @@
-"""Makes the attributes of a LightningModule part of its rank's state.
+"""Saves the plain attributes of a LightningModule as part of the training state of its rank.
 
-With manual optimization, they hold what a loop keeps in variables: counters, flags that are set for
-an epoch, the outputs of its steps, or an image pool.
+With manual optimization, these attributes hold what a hand-written loop would keep in variables:
+counters, per-epoch flags, the outputs of steps, or an image pool.
 """
 
 import copy
@@ -18,12 +18,13 @@ from .originals import CONTAINER_TYPES, is_array
 from .state_parts import StateParts, has_own_state, is_optimizer, is_script_object, items_of
 from .state_values import StateValues
 
-# What is longer at the start is taken to be data, such as a list of files. The checks watch it.
+# An attribute that is longer than this at the start is assumed to be data, such as a list of files,
+# and is not saved. The reproducibility checks still notice if it changes.
 MAX_INITIAL_LENGTH = 4096
 
 
 class ModuleAttributes:
-    """Saves those that consist of numbers, strings, tensors and arrays, and leaves others alone."""
+    """Saves the attributes that consist of numbers, strings, tensors and arrays; ignores others."""
 
     def __init__(self, module: Any, global_ids: set[int]) -> None:
         self.attributes: dict[str, Any] = vars(module)
@@ -33,7 +34,8 @@ class ModuleAttributes:
         self.initial = {name: value for name, value in own.items() if is_storable(value)}
         self.initial_arrays = {name: copy_of(value) for name, value in self.initial.items() if isinstance(value, Tensor) or is_array(value)}
         self.values = StateValues(StateParts(self.initial), global_ids)
-        # A state can hold these as they are.
+        # Objects that the rank's state can save directly, such as those with their own
+        # `state_dict()`.
         self.objects = {name: value for name, value in own.items() if (has_own_state(value) or is_script_object(value)) and not is_optimizer(value)}
 
     def own_attributes(self) -> dict[str, Any]:
@@ -53,7 +55,8 @@ class ModuleAttributes:
             )
         described = self.values.describe(StateParts(self.initial | self.storable()))
         changed = described["values"][""]
-        # A fork computes its constants from its own parameters.
+        # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
+        # parameters.
         for name, initial in self.initial_arrays.items():
             if changed[name] is self.initial[name] and changed[name].shape == initial.shape and (changed[name] == initial).all():
                 del changed[name]
@@ -80,11 +83,13 @@ def is_long(value: Any) -> bool:
 
 
 def may_be_added(value: Any) -> bool:
-    """Whether an attribute that a step creates is saved."""
+    """Whether to save an attribute with this value if it was created during a step."""
     if isinstance(value, Tensor):
-        # One with a graph, such as the generated images, is of no use after its step.
+        # A tensor with an autograd graph, such as a batch of generated images, is not needed after
+        # its step.
         return value.grad_fn is None
-    # A subclass, such as `defaultdict`, would be restored as its base class.
+    # Skip subclasses of containers, such as `defaultdict`, which would be restored as their base
+    # class.
     return type(value) in CONTAINER_TYPES or not isinstance(value, CONTAINER_TYPES)
 
 

@@ -1,4 +1,8 @@
-"""Supplies the functions of either form from a script's LightningModule."""
+"""Connects a LightningModule to the functions that Convoy calls in a script.
+
+Automatic optimization uses the "loss" form, in which Convoy updates the weights. Manual
+optimization uses the "step" form, in which the script does.
+"""
 
 from .errors import ScriptError
 from .lightning import Adapter
@@ -8,7 +12,7 @@ from .script import Script
 
 
 def adapt(script: Script) -> None:
-    """Adds the functions that `script` lacks. Those that it defines take precedence over hooks."""
+    """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
     adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
     functions = script.functions
     script.select_evaluated = lambda state: state["model"]

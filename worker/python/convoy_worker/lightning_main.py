@@ -1,4 +1,6 @@
-"""Takes the module, the data and the recipe of a Lightning script from its call of `fit()`."""
+"""Adapts a Lightning script that calls `Trainer.fit()` itself. Convoy intercepts that call, and
+takes from it the module, the data and the training settings (the *recipe*).
+"""
 
 import copy
 import dataclasses
@@ -20,7 +22,8 @@ from .takeover import TrainerCall
 class MainAdapter(Adapter):
     def __init__(self, script: Script, call: TrainerCall) -> None:
         self.call = call
-        # Set if the job trains by steps, whose epochs are not the Trainer's.
+        # The number of steps in one of the Trainer's epochs. It is set only if the job uses
+        # `training.steps`, because a Convoy epoch is then an evaluation interval instead.
         self.steps_per_pass: int | None = None
         super().__init__(script)
         if not script.has_ranks:
@@ -84,6 +87,7 @@ class MainAdapter(Adapter):
         return module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
+        """Also converts each scheduler's interval from the Trainer's epochs to Convoy's."""
         optimizer, schedulers = super().optimizer(model, steps)
         evaluation_steps = self.script.provided["steps_per_epoch"]
         epoch_steps = self.steps_per_pass or evaluation_steps
@@ -100,7 +104,7 @@ class MainAdapter(Adapter):
 
 
 def only_loader(given: Any, name: str) -> Any:
-    """A DataLoader, a LightningDataModule or None."""
+    """Unwraps an argument of `fit()` to a DataLoader, a LightningDataModule or None."""
     loaders = as_list(given)
     if len(loaders) > 1 or any(not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader") for loader in loaders):
         raise ScriptError(f"{name} of fit() must be one DataLoader: join several data sets with ConcatDataset or StackDataset")

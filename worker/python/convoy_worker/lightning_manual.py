@@ -1,4 +1,8 @@
-"""Runs a LightningModule with manual optimization as the `setup()` and `step()` of a rank."""
+"""Runs a LightningModule that uses manual optimization.
+
+It is presented to Convoy as a script in the "step" form: `setup()` builds the state of one rank,
+and `step()` runs the training hooks, which update the weights themselves.
+"""
 
 from numbers import Real
 from types import SimpleNamespace
@@ -27,8 +31,8 @@ class ManualOptimization:
         enter_training_mode(self.adapter.script, module)
         optimizers, schedulers = parse_optimizers(module.configure_optimizers())
         trainer = module.trainer
-        # Each backward pass reaches only some of the networks. As in Lightning, buffers stay
-        # private.
+        # Don't overlap the reduction with the backward pass, since each pass may reach only some of
+        # the networks. As in Lightning, buffers are not synchronized between ranks.
         average = GradientAverage(module, overlaps=False)
 
         def backward(loss: Tensor, _optimizer: Any, *arguments: Any, **options: Any) -> None:
@@ -50,7 +54,7 @@ class ManualOptimization:
             "schedulers": schedulers,
             "attributes": attributes,
             "self": dict(attributes.objects),
-            # It counts the updates of all optimizers.
+            # As in Lightning, this counts the updates of all optimizers together.
             "global_step": 0,
             "started_epochs": 0,
         }
@@ -62,7 +66,7 @@ class ManualOptimization:
         return values | {"loss": logged_loss(values) if loss is None else loss}
 
     def run_hooks(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
-        """Returns what `training_step` does."""
+        """Runs the hooks for one batch, and returns the result of `training_step`."""
         module = state["model"]
         self.adapter.enter(module, progress, training=True)
         module.trainer.global_step = state["global_step"]
@@ -82,14 +86,16 @@ class ManualOptimization:
 
 
 def logged_loss(values: dict[str, Any]) -> Any:
-    """The value "loss", or else the first with that word in its name."""
+    """The logged value named "loss", or else the first whose name contains that word."""
     losses = {name: value for name, value in values.items() if "loss" in name.lower() and isinstance(value, Tensor | Real)}
     loss = losses.get("loss", next(iter(losses.values()), None))
     return loss.float().mean() if isinstance(loss, Tensor) else loss
 
 
 def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:
-    """The previous epoch ends only now, since its evaluation is no part of a step."""
+    """Runs the epoch hooks. `on_train_epoch_end` is delayed until here, because it must follow the
+    evaluation, which runs between steps.
+    """
     trainer = module.trainer
     if ends_previous:
         trainer.current_epoch = progress.epoch - 1

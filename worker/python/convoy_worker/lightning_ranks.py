@@ -1,4 +1,6 @@
-"""The trainer that the LightningModule of a rank sees."""
+"""Builds the stand-in for Lightning's Trainer and Strategy that each rank's LightningModule sees as
+`self.trainer`, when a job uses `python.ranks`.
+"""
 
 import contextlib
 import sys
@@ -13,15 +15,15 @@ from .rank import Rank
 
 
 class Strategy(SimpleNamespace):
-    """Validation runs on each rank alone, and its end sees the results of all, so collectives are
-    real only in training.
+    """A stand-in for Lightning's Strategy. Its collectives communicate only during training. In
+    validation, each rank runs alone, and `on_validation_epoch_end` already sees all results.
     """
 
     def __init__(self, trainer: Any, module: Any) -> None:
         super().__init__(trainer=trainer, lightning_module=module, root_device=Rank.world.device)
 
     def barrier(self, *_: Any) -> None:
-        """No rank can see what another does between two collectives."""
+        """Does nothing, since ranks can't observe each other between collectives anyway."""
 
     def all_gather(self, tensor: Tensor, group: Any = None, sync_grads: bool = False) -> Tensor:
         if not self.trainer.training:
@@ -57,7 +59,7 @@ def lightning_package(module: Any) -> Any:
 
 
 def rank_trainer(shared: Any, module: Any) -> Any:
-    """A copy of the trainer that the data see, for the current rank."""
+    """Copies `shared`, the trainer that the data module sees, and adapts it to the current rank."""
     package = lightning_package(module)
     logger = package.loggers.logger.DummyLogger()
     trainer = type(shared)(**vars(shared))

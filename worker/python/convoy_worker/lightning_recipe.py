@@ -1,4 +1,7 @@
-"""Reads the recipe of a Lightning `Trainer`."""
+"""Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
+similar settings. The `state*` methods declare each one as the job spec key that replaces it, and
+warn about settings that Convoy ignores.
+"""
 
 import math
 import re
@@ -13,13 +16,14 @@ from .recipe import Recipe, batch_count, class_names
 from .takeover import TrainerCall
 
 PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
-# These are handled here, or they say how the Trainer logs, saves and uses its hardware.
+# Options that cause no warning: they are either read directly here, or only control how the Trainer
+# logs, saves and uses its hardware.
 HANDLED_OPTIONS = frozenset({
     "accelerator", "accumulate_grad_batches", "benchmark", "callbacks", "check_val_every_n_epoch", "default_root_dir", "deterministic", "devices",
     "enable_checkpointing", "enable_model_summary", "enable_progress_bar", "inference_mode", "log_every_n_steps", "max_epochs", "num_nodes",
     "num_sanity_val_steps", "strategy", "sync_batchnorm", "use_distributed_sampler",
 })  # fmt: skip
-# Without a limit, Lightning trains this long.
+# Lightning's default number of epochs if neither max_epochs nor max_steps is set.
 DEFAULT_EPOCHS = 1000
 
 
@@ -32,7 +36,7 @@ class LightningRecipe:
         self.options = {name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS}
 
     def state(self, loader: Any) -> int | None:
-        """Returns the steps in one of the Trainer's epochs, if they are known."""
+        """States the whole recipe. Returns the number of steps per Trainer epoch, if known."""
         steps_per_pass = self.state_batch(loader)
         self.state_length(steps_per_pass)
         self.state_update()
@@ -48,15 +52,17 @@ class LightningRecipe:
         if size:
             self.recipe.state_batch(size, accumulation, devices, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
         else:
-            # Each batch of the sampler is one data shard, and their size decides the global batch.
+            # The batch size is unknown. Each batch of the sampler becomes one data shard (a part of
+            # a step's batch), so the shards' size determines the global batch.
             self.recipe.state("training.data_shards", accumulation * devices)
         self.recipe.state_drop_last(loader.drop_last, size)
         batches = batch_count(loader)
         return math.ceil(batches / (accumulation * devices)) if batches else None
 
     def state_length(self, steps_per_pass: int | None) -> None:
-        """Training ends with the first of its two limits."""
-        # Manual optimization counts each optimizer's updates, and its hooks need whole epochs.
+        """States the training length, which is the lower of max_epochs and max_steps."""
+        # Ignore max_steps with manual optimization: there it counts every optimizer's updates, and
+        # the hooks need whole epochs.
         has_steps = self.module.automatic_optimization and "max_steps" in self.options
         limits = [self.options.pop("max_steps")] if has_steps else []
         epochs = self.call.options.get("max_epochs", -1)
@@ -105,7 +111,8 @@ class LightningRecipe:
         of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
         self.recipe.list_unused("only validation metrics can select the best epoch or trigger early stopping, so these are ignored", of_training)
         stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
-        # A job has one ranking, for early stopping and for the best checkpoint.
+        # A job ranks its epochs by a single metric, both for early stopping and for the best
+        # checkpoint.
         rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
@@ -113,7 +120,8 @@ class LightningRecipe:
         if not stoppers:
             self.recipe.state_optional("training.patience", None)
         for stopper in stoppers[:1]:
-            # Convoy evaluates after each epoch.
+            # The stopper's patience counts validation runs. Convoy evaluates after every epoch, so
+            # convert it to epochs.
             self.recipe.state("training.patience", max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1))
             thresholds = [name for name in ("min_delta", "stopping_threshold", "divergence_threshold") if getattr(stopper, name)]
             self.recipe.list_unused("these arguments of EarlyStopping have no effect", thresholds)
@@ -122,14 +130,14 @@ class LightningRecipe:
         self.recipe.list_unused("these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"])
 
     def is_validation_metric(self, name: str) -> bool:
-        """The names of the metrics are not known yet, so this goes by convention."""
+        """Guesses from the name, since the metrics that validation logs are not known yet."""
         has_validation = type(self.module).validation_step is not lightning_package(self.module).LightningModule.validation_step
         is_of_training = re.search(r"(?<![a-z])train", name.lower())
         return has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
 
 
 def devices_per_node(call: TrainerCall) -> int:
-    """One, unless the script states their number."""
+    """The number of devices that the script passes to the Trainer, or 1 if it gives no number."""
     devices = call.options.get("devices", 1)
     if isinstance(devices, str) and "," in devices:
         devices = devices.strip(", ").split(",")

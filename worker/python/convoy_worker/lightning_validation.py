@@ -1,4 +1,6 @@
-"""Combines what a LightningModule logs and collects during validation, as if one process had seen all batches."""
+"""Combines what a LightningModule logs and collects during validation on all workers, as if one
+process had seen all batches.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,13 +12,16 @@ from .attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
 from .errors import ScriptError
 
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
+# Logged names that Convoy treats as the validation loss.
 LOSS_NAMES = ("val_loss", "val/loss", "valid_loss", "valid/loss", "validation_loss", "validation/loss", "loss_val", "loss/val")
 
 
 class Records(Metric):
-    """What each validation step logged and collected. As a metric, it is merged across workers."""
+    """Holds what each validation step logged and collected. It is a Metric so that Convoy merges it
+    across workers like any other.
+    """
 
-    __hash__ = object.__hash__  # That of a Metric fails on nested lists.
+    __hash__ = object.__hash__  # Metric's own hash fails on nested lists.
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,7 +43,9 @@ def own_attributes(module: Any) -> Snapshot:
 
 
 def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
-    """Runs on_validation_epoch_end on what all workers collected. Returns the attributes that it changed."""
+    """Runs on_validation_epoch_end with the lists that all workers collected. Returns the names of
+    the attributes that the hook changed.
+    """
 
     def state() -> list[Any]:
         rates = [group.get("lr") for optimizer in module.trainer.optimizers for group in optimizer.param_groups]
@@ -63,6 +70,9 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
 
 
 def reduce_logged(logged: list[Any], metrics: dict[str, Any]) -> dict[str, Any]:
+    """Reduces `logged`, a list of (name, reduction, value, weight), to one value per name. For the
+    reduction "metric", the value is a key of `metrics`.
+    """
     results = {}
     for name, (reduction, last) in {entry[0]: entry[1:3] for entry in logged}.items():
         pairs = [(value, weight or 1) for other, _, value, weight in logged if other == name]

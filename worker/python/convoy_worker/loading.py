@@ -1,7 +1,7 @@
-"""Loads batches ahead in forked processes.
+"""Prefetches the batches of a script's dataset in forked loader processes.
 
-Unlike a DataLoader, the processes take any request at any time, so they outlast a change of the
-worker's shards.
+Unlike a DataLoader's workers, these processes accept any request at any time. They therefore keep
+running when the job's workers change and this worker is given different samples.
 """
 
 import contextlib
@@ -27,21 +27,24 @@ from .memfd import memfd_create
 from .open_files import InheritedFiles, Offsets, read_offsets
 from .process import SHUTDOWN_SIGNALS
 
-# The innermost calls come first.
+# Limits the stack trace quoted from a crashed loader. Its innermost calls come first, so they fit.
 MAX_CRASH_LOG_BYTES = 2000
 
 
 class Request(NamedTuple):
+    """Describes one batch to load."""
+
     is_training: bool
     epoch: int
     indexes: list[int]
     # The positions in `indexes` that the batch keeps; by default all.
     rows: list[int] | None = None
-    # Unless it is 0, the batch gets other random numbers than in training.
+    # A nonzero value gives the batch different random numbers than it gets in training.
     variant: int = 0
-    # Where a sampler drew the batch, so that a repeated sample gets other random numbers.
+    # The batch's position in a custom sampler's order. It is part of the seed, so that a sample
+    # that is drawn twice gets different random numbers.
     position: int | None = None
-    # What the dataset gets instead of `indexes`, if a sampler's keys are no integers.
+    # The keys to pass to the dataset instead of `indexes`, if a sampler's keys are not integers.
     keys: list[Any] | None = None
 
 
@@ -53,7 +56,8 @@ class Batch:
     def __init__(self, request: Request, wait: Callable[["Batch"], None]) -> None:
         self.request, self.wait = request, wait
         self.file: int | None = None
-        # Closing the file frees its memory, which takes tens of milliseconds.
+        # The function that closes the file. It can be replaced, because closing frees the file's
+        # memory, which takes tens of milliseconds.
         self.close: Callable[[int], None] = os.close
 
     def __call__(self) -> Any:
@@ -70,8 +74,8 @@ class Batch:
 
 
 class Loader:
-    """Spreads requests over its processes. Without any, it loads in this one when the batch is
-    needed.
+    """Distributes requests over the loader processes. With no processes, a batch is loaded in this
+    process when it is needed.
     """
 
     def __init__(self, load: Callable[[Request], Any], processes: int) -> None:
@@ -87,7 +91,7 @@ class Loader:
 
 
 def load_noting_samples(load: Callable[[Request], Any], request: Request) -> Any:
-    """The note is what `convoy stack` shows."""
+    """Loads a batch, and meanwhile records its samples for `convoy stack` to show."""
     samples = convoy_native.list_samples(request.is_training, request.indexes)
     previous = convoy_native.set_activity(f"loading {samples}")
     try:
@@ -97,7 +101,8 @@ def load_noting_samples(load: Callable[[Request], Any], request: Request) -> Any
 
 
 class LoaderProcess:
-    # The process blocks if its socket is full of replies, which happens at a few hundred.
+    # Limits the requests in flight, because the process blocks once a few hundred unread replies
+    # fill its socket.
     MAX_PENDING = 128
 
     def __init__(self, load: Callable[[Request], Any]) -> None:
@@ -115,9 +120,10 @@ class LoaderProcess:
         child_socket.close()
         self.requests = Connection(os.dup(self.replies.fileno()))
         self.pending: deque[Batch] = deque()
-        # The thread that reads ahead receives batches too.
+        # A lock is needed because the read-ahead thread also receives batches.
         self.receiving = threading.Lock()
-        # Once a reply is lost, later ones would be taken for the wrong batches.
+        # A failure is permanent: once a reply is lost, later replies would be matched to the wrong
+        # batches.
         self.failure: NodeError | None = None
 
     def submit(self, request: Request) -> Batch:
@@ -131,7 +137,7 @@ class LoaderProcess:
         return batch
 
     def wait_for(self, batch: Batch) -> None:
-        """Receives one batch, unless `batch` has arrived."""
+        """Receives the next reply, unless `batch` has already arrived."""
         with self.receiving:
             if batch.file is not None:
                 return
@@ -166,11 +172,12 @@ class LoaderProcess:
 
 
 def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, offsets: Offsets, stacks: Any) -> NoReturn:
+    """The main loop of a loader process."""
     try:
         convoy_native.die_with_parent(parent)
         end_children_with_this_process()
         stacks.serve()
-        # The worker may need more batches before it can stop.
+        # Ignore shutdown signals, because the worker may need more batches before it can stop.
         for number in SHUTDOWN_SIGNALS:
             signal.signal(number, lambda *_: None)
         torch.set_num_threads(1)
@@ -195,12 +202,15 @@ def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, o
 
 
 def end_children_with_this_process() -> None:
-    """A loader is killed, so nothing would end the processes of a pool that it has forked."""
+    """Makes the loader's child processes die with it. Loaders end by being killed, so nothing else
+    would stop a pool that the dataset has forked.
+    """
     loader = os.getpid()
     main_thread = threading.get_ident()
 
     def after_fork() -> None:
-        # Linux sends the signal when the forking thread ends, which others may do early.
+        # Do this only for forks by the main thread. Linux sends the death signal when the forking
+        # thread ends, and other threads may end early.
         if os.getppid() == loader and threading.get_ident() == main_thread:
             convoy_native.die_with_parent(loader)
 

@@ -1,4 +1,8 @@
-"""Builds the replica of each rank that a worker needs, and keeps it up to date with the snapshot.
+"""Builds the ranks that a worker runs for a script with `python.ranks`, and keeps them up to date.
+
+Each rank has its own *replica*: the model, optimizer and other state that the script's `setup()`
+returns. The *snapshot* is the worker's copy of the state of all ranks after the last complete step.
+A replica is restored from it when the worker takes over a rank or has to undo a pass.
 """
 
 import gc
@@ -32,10 +36,11 @@ REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even aft
 class LocalRank:
     rank: Rank
     state: RankState
-    # Also seeds the generators in its state.
+    # Seeds the global random generators, and also those in this rank's state.
     seeder: Seeder
-    # That of the snapshot which it equals; None once it has changed.
+    # The version of the snapshot that this rank's state equals; None once the state has changed.
     version: int | None = None
+    # Whether the state is still exactly as `setup()` returned it.
     is_as_built: bool = True
 
     def mark_changed(self) -> None:
@@ -44,7 +49,9 @@ class LocalRank:
 
 
 class ZeroedMemory(TorchFunctionMode):
-    """A buffer from `torch.empty` that is filled only later would differ between workers."""
+    """Zeroes new uninitialised tensors, which would otherwise differ between workers until the
+    script fills them.
+    """
 
     def __torch_function__(self, function: Any, _types: Any, arguments: Any = (), options: Any = None) -> Any:
         result = function(*arguments, **(options or {}))
@@ -55,7 +62,9 @@ class ZeroedMemory(TorchFunctionMode):
 
 class LocalRanks:
     def __init__(self, script: Script, setup: Callable[[], Any], job_seed: int, settings: object) -> None:
-        """Builds rank 0, whose state is the job's first. A scheduler may depend on `settings`."""
+        """Builds rank 0, whose state becomes the job's initial state. `settings` are the values
+        that a learning rate scheduler may depend on.
+        """
         self.script = script
         self.setup = setup
         self.setup_calls = 0
@@ -65,19 +74,21 @@ class LocalRanks:
         self.broadcasts: list[Tensor] = []
         self.earlier_modules: weakref.WeakSet[Any] = weakref.WeakSet()
         self.built: dict[int, LocalRank] = {}
-        # A check that needs another rank first releases one, if so many are built.
+        # The most ranks that may be built at once. Building another one first releases an existing
+        # rank.
         self.capacity = Rank.world.size
         state = self.build_first().state
         captured = state.capture()
-        # A scheduler that follows a metric can't be run again, so it starts anew only if it has
-        # changed itself.
+        # The recipe tells a fork of the job whether to restart its schedulers. A scheduler that
+        # follows a metric can't be replayed, so in that case `settings` are left out, and only a
+        # change to the initial state counts.
         is_repeatable = not any(map(follows_metric, state.schedulers.values()))
         recipe = Recipe(digest([captured.shared[JSON_NAME]]), digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]))
         self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
         self.snapshot.commit(self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device)))
 
     def get(self, index: int) -> LocalRank:
-        """The rank, with the state of the snapshot."""
+        """Returns the rank, after building it or restoring it from the snapshot as needed."""
         local = self.built.get(index)
         if local and local.version == self.snapshot.version:
             return local
@@ -91,7 +102,7 @@ class LocalRanks:
         return local
 
     def get_as_rank_zero(self, index: int) -> LocalRank:
-        """The rank, with the buffers and other private state of rank 0."""
+        """Returns the rank, loaded with rank 0's buffers and other per-rank state."""
         local = self.built.get(index) or self.build(index)
         private = self.snapshot.private_tensors(0)
         assert private is not None
@@ -107,7 +118,9 @@ class LocalRanks:
         local.is_as_built = False
 
     def build_first(self) -> LocalRank:
-        """Rank 0. If its state lists globals, it is built again with copies of them."""
+        """Builds rank 0. If its state includes mutable globals, builds it again, so that it has its
+        own copies of them.
+        """
         entries = self.build(0).state.initial.values[""]
         Rank.world.globals.find({key: value for key, value in entries.items() if is_mutable(value)})
         return self.build(0) if Rank.world.globals.listed else self.built[0]
@@ -148,5 +161,6 @@ class LocalRanks:
             for average in self.built.pop(index).rank.averages:
                 average.remove_hooks()
         if released:
-            # Modules, optimizers and schedulers refer to each other.
+            # Modules, optimizers and schedulers form reference cycles, so collect them to free
+            # their memory.
             gc.collect()

@@ -1,8 +1,11 @@
-"""Runs one step of a worker's ranks. Each runs up to its next collective, and the last one performs
-that with the other workers.
+"""Runs one training step of all the ranks on this worker, for a script with `python.ranks`.
 
-Every collective begins with a *header* of fixed size, which has a hash of its signature. So ranks
-that disagree get an error, where all-reduces of different sizes would hang.
+The ranks take turns: each runs until its next collective and pauses. When the last rank arrives, it
+performs the collective for all of them, together with the other workers.
+
+Every collective begins by all-reducing a fixed-size *header*, which holds a hash of the call's
+signature and the *magnitudes* (largest absolute values) of any tensors to be summed in fixed point.
+Ranks that make different calls thus get an error, instead of hanging in mismatched all-reduces.
 """
 
 import contextlib
@@ -23,7 +26,8 @@ from .rank_threads import RankThread, idle_threads
 from .seeding import Seeder
 from .tensors import pack_text, unpack_text
 
-# A header has each word of the hash and its complement, so one maximum shows any difference.
+# A header holds two hash words and their complements, so that a single max all-reduce reveals any
+# difference between the workers.
 HASH_WORDS = 4
 MAX_MAGNITUDES = 252
 DISAGREEMENT_CURE = (
@@ -33,18 +37,18 @@ DISAGREEMENT_CURE = (
 
 
 class StepAborted(BaseException):
-    """Unwinds a rank whose step has failed on another. `except Exception` does not catch it."""
+    """Unwinds a rank after another rank has failed. `except Exception` does not catch it."""
 
 
 class Task(NamedTuple):
     rank: Rank
-    # Has the rank's generators.
+    # Holds the rank's random generators.
     seeder: Seeder
     work: Callable[[], Any]
 
 
 class Collective(NamedTuple):
-    """The calls of all of a worker's ranks, whose header has been submitted."""
+    """One call from each of this worker's ranks, with the header that was submitted for them."""
 
     calls: list[Call]
     hash_words: list[int]
@@ -60,7 +64,8 @@ class Lockstep:
         self.unmatched_calls: dict[Rank, deque[Call]] = {rank: deque() for rank in self.tasks}
         # A single rank runs on the calling thread.
         self.threads: dict[Rank, RankThread] = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
-        # A collective that does not block is performed at the next call, when its header is back.
+        # A non-blocking collective is performed at the next call, by which time its header has been
+        # reduced.
         self.deferred: Collective | None = None
         self.answer: Any = None
         self.failure: BaseException | None = None
@@ -79,14 +84,16 @@ class Lockstep:
             outside.activate()
             for rank in self.tasks:
                 rank.lockstep = None
-            # Its traceback would keep the tensors of the step alive.
+            # Drop the exception, whose traceback would keep the step's tensors alive.
             self.failure = None
 
     def complete(self, rank: Rank) -> Any:
-        # On a GPU, all backward passes would share one thread, which a collective would block.
+        # By default, all backward passes on a GPU share one autograd thread, which a rank waiting
+        # in a collective would block.
         with torch.autograd.set_multithreading_enabled(False):
             result = self.tasks[rank].work()
-        # A rank that ends early then disagrees with the others, instead of leaving them waiting.
+        # End with a final collective, so that a rank that finishes early causes a mismatch error
+        # instead of leaving the others waiting.
         end = Call("the end of the step")
         end.line = Rank.world.script.name
         end.is_from_script = False
@@ -121,7 +128,7 @@ class Lockstep:
                 thread.take_result()
 
     def send(self, call: Call) -> Any:
-        # The script may have caught the failure.
+        # Raise an earlier failure again, since the script may have caught it.
         if self.failure:
             raise self.failure
         rank = call.rank
@@ -130,7 +137,8 @@ class Lockstep:
         self.unmatched_calls[rank].append(call)
         if not call.is_blocking:
             return self.advance(rank)
-        # All threads share this cache, and any of them may empty it.
+        # All threads share the autocast cache, and any of them may empty it. Clear it before
+        # switching ranks, so that results don't depend on the other local ranks.
         torch.clear_autocast_cache()
         with rank.observer.around_wait():
             self.advance(rank)
@@ -142,7 +150,7 @@ class Lockstep:
         return self.answer
 
     def advance(self, rank: Rank) -> None:
-        """Once the last rank makes a call, all others have made theirs."""
+        """Starts the collective if `rank` is the last one, since all others have called by then."""
         try:
             self.peers.check()
             if rank is self.last_rank:
@@ -161,7 +169,8 @@ class Lockstep:
             self.deferred = None
         hash_words = hash_signature(first.signature)
         magnitudes = first.measure(calls)
-        # Floats that are not negative sort like their bits.
+        # Send the magnitudes as int32: non-negative floats have the same order as their bit
+        # patterns.
         words = [*hash_words, *struct.unpack(f"{len(magnitudes)}i", struct.pack(f"{len(magnitudes)}f", *magnitudes))]
         header = torch.zeros(HASH_WORDS + MAX_MAGNITUDES, dtype=torch.int32, device="cpu")
         header[: len(words)] = torch.tensor(words, dtype=torch.int32, device="cpu")

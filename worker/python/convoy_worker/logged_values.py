@@ -1,4 +1,6 @@
-"""The extra values that `loss()` or `step()` returns, which are recorded as training curves."""
+"""Collects the extra values that a script's `loss()` or `step()` returns in a dict. Convoy records
+them as training curves.
+"""
 
 import functools
 from collections.abc import Callable, Mapping
@@ -10,9 +12,9 @@ from torch import Tensor
 
 from .gpu_tensors import read_vectors
 
-# As `MAX_METRIC_NAME_BYTES` in `common/src/limits.rs`.
+# Must match `MAX_METRIC_NAME_BYTES` in `common/src/limits.rs`.
 MAX_NAME_BYTES = 64
-# Convoy has curves of these names already.
+# Convoy already records curves with these names.
 RESERVED_NAMES = ("loss", "learning_rate")
 # The name prefix of all training curves.
 PREFIX = "train/"
@@ -20,7 +22,9 @@ NAME_WARNING = f"a logged value is not recorded, since its name is not a string 
 
 
 class ShardValues:
-    """What a data shard has logged. Values on a GPU are read with the other results of the step."""
+    """The values logged for one data shard (a part of the batch). Values on a GPU stay in `unread`
+    until they are read together with the step's other results.
+    """
 
     def __init__(self, entries: Mapping[Any, Any], warn: Callable[[str], None]) -> None:
         self.values: dict[str, float] = {}
@@ -35,7 +39,7 @@ class ShardValues:
             elif number is None:
                 warn(f"a logged {describe(value)} is not recorded: log one number, or a vector to be averaged")
             elif isinstance(number, Tensor):
-                # This keeps the order of the names.
+                # Insert a placeholder, which keeps the names in order.
                 self.values[name] = 0.0
                 on_gpu[name] = number
             else:
@@ -44,7 +48,7 @@ class ShardValues:
         self.unread = [torch.stack(list(on_gpu.values()))] if on_gpu else []
 
     def complete(self, vectors: list[list[float]]) -> list[tuple[str, float]]:
-        """Takes the content of `unread`, and returns all values."""
+        """Returns all values, given the contents of `unread` as lists."""
         for numbers in vectors:
             self.values.update(zip(self.unread_names, numbers, strict=True))
         return list(self.values.items())
@@ -52,7 +56,7 @@ class ShardValues:
 
 @functools.lru_cache(1024)
 def curve_name(key: object) -> str | None:
-    """None unless the key is a valid name."""
+    """The key without its prefix, or None if it is not a valid name."""
     if not isinstance(key, str) or not key.isprintable():
         return None
     name = key.removeprefix(PREFIX)
@@ -60,7 +64,9 @@ def curve_name(key: object) -> str | None:
 
 
 def as_scalar(value: Any) -> float | Tensor | None:
-    """A tensor only for a value on a GPU. None if the value is no number."""
+    """Converts a number, or the mean of a vector, to a float. A value on a GPU stays a tensor, to
+    avoid a sync. Returns None for anything else.
+    """
     if isinstance(value, Real):
         return float(value)
     if not isinstance(value, Tensor):

@@ -1,4 +1,6 @@
-"""The checks and the inspection of a script without ranks."""
+"""Implements the reproducibility checks (`Checks`) and the diagnostic recomputation of a data shard
+(`Inspection`) for a script without `python.ranks`, which has a single model and a `loss()`.
+"""
 
 import contextlib
 from collections import deque
@@ -58,7 +60,7 @@ class LossChecks(Checks):
             raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
 
     def backward_with_digests(self, *arguments: Any) -> Snapshot:
-        """Runs `LossReplica.backward`, and digests what the shard contributes to the step."""
+        """Runs `LossReplica.backward`, and returns digests of the shard's gradients and buffers."""
         replica = self.loss_replica
         replica.gradients.digests = {}
         try:
@@ -87,7 +89,7 @@ class LossInspection(Inspection):
             self.loss_replica.forward(batch, self.where.step, self.where.shard, samples)
 
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
-        """The loss is not scaled: a step is skipped only if no smaller scale helps."""
+        """Runs without loss scaling, because a step is skipped only if no smaller scale helps."""
         replica = self.loss_replica
         # Some buffers, such as a running minimum, are infinite on purpose.
         finite_buffers = [name for name, buffer in self.model.named_buffers() if is_finite(buffer)]

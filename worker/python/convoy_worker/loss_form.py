@@ -1,4 +1,6 @@
-"""Calls `model()` and checks the result of `loss()`, with or without ranks."""
+"""Builds the model and validates the loss of a script in the "loss" form, in which the script
+defines `model()` and `loss()`, and Convoy runs the backward pass and the optimizer.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -27,7 +29,7 @@ def build_model(script: Script) -> nn.Module:
 
 
 def enter_training_mode(script: Script, model: nn.Module) -> None:
-    """Leaves alone a model that has only some parts in eval mode, such as a teacher."""
+    """Calls `train()`, unless only some parts of the model, such as a teacher, are in eval mode."""
     in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
     if model.training and in_eval_mode:
         script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, return model.train()")
@@ -36,12 +38,12 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
 
 
 def uncompiled(model: nn.Module) -> nn.Module:
-    """The names of a compiled model's weights have a prefix that the plain model lacks."""
+    """Removes the torch.compile wrapper, which adds a prefix to the names of the weights."""
     return getattr(model, "_orig_mod", model)
 
 
 def split_result(returned: Any) -> tuple[Any, Mapping[Any, Any]]:
-    """The loss in what `loss()` returns, and the values to log."""
+    """Splits the result of `loss()` into the loss and the values to log."""
     if not isinstance(returned, Mapping):
         return returned, {}
     if "loss" not in returned:
@@ -51,8 +53,8 @@ def split_result(returned: Any) -> tuple[Any, Mapping[Any, Any]]:
 
 
 def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults | None]:
-    """The mean loss of a batch, and its results by sample if it has any. Their number is checked
-    if `samples` is given.
+    """Returns the mean loss of a batch, and the per-sample results if `loss` has one value per
+    sample. If `samples` is given, such a loss must have that many values.
     """
     if isinstance(loss, Tensor) and loss.ndim == 1 and len(loss) > 0 and samples in (None, len(loss)):
         return loss.float().mean(), sample_results(loss)

@@ -1,5 +1,8 @@
-"""The replica of a script without ranks: one model, on which a worker computes its data shards one
-after the other.
+"""The *replica* (a worker's copy of the model and optimizer) for a script without `python.ranks`.
+
+Each batch is split into fixed *data shards*. The worker computes its shards one after another on a
+single model. For each *run* of a step, the Rust side calls `begin_run`, then `forward` and
+`backward` per shard, then `read_results` and `apply`. A *spare* is a worker that has no shards.
 """
 
 import contextlib
@@ -28,14 +31,14 @@ from .tensors import Tensors
 class RunResults(NamedTuple):
     # The largest absolute value of each gradient.
     magnitudes: list[float]
-    # These two have an entry for each shard.
+    # `losses` and `logged` have one entry per shard.
     losses: list[float]
     logged: list[list[tuple[str, float]]]
     are_buffers_finite: bool
 
 
 class LossReplica(Replica):
-    # Of the latest `forward`, if the loss has a value for each sample.
+    # The per-sample results of the latest `forward`, if the loss has a value for each sample.
     latest_results: SampleResults | None = None
 
     def join_world(self, script: Path) -> None:
@@ -52,7 +55,7 @@ class LossReplica(Replica):
         return {"model": uncompiled(self.model)}
 
     def build_state(self) -> list[Tensor]:
-        """A step all-reduces the buckets of gradients, then the changes of buffers."""
+        """Returns the tensors that a step all-reduces: gradient buckets, then buffer changes."""
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
@@ -94,7 +97,7 @@ class LossReplica(Replica):
         self.logged: list[ShardValues] = []
 
     def forward(self, batch: Any, step: int, shard: int, samples: int | None = None) -> Tensor:
-        """The mean loss of a batch, whose number of samples is checked if it is given."""
+        """Returns a batch's mean loss. A per-sample loss must have `samples` values, if given."""
         self.clear_gradients()
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
@@ -106,8 +109,8 @@ class LossReplica(Replica):
         return mean
 
     def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
-        """Adds what a shard with this share of the step's samples contributes. The last one submits
-        all sums to `link`.
+        """Adds the gradients and buffer changes of a shard that has the fraction `share` of the
+        step's samples. For the last shard, also submits all sums to `link` to be all-reduced.
         """
         with self.kernels.strict_determinism():
             self.gradients.backward(loss * (share * loss_scale), link, is_last)
@@ -121,16 +124,16 @@ class LossReplica(Replica):
             link.submit(len(self.gradients.buckets) + group)
 
     def contribute_zeros(self, step: int, link: Any) -> None:
-        """A spare's part in a step: like a last shard that has no samples and uses no parameter."""
+        """Takes part in a step as a spare, by acting as a last shard with no samples."""
         if self.losses:
-            # It has computed a shard only to compare it.
+            # This worker computed a shard only as a cross-check, so discard that shard's sums.
             self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
         self.clear_gradients()
         self.script.skip_loss(self.progress(step))
         self.backward(torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True)
 
     def read_results(self) -> RunResults:
-        """This is a step's only wait for its GPU, so it reads the results of the samples too."""
+        """Reads all results of the run, including those per sample, with a single GPU sync."""
         shards = len(self.losses)
         by_sample = self.sample_results if len(self.sample_results) == shards else []
         scalars = torch.stack(self.losses + self.buffers_are_finite)
@@ -143,12 +146,13 @@ class LossReplica(Replica):
         return RunResults(magnitudes, values[:shards], logged, all(values[shards:]))
 
     def read_sample_results(self) -> list[tuple[list[Any], ...]]:
-        """The losses, labels and predictions of each shard of the latest run, or of none."""
+        """Each shard's losses, labels and predictions in the latest run; empty if not available."""
         return self.sample_lists
 
     def apply(self, step: int, is_present: list[bool] | None, loss_scale: float) -> float:
-        """Updates the state from the reduced sums, or only its schedule if the step is skipped.
-        Returns the learning rate that applied.
+        """Updates the state from the reduced sums, and returns the step's learning rate.
+        `is_present` says which parameters have a gradient. If it is None, the step is skipped: the
+        optimizer does not run, but the schedulers and `after_step` do.
         """
         learning_rate = self.optimization.learning_rate()
         self.seeder.seed("update", step)
@@ -189,12 +193,13 @@ class LossReplica(Replica):
         with self.keeping_state(), torch.no_grad():
             self.model.eval()
             results = function(self.model)
-            # A module may do more in `train` and `eval` than set its flag.
+            # Call `train` as well as restoring the flags, because a module may override `train` and
+            # `eval`.
             self.model.train()
         return results
 
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
-        # The last epoch of a job by steps may be shorter.
+        # Round up, because with `training.steps` the last epoch may be shorter.
         self.state.epochs = -(-steps // self.steps_per_epoch)
         self.seeder.seed("schedule", steps)
         self.optimization.advance("epoch", self.state.epochs, metrics)

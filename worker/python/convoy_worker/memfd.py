@@ -1,4 +1,6 @@
-"""Files in memory. A Python that was built for an old glibc, as conda's is, has no `os.memfd_create`."""
+"""Creates anonymous in-memory files by calling libc directly. `os.memfd_create` is missing from
+Pythons that were built against an old glibc, such as conda's.
+"""
 
 import ctypes
 import os

@@ -1,4 +1,8 @@
-"""Finds what reading changes in a dataset, and tells changed samples from caches and logs."""
+"""Finds out which attributes of a dataset change when its samples are read.
+
+A dataset that modifies its stored samples in place, for example by augmenting them, gives different
+data on different workers. This module distinguishes that from harmless changes to caches and logs.
+"""
 
 import contextlib
 import itertools
@@ -12,10 +16,12 @@ from .datasets import Datasets
 from .loading import Request
 from .samples import innermost
 
-# Each half of a batch is read repeatedly, since an augmentation may be rare.
+# Limits on how often and how long each half of a batch is reread. Many reads are needed, since an
+# augmentation may be applied only rarely.
 MAX_SEARCH_READS = 200
 MAX_SEARCH_S = 1.0
-# Unseeded randomness may give equal batches by chance.
+# The number of reads that must agree for a batch to count as deterministic, since unseeded
+# randomness may give equal batches by chance.
 STEADY_READS = 4
 
 
@@ -23,25 +29,27 @@ class Mutations(NamedTuple):
     """The attributes that reading changes."""
 
     paths: list[str]
-    # Whether they hold samples, which later reads change again.
+    # Whether these attributes hold samples, so that the changes accumulate with every read.
     accumulate: bool
 
 
 class Observation(NamedTuple):
     length: int | None
-    # The whole value, whose key is empty, and its plain entries or attributes.
+    # Fingerprints of the whole value (under the key "") and of its plain entries or attributes.
     parts: Snapshot
 
 
 class Changes(NamedTuple):
-    # Also names plain values, such as counters.
+    # The changed paths. Unlike `objects`, this also names plain values, such as counters.
     paths: list[str]
     objects: set[str]
     resized: set[str]
 
 
 class Watch:
-    """Holds on to the objects of a dataset, so that a cache that replaces one does not change it."""
+    """Tracks changes to a dataset's objects. It keeps references to the original objects, so a
+    cache that merely replaces one does not count as changing it.
+    """
 
     def __init__(self, contents: Contents) -> None:
         self.contents = contents
@@ -55,7 +63,7 @@ class Watch:
         return Observation(length, {"": str(describe_whole(value, self.limit)), **plain})
 
     def changes(self) -> Changes:
-        """Since the previous call."""
+        """The changes since the previous call."""
         changes = Changes([], set(), set())
         for path, value in self.objects.items():
             before = self.latest[path]
@@ -69,7 +77,7 @@ class Watch:
 
 
 class Search:
-    """Makes the reads that training does not ask for. Their errors never count."""
+    """Makes extra reads from a dataset to see what they change. Errors in them are ignored."""
 
     def __init__(self, datasets: Datasets, modules: list[types.ModuleType]) -> None:
         self.datasets = datasets
@@ -82,7 +90,7 @@ class Search:
         return None
 
     def read_variant(self, request: Request) -> None:
-        """Reads with other random numbers."""
+        """Reads the batch with different random numbers each time."""
         with contextlib.suppress(Exception):
             self.datasets.load(request._replace(variant=next(self.variants)))
 
@@ -99,8 +107,8 @@ class Search:
                 break
 
     def find(self, request: Request) -> Mutations:
-        """`request` has been read before, so caches have its samples."""
-        # The objects of a dataset may fail in any way when they are looked at.
+        """`request` must have been read before, so that any caches already hold its samples."""
+        # Inspecting a dataset's objects may raise any exception.
         with contextlib.suppress(Exception):
             return self.read_and_watch(request)
         return Mutations([], accumulate=False)
@@ -109,19 +117,22 @@ class Search:
         dataset = self.datasets.training if request.is_training else self.datasets.validation
         watch = self.watch(dataset, request.indexes)
         before = self.read_steadily(request)
-        # Some changes happen only in the first read of a sample.
+        # Read some new samples, because some changes happen only on the first read of a sample.
         self.read_variant(request._replace(indexes=[(index + len(request.indexes)) % len(dataset) for index in request.indexes]))
         early = watch.changes()
+        # Read the even and the odd half of the batch separately, and see what each half changes.
         self.read_repeatedly(request._replace(indexes=request.indexes[::2]))
         first = watch.changes()
         self.read_repeatedly(request._replace(indexes=request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]))
         second = watch.changes()
         after = self.read_steadily(request)
         resized = first.resized | second.resized
-        # A log, a counter or a cache changes whichever samples are read.
+        # A log, counter or cache changes whichever samples are read. An object that only one half
+        # changes probably holds a sample.
         data = [path for path in (first.objects ^ second.objects) - resized if is_entry(path, watch.objects[path])]
         if not data and before and after and changed_paths(before, after):
-            # The batch is not random, so the reads in between have changed it.
+            # The batch is deterministic but differs now, so the reads in between have modified its
+            # data.
             data = [path for path in (first.objects | second.objects) - resized if needs_checksum(watch.objects[path])]
         if data:
             return Mutations(sorted(data), accumulate=True)
@@ -140,5 +151,5 @@ def is_container(value: Any) -> bool:
 
 
 def is_entry(path: str, value: Any) -> bool:
-    """Whether it may be the data of one sample."""
+    """Whether `value` is a container entry that may hold the data of one sample."""
     return path.endswith("]") and (is_container(value) or needs_checksum(value))

@@ -1,4 +1,6 @@
-"""Collects the keys of the job spec that a script turns out to need, for `convoy new`."""
+"""Collects the job spec settings that a script turns out to need while it loads, such as
+`python.ranks = true`. `convoy new` writes them into the spec that it generates.
+"""
 
 import json
 
@@ -10,5 +12,5 @@ def need(key: str, value: object) -> None:
 
 
 def needed_keys() -> dict[str, str]:
-    """Each value is written as in TOML."""
+    """Maps each dotted key to its value, formatted as TOML."""
     return NEEDED

@@ -1,5 +1,6 @@
-"""Records each ATen call of a forward pass with its module and line of code, and then the gradients
-that pass through it.
+"""Records each ATen call of a forward pass, with its module, its line of code and the size of its
+output, and then the gradients that pass through it. Convoy uses this to find where a NaN or an
+overflow first appears.
 """
 
 import contextlib
@@ -22,7 +23,7 @@ from .importing import is_job_code
 
 # The root mean square and the largest absolute value.
 Size = tuple[float, float]
-# PyTorch's functions for the ATen operators that have another name.
+# Maps ATen operators to the PyTorch functions that users know them by.
 FUNCTIONS = {
     "addmm": "linear",
     "cudnn_batch_norm": "batch_norm",
@@ -47,7 +48,7 @@ class Operation:
 
 
 def size_of(values: Any) -> Size | None:
-    """Of the float tensor among `values` that has the largest value; None if there is none."""
+    """The `Size` of the float tensor in `values` with the largest value; None if there is none."""
     sizes = []
     for tensor in tree_leaves(values):
         if isinstance(tensor, Tensor) and tensor.is_floating_point() and tensor.numel() and not tensor.is_sparse:
@@ -55,7 +56,7 @@ def size_of(values: Any) -> Size | None:
             largest = absolute.max().item()
             if not math.isfinite(largest):
                 return largest, largest
-            # Divided first, so that the squares don't overflow.
+            # Divide by the largest value first, so that the squares don't overflow.
             sizes.append((largest and largest * absolute.div_(largest).square_().mean().item() ** 0.5, largest))
     return max(sizes, key=lambda size: size[1], default=None)
 
@@ -66,7 +67,7 @@ def is_finite(values: Any) -> bool:
 
 class Observer(TorchDispatchMode):
     def __init__(self, model: Any, script: Path) -> None:
-        """`model` has the method `named_modules`."""
+        """`model` need only have the method `named_modules`."""
         super().__init__()
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
         self.script = script
@@ -74,7 +75,9 @@ class Observer(TorchDispatchMode):
         self.is_paused = False
         self.modules: list[str] = []
         self.latest_module: str | None = None
-        # The latest operation that wrote each storage, and the first of each node of autograd.
+        # Both map to an index in `operations`: `writers` from a storage to the latest operation
+        # that wrote it, and `by_node` from an autograd node's sequence number to its first
+        # operation.
         self.writers: dict[int, int] = {}
         self.by_node: dict[int, int] = {}
 
@@ -93,7 +96,9 @@ class Observer(TorchDispatchMode):
             self.latest_module = self.modules.pop()
 
     def current_layer(self) -> tuple[str, bool]:
-        """A call in the model's own `forward` is placed after the module before it."""
+        """Returns the layer to attribute a call to, and whether the call comes after that layer.
+        A call in the top-level `forward` is attributed to the submodule that ran before it.
+        """
         if not self.modules:
             return "loss" if self.latest_module else "input", False
         if self.modules[-1] == "model" and self.latest_module:
@@ -104,12 +109,14 @@ class Observer(TorchDispatchMode):
         if self.is_paused:
             return function(*arguments, **(options or {}))
         index = len(self.operations)
-        # Autograd has made the call's node, if any, before it gets here.
+        # Autograd has already created this call's node, if it has one, so that node has the latest
+        # sequence number.
         self.by_node.setdefault(torch.autograd._get_sequence_nr() - 1, index)
         reads = [self.writers[key] for key in storages((arguments, options)) if key in self.writers]
         result = function(*arguments, **(options or {}))
         name = function.overloadpacket.__name__
-        # New memory holds any values, and a view writes none.
+        # Don't measure uninitialised memory, which holds arbitrary values, or views, which write
+        # nothing.
         is_written = "empty" not in name and not function.is_view
         output = size_of(result) if is_written else None
         self.operations.append(Operation(FUNCTIONS.get(name, name.lstrip("_")), *self.current_layer(), self.current_line(), reads, output))
@@ -130,6 +137,7 @@ class Observer(TorchDispatchMode):
         return next(map(self.writers.get, storages(tensor)), None)
 
     def watch_backward(self, loss: Tensor) -> None:
+        """Adds hooks that record each operation's gradient when `loss.backward()` runs."""
         pending, seen = [loss.grad_fn], set()
         while pending:
             if (node := pending.pop()) is None or node in seen:

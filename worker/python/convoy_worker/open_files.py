@@ -1,7 +1,8 @@
-"""Gives a forked loader its own offset in each file that it inherits.
+"""Gives a forked data loader process its own offset in each open file that it inherits.
 
-After a fork, both processes share the offset of every open file, so one's seek moves the other's
-read. This works on descriptors, and so also for C libraries and for deleted files.
+After a fork, both processes share the offset of every open file, so a seek in one disturbs reads in
+the other. This module reopens the file descriptors themselves, so it also works for files opened by
+C libraries and for deleted files.
 """
 
 import contextlib
@@ -12,10 +13,11 @@ import stat
 from .errors import ScriptError
 
 DESCRIPTORS = "/proc/self/fd"
-# The others, such as O_TMPFILE and O_NOFOLLOW, would make opening the file again fail.
+# The flags to keep when reopening a file. Others, such as O_TMPFILE and O_NOFOLLOW, would make
+# reopening fail.
 KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT | os.O_NONBLOCK | os.O_SYNC
 
-# By descriptor.
+# Maps each file descriptor to its offset.
 Offsets = dict[int, int]
 
 
@@ -25,7 +27,7 @@ def read_offsets() -> Offsets:
     """
     offsets = {}
     for descriptor in map(int, os.listdir(DESCRIPTORS)):
-        # It may be closed already, or have no offset.
+        # The descriptor may be closed by now, or may not be seekable.
         with contextlib.suppress(OSError):
             if descriptor > 2 and is_readable_file(descriptor):
                 offsets[descriptor] = os.lseek(descriptor, 0, os.SEEK_CUR)
@@ -40,10 +42,10 @@ def is_readable_file(descriptor: int) -> bool:
 
 class InheritedFiles:
     def __init__(self, at_fork: Offsets) -> None:
-        """Opens the files again. Buffered readers rely on the offsets `at_fork`, which the parent
-        may have moved since.
+        """Reopens the files at the offsets `at_fork`. Buffered readers rely on those offsets, and
+        the parent may have moved the shared ones since the fork.
         """
-        # The offset of each file that is still shared, and the reason.
+        # For each file that could not be reopened: its offset, and the reason for the failure.
         self.shared: dict[int, tuple[int, str | None]] = {}
         for descriptor, offset in read_offsets().items():
             try:
@@ -52,7 +54,7 @@ class InheritedFiles:
                 self.shared[descriptor] = offset, error.strerror
 
     def require_unshared(self) -> None:
-        """A file that could not be opened again does no harm until its offset moves."""
+        """Fails if the offset of a still shared file has moved. Until then, sharing is harmless."""
         for descriptor, (offset, reason) in self.shared.items():
             with contextlib.suppress(OSError):
                 if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:

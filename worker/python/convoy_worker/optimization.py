@@ -1,4 +1,8 @@
-"""The script's optimizer and learning-rate schedulers."""
+"""Builds, validates, steps and saves the optimizer and learning-rate schedulers that a script's
+`optimizer()` returns.
+
+A *fork* is a new job that starts from another job's checkpoint, possibly with different settings.
+"""
 
 import inspect
 import warnings
@@ -12,7 +16,7 @@ from torch.optim import lr_scheduler
 from .errors import ScriptError
 from .script import Script
 
-# Scripts usually step these once in an epoch.
+# Scripts usually step these once per epoch, so stepping them per batch gets a warning.
 EPOCH_SCHEDULERS = (lr_scheduler.StepLR, lr_scheduler.MultiStepLR, lr_scheduler.ExponentialLR)
 SCHEDULER_FORM = '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
 STEP_FORM_CURE = "define setup() and step() instead"
@@ -20,6 +24,8 @@ STEP_FORM_CURE = "define setup() and step() instead"
 
 @dataclass
 class Schedule:
+    """A scheduler, and when to step it: every `frequency` steps or epochs."""
+
     scheduler: Any
     interval: str = "step"
     frequency: int = 1
@@ -85,7 +91,7 @@ class Optimization:
                 parameter.grad = None if parameter.grad is None else parameter.grad.to_sparse(1)
 
     def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
-        """Steps the schedulers of this interval, of which `completed` have passed."""
+        """Steps the schedulers that are due after `completed` steps or epochs (the `interval`)."""
         for schedule in self.schedules:
             schedule.advance(interval, completed, metrics)
 
@@ -99,8 +105,8 @@ class Optimization:
             schedule.scheduler.load_state_dict(scheduler_state)
 
     def load_with_own_schedule(self, state: dict[str, Any], steps: int, epochs: int, steps_per_epoch: int) -> None:
-        """For a fork: takes the moments from `state`, and runs this job's schedule through the
-        completed `steps` and `epochs`.
+        """For a fork: takes the optimizer's moments from `state`, but keeps this job's own
+        hyperparameters, and replays its schedule through the completed `steps` and `epochs`.
         """
         load_optimizer(self.optimizer, {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]})
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
@@ -115,14 +121,15 @@ class Optimization:
 def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
     optimizer.load_state_dict(state)
     if type(optimizer).load_state_dict is torch.optim.Optimizer.load_state_dict:
-        # It casts every tensor to the type and device of its parameter, which can change bits.
+        # PyTorch's `load_state_dict` casts each tensor to its parameter's dtype and device, which
+        # can change its value, so put the stored tensors back.
         for index, parameter in enumerate(parameters_of(optimizer)):
             if index in state["state"]:
                 optimizer.state[parameter] = state["state"][index]
 
 
 def is_timm_scheduler(scheduler: Any) -> bool:
-    """These get the step or epoch as an argument, so they have no counter to restore."""
+    """timm's schedulers take the step or epoch as an argument instead of counting it themselves."""
     return hasattr(scheduler, "step_update")
 
 

@@ -1,6 +1,8 @@
-"""Restores values into the tensors, arrays and containers that `setup()` created.
+"""Restores saved values in place, into the tensors, arrays and containers that a script's `setup()`
+created. These objects are called *originals*.
 
-A module, a hook or a closure may refer to such an *original* too, and would not see a copy.
+A module, hook or closure may also refer to an original. If a restore replaced it with a copy, that
+reference would keep pointing to the stale object.
 """
 
 import sys
@@ -21,12 +23,15 @@ CONTAINER_TYPES = (dict, list, tuple, deque)
 
 class Originals:
     def __init__(self, values: dict[str, dict[Any, Any]], global_ids: Container[int]) -> None:
-        """Each rank gets its own copy of the objects in `global_ids`."""
+        """Skips the objects in `global_ids`, which a worker's ranks share. On a restore, each rank
+        gets its own copy of those instead.
+        """
         self.objects: dict[Location, Any] = {}
         for path, entries in values.items():
             self.objects.update(find_mutable((path,), entries, global_ids))
-        # Where steps have put another object. It stays so even if the original returns, since a
-        # rank that was restored in between would have only a copy of it.
+        # The locations at which a step has put a different object. A location stays in this set
+        # even if the original is put back, because a rank restored in the meantime would have only
+        # a copy of it.
         self.replaced: set[Location] = set()
 
     def note_replaced(self, values: dict[str, dict[Any, Any]]) -> None:
@@ -36,7 +41,7 @@ class Originals:
         return [original for location, original in self.objects.items() if location not in self.replaced]
 
     def refill(self, location: Location, value: Any) -> Any:
-        """Returns an object with the content of `value`, made of the originals that remain."""
+        """Returns an object with the content of `value`, reusing originals wherever possible."""
         if isinstance(value, CONTAINER_TYPES):
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
             value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
@@ -56,7 +61,7 @@ def find_mutable(location: Location, container: Any, global_ids: Container[int])
 
 
 def look_up(value: Any, location: Location) -> Any:
-    """None if nothing is there."""
+    """Returns the value at `location`, or None if there is none."""
     for key in location:
         if isinstance(value, dict):
             value = dict.get(value, key)
@@ -78,7 +83,7 @@ def with_items(container: Any, changes: dict[Any, Any]) -> Any:
 
 
 def fill(original: Any, value: Any) -> Any:
-    """Returns `original` with the content of `value`, or else `value` if that does not fit."""
+    """Copies `value` into `original` and returns that, or returns `value` if it does not fit."""
     if original is value or not isinstance(original, type(value)):
         return value
     if is_array(original):
@@ -114,6 +119,6 @@ def is_mutable(value: Any) -> bool:
 
 
 def is_array(value: Any) -> bool:
-    """An array without dimensions is stored as a number."""
+    """Whether `value` is a NumPy array. A 0-d array does not count: it is stored as a number."""
     numpy = sys.modules.get("numpy")
     return numpy is not None and isinstance(value, numpy.ndarray) and value.ndim > 0

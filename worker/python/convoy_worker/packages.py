@@ -1,4 +1,5 @@
-"""The versions of Python and of the packages that a script uses, on which all workers must agree.
+"""Finds the versions of Python and of the packages that a script uses. All workers of a job must
+have the same versions.
 """
 
 import ast
@@ -10,19 +11,20 @@ from pathlib import Path
 
 from .script import Script
 
-# They decide the bits of most samples, also where only a library imports them.
+# These packages are always compared, since they affect most samples even if only a library imports
+# them.
 ALWAYS = ("torch", "numpy", "PIL")
-# So do these, if anything has imported them.
+# These packages affect samples too, and are compared if any code has imported them.
 IF_LOADED = ("torchvision", "cv2", "scipy", "timm")
-# Import names of common packages that differ from the distribution's, which spares a slow search.
+# The distribution names of common packages whose import name differs. This avoids a slow search.
 DISTRIBUTIONS = {"PIL": "pillow", "sklearn": "scikit-learn", "yaml": "PyYAML"}
 
 all_distributions = functools.cache(importlib.metadata.packages_distributions)
 
 
 def versions(script: Script) -> dict[str, str]:
-    """Goes by import statements. What a process has imported also depends on its node, as when only
-    the first worker downloads weights.
+    """Finds the packages from the script's import statements. `sys.modules` would be unreliable,
+    because it can differ between nodes, for example if only the first worker downloads weights.
     """
     modules = script.modules()
     imported = {name for module in modules if str(module.__file__).endswith(".py") for name in imported_names(Path(str(module.__file__)))}

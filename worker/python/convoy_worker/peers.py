@@ -1,4 +1,8 @@
-"""The ranks of the other workers, as one worker's ranks see them: through all-reduces in place."""
+"""The connection from one worker's ranks to the ranks on other workers, for a script with
+`python.ranks`. All communication consists of in-place all-reduces.
+
+`GroupPeers` is the real connection. The other classes let checks run a step on one worker alone.
+"""
 
 from collections import deque
 from collections.abc import Sequence
@@ -13,12 +17,12 @@ Operation = Literal["sum", "max"]
 
 
 class MissingRank(BaseException):
-    """Ends a step without peers that needs a value of an absent rank."""
+    """Ends a step that runs without other workers, when it needs a value from an absent rank."""
 
 
 class Peers:
-    """Without a group, only the worker's own ranks are present. Each absent rank is taken to
-    contribute what the last present one does, so checks can compute a step alone.
+    """The base class has no connection, so only `ranks`, the worker's own, are present. Each absent
+    rank is assumed to contribute the same as the last present one.
     """
 
     def __init__(self, ranks: Sequence[int], device: torch.device) -> None:
@@ -29,10 +33,12 @@ class Peers:
         """Starts an all-reduce of a vector of float32, int32 or int64."""
 
     def wait(self) -> None:
-        """Waits for all that were submitted."""
+        """Waits for all submitted all-reduces."""
 
     def confirm(self) -> None:
-        """Like `wait`, but also proves the results: NCCL may return wrong ones after an abort."""
+        """Like `wait`, but also verifies that the results are valid. After an abort, NCCL may
+        return wrong ones.
+        """
 
     def check(self) -> None:
         """Raises `GroupBroken` if the group has failed."""
@@ -42,8 +48,8 @@ class Peers:
         self.confirm()
 
     def gather_words(self, parts: dict[int, list[Tensor]], count: int) -> dict[int, list[Tensor]]:
-        """Takes `count` vectors of int64 from each of this worker's ranks, and returns those of all
-        present ranks. Their lengths may differ.
+        """An all-gather: takes `count` int64 vectors from each of this worker's ranks, and returns
+        those of all present ranks. The vectors' lengths may differ.
         """
         lengths = torch.zeros(len(self.ranks), count, dtype=torch.int64, device="cpu")
         for rank, vectors in parts.items():
@@ -61,7 +67,7 @@ class Peers:
 
 class GroupPeers(Peers):
     def __init__(self, exchange: Any, size: int, device: torch.device) -> None:
-        """`exchange` is Rust's connection to the group."""
+        """`exchange` is the Rust object that communicates with the other workers."""
         super().__init__(range(size), device)
         self.exchange = exchange
 
@@ -82,6 +88,8 @@ class GroupPeers(Peers):
 
 
 class RecordingPeers(Peers):
+    """Records the result of each all-reduce, while several ranks run on this worker."""
+
     def __init__(self, ranks: Sequence[int], device: torch.device) -> None:
         super().__init__(ranks, device)
         self.results: list[Tensor] = []
@@ -91,7 +99,7 @@ class RecordingPeers(Peers):
 
 
 class ReplayingPeers(Peers):
-    """Answers one rank as if the other recorded ones ran on other workers."""
+    """Replays a recording to one rank, as if the other recorded ranks ran on other workers."""
 
     def __init__(self, recording: RecordingPeers) -> None:
         super().__init__(recording.ranks, recording.device)

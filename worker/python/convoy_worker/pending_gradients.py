@@ -1,7 +1,7 @@
-"""Keeps the gradients that a rank accumulates over several steps.
+"""Saves the gradients that a script accumulates over several steps before it updates the weights.
 
-A gradient is *pending* until an update uses it. A loop must clear a used one before its next
-backward pass, so only pending ones are part of the state.
+A gradient is *pending* until an optimizer update uses it. A training loop must clear a used
+gradient before its next backward pass, so only pending gradients need to be saved with the state.
 """
 
 from collections.abc import Iterable
@@ -12,22 +12,23 @@ from torch import Tensor
 
 from .optimization import parameters_of
 
-# An attribute of the gradient, since a reference to it would keep it in memory after `zero_grad()`.
+# Marks a gradient as used, and holds its version at that time. The mark is an attribute of the
+# gradient, because keeping a reference elsewhere would keep it in memory after `zero_grad()`.
 USED_ATTRIBUTE = "version_used_by_update"
 
 NamedParameters = Iterable[tuple[str, Tensor]]
 
 
 def mark_as_used(optimizer: Any) -> None:
-    """Must run after each update."""
+    """Marks the optimizer's gradients as used. Call this after each update."""
     for parameter in parameters_of(optimizer):
         if parameter.grad is not None:
             setattr(parameter.grad, USED_ATTRIBUTE, parameter.grad._version)
 
 
 def unmark_cleared(optimizer: Any) -> None:
-    """Must run before a backward pass. A used gradient that has changed since its update may have
-    been cleared in place, by `zero_grad(set_to_none=False)`.
+    """Removes the mark from used gradients that have changed since their update, since they may
+    have been cleared in place by `zero_grad(set_to_none=False)`. Call this before a backward pass.
     """
     for parameter in parameters_of(optimizer):
         gradient = parameter.grad
@@ -36,7 +37,9 @@ def unmark_cleared(optimizer: Any) -> None:
 
 
 def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -> bool:
-    """Returns whether any is left. No update can use the gradients of other parameters."""
+    """Drops the used gradients, and those of parameters outside `optimized`, which no update can
+    use. Returns whether any gradient is left.
+    """
     has_optimizer = set(map(id, optimized))
     has_pending = False
     for _, parameter in parameters:

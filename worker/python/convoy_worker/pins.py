@@ -1,8 +1,9 @@
-"""Makes a script read its pinned files, although it works in their original folder.
+"""Makes a script read the *pinned* copy of its files, even though it runs in their original folder.
+The pinned copy is the snapshot of the code folder that was taken when the job was submitted.
 
-The worker starts itself again with `redirect/redirect.c` preloaded, which also reaches C libraries
-and other programs. This module writes that library's table, and names the changes that it can't
-keep from the script.
+The worker re-executes itself with `redirect/redirect.c` preloaded, which redirects file accesses
+even in C libraries and child programs. This module writes the table of files for that library, and
+warns about changes to the originals that may affect the script.
 """
 
 import mmap
@@ -17,14 +18,15 @@ import convoy_native
 
 from .memfd import memfd_create
 
-# See `common/inputs/src/code/staging.rs`. They are not set if the code is not pinned.
+# The folders of the pinned copy and of the originals, set by `common/inputs/src/code/staging.rs`.
+# Both are empty if the code is not pinned.
 COPY = os.environ.get("CONVOY_CODE_COPY", "")
 ORIGINAL = os.environ.get("CONVOY_CODE_ORIGINAL", "")
 LIST_SUFFIX = ".list"
 # See `written_list` in `redirect/table.h`.
 WRITTEN_LIST = f"{COPY}.written"
 
-# As in `redirect/table.h`.
+# The table's layout and the flags of a file's state. They must match `redirect/table.h`.
 TABLE_VARIABLE = "CONVOY_CODE_TABLE"
 HEADER = struct.Struct("=4Q3IiI")
 UNREDIRECTED_FIELD = 7
@@ -36,9 +38,9 @@ EXPOSED = 8
 
 # Convoy generates this file, so it has no original.
 LOCK_FILE = "pylock.convoy.toml"
-# A folder of images may be changed as a whole.
+# Limits the warnings, since a whole folder of images may change at once.
 MAX_NAMED_FILES = 10
-# How far above the job's folder a missing module is looked for.
+# How many levels above the job's folder to search for a missing module.
 SEARCHED_PARENTS = 2
 
 
@@ -71,7 +73,7 @@ def read_written() -> set[str]:
 
 
 def redirect_reads() -> None:
-    """Replaces this process, unless it has been replaced already. The pid stays."""
+    """Re-executes this process with the library preloaded, unless that has already happened."""
     descriptors = f"/proc/{os.readlink('/proc/self')}/fd"
     if not COPY or os.path.dirname(os.environ.get(TABLE_VARIABLE, "")) == descriptors:
         return
@@ -102,15 +104,16 @@ def encode_table(files: list[PinnedFile], library: str) -> bytes:
         original = add_text(file.original)
         name = original + os.fsencode(file.original).rindex(b"/") + 1
         entries += ENTRY.pack(name, original, add_text(file.copy), WRITTEN if file.original in written else 0)
-    # Without the original folder, the worker works in the copy.
+    # Use the working directory, which is the pinned copy if the original folder does not exist.
     folder = os.stat(".")
     identities = [folder.st_dev, folder.st_ino, os.stat(library).st_dev, os.stat(library).st_ino]
-    # The worker itself counts as not redirected until it has loaded the library.
+    # The count of unredirected programs starts at 1, for the worker itself, which decrements it
+    # when it loads the library.
     return HEADER.pack(*identities, add_text(os.getcwd()), add_text(library), add_text(WRITTEN_LIST), 1, len(files)) + entries + texts
 
 
 class Pins:
-    """What the worker and its processes have done with the pinned files."""
+    """Reads from the shared table how the worker and its processes have used the pinned files."""
 
     def __init__(self) -> None:
         self.files = read_list()
@@ -121,7 +124,7 @@ class Pins:
         self.paths = {path for file in self.files for path in (file.original, file.copy)}
         self.folders = {os.path.dirname(file.original) for file in self.files} if os.path.isdir(ORIGINAL) else set()
         self.named: set[str] = set()
-        # The length and times that each original had when it was last compared.
+        # The size, mtime and ctime that each original had when it was last compared with its copy.
         self.stamps: dict[str, tuple[int, int, int]] = {}
 
     def contains(self, path: str) -> bool:
@@ -132,9 +135,9 @@ class Pins:
         return zip(self.files, (state for *_, state in entries), strict=True)
 
     def new_warnings(self) -> Iterator[str]:
-        """Names each change that the script may have seen, once."""
+        """Yields one warning for each changed file that the script uses or may have seen."""
         has_unredirected_programs = HEADER.unpack_from(self.table)[UNREDIRECTED_FIELD] > 0
-        # The dynamic linker does not open libraries through the C library.
+        # The dynamic linker bypasses the redirection, so find loaded libraries in the memory map.
         libraries = {line.partition(" /")[2] for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()}
         for file, state in self.states():
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
@@ -161,6 +164,7 @@ class Pins:
 
     def has_changed(self, file: PinnedFile) -> bool:
         try:
+            # Opening with O_PATH bypasses the redirection, and so reaches the original.
             descriptor = os.open(file.original, os.O_PATH)
         except OSError:
             return os.path.isdir(ORIGINAL)
@@ -178,13 +182,16 @@ class Pins:
 
 
 def explain_missing(error: BaseException) -> str | None:
-    """Says why the pinned copy lacks a module or file that the script finds in its own folder."""
+    """If `error` is about a module or file that exists locally but not in the pinned copy, returns
+    an explanation.
+    """
     if not COPY:
         return None
     original = Path(os.path.realpath(ORIGINAL))
 
     def unpinned(path: str) -> Path:
-        # The script may have resolved `__file__`.
+        # Map a path in the copy to its original. The script may have built it by resolving
+        # `__file__`.
         return Path(os.path.normpath(original / os.path.relpath(os.path.realpath(path), os.path.realpath(COPY))))
 
     if isinstance(error, ModuleNotFoundError) and error.name:

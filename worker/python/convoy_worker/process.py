@@ -1,4 +1,6 @@
-"""Prepares the Python process for being a worker. It runs before torch is imported."""
+"""Sets up and shuts down the Python process of a worker: signal handling, forked children, the
+import of torch, and a quick exit. This module is loaded before torch is imported.
+"""
 
 import atexit
 import contextlib
@@ -20,24 +22,24 @@ from .errors import NodeError
 from .pins import redirect_reads
 
 MIN_TORCH = (2, 5)
-# As they were before the script could change them.
+# The working directory and environment at startup, before the script can change them.
 START_FOLDER, START_ENVIRONMENT = os.getcwd(), dict(os.environ)
-# The worker handles these. Batch systems send them to all processes of a job.
+# The worker handles these signals itself. Batch schedulers send them to every process of a job.
 SHUTDOWN_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
 def prepare() -> None:
     redirect_reads()
-    # A crash in a C library prints the script's line.
+    # Print the Python stack if a C library crashes.
     faulthandler.enable(all_threads=False)
-    # A KeyboardInterrupt would look like a failure of the script.
+    # Disable KeyboardInterrupt, which would look like a failure of the script.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     os.register_at_fork(after_in_child=detach_from_worker)
 
 
 def detach_from_worker() -> None:
-    """Gives up the worker's signal handlers and connections in a forked child. Peers notice a dead
-    worker only when all copies of its sockets close.
+    """Runs in a forked child: resets the worker's signal handlers and closes its network sockets.
+    Other workers notice a dead worker only when all copies of its sockets are closed.
     """
     for number in SHUTDOWN_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
@@ -46,7 +48,8 @@ def detach_from_worker() -> None:
         # The descriptor of the listing itself is closed already.
         with contextlib.suppress(OSError):
             if descriptor > 2 and is_network_socket(descriptor):
-                # The number stays taken, since objects in this process still refer to it.
+                # Replace the socket with /dev/null instead of closing it, because objects in this
+                # process still refer to its number.
                 os.dup2(null, descriptor, inheritable=False)
     os.close(null)
 
@@ -54,7 +57,8 @@ def detach_from_worker() -> None:
 def is_network_socket(descriptor: int) -> bool:
     if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
         return False
-    # With a default timeout, the object would make the parent's socket non-blocking too.
+    # Suspend any default timeout. It would make the new socket object non-blocking, and with it the
+    # parent's socket.
     timeout = socket.getdefaulttimeout()
     socket.setdefaulttimeout(None)
     with socket.socket(fileno=os.dup(descriptor)) as duplicate:
@@ -63,8 +67,8 @@ def is_network_socket(descriptor: int) -> bool:
 
 
 def exit_quickly(code: int) -> NoReturn:
-    """Python's own exit takes seconds with torch, and waits for any thread that the script has
-    left.
+    """Runs atexit handlers, flushes files and exits. Python's normal exit takes seconds with torch
+    loaded, and waits for any thread that the script has left running.
     """
     convoy_native.set_activity("running the script's atexit handlers")
     atexit._run_exitfuncs()
@@ -78,8 +82,9 @@ def exit_quickly(code: int) -> NoReturn:
 
 @contextlib.contextmanager
 def importing_torch() -> Iterator[None]:
-    """Torch's objects last as long as the process. The garbage collector would spend a quarter of
-    the import on them, and delay each recovery that frees a rank.
+    """Hides torch's objects from the garbage collector, since they last as long as the process.
+    Scanning them would take a quarter of the import time, and slow down every later collection,
+    including those during a recovery.
     """
     gc.disable()
     try:

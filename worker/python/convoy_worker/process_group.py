@@ -1,4 +1,8 @@
-"""Makes `torch.distributed` treat each data shard of the job as a rank."""
+"""Implements `torch.distributed` for scripts with `python.ranks`.
+
+Each data shard (a fixed part of the batch) appears to the script as one rank, so the world size
+stays the same however many workers the job has. One worker may run several ranks, taking turns.
+"""
 
 import functools
 import os
@@ -24,8 +28,8 @@ SUBGROUPS = ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "in
 
 
 class ShardGroup(dist.ProcessGroup):
-    """One object for all ranks of a worker, since scripts and torch store it. Torch chooses the
-    names and arguments of its methods.
+    """The process group. All of a worker's ranks share one object, since scripts and torch keep
+    references to it. The names and arguments of its methods are dictated by torch.
     """
 
     def rank(self) -> int:
@@ -35,7 +39,7 @@ class ShardGroup(dist.ProcessGroup):
         return BACKEND
 
     def getGroupName(self) -> str:
-        """The functional collectives find the group by it."""
+        """torch's functional collectives look up the group by this name."""
         return dist.distributed_c10d._world.pg_names[self]
 
     @property
@@ -97,9 +101,10 @@ class ShardGroup(dist.ProcessGroup):
 
 
 def deliver(outputs: list[Tensor], values: Iterable[Tensor]) -> Any:
-    """Returns a `Work` that is complete."""
+    """Copies `values` into `outputs`, and returns an already completed `Work`."""
     for output, value in zip(outputs, values, strict=True):
-        # Like Gloo and NCCL, this leaves the tensor's version and its graph alone.
+        # Write through `.data`, so that the tensor's version and autograd graph stay unchanged, as
+        # with Gloo and NCCL.
         output.data.copy_(value.reshape(output.shape))
     future: Any = torch.futures.Future()
     future.set_result(outputs)
@@ -138,7 +143,9 @@ def do_nothing(*_arguments: Any, **_options: Any) -> None:
 
 
 def join_world(world: World, warn: Callable[[str], None]) -> None:
-    """Must precede the import of the script, which may import the functions by name."""
+    """Initialises and patches `torch.distributed`. Call this before importing the script, which may
+    import the functions by name.
+    """
     if not dist.is_available():
         raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a build with distributed support")
     Rank.world = world
@@ -146,7 +153,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     importing.activate()
     # Each rank sees one device.
     os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
-    # Nothing listens there, but code that is written for torchrun insists on an address.
+    # Nothing listens at this address, but code written for torchrun requires one to be set.
     os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT="29500")
     dist.Backend.register_backend(BACKEND, lambda _store, rank, size, _timeout: ShardGroup(rank, size), devices=["cpu", "cuda"])
     dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
@@ -154,7 +161,8 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     torch_get_rank = dist.get_rank
 
     def get_rank(group: Any = None) -> int:
-        # Libraries ask whether to log; `calling_line` has no number for them.
+        # Warn only about calls from the job's code, for which `calling_line` includes a line
+        # number. Libraries call this just to decide whether to log.
         if Rank.current is importing and os.getpid() == worker and ":" in (line := calling_line(world.script)):
             warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets: call it in setup(), sampler() or a step")
         return torch_get_rank(group)
@@ -170,7 +178,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
 
 
 def stop_folding_ranks() -> None:
-    """The compiler takes the result of any function at `dist.get_rank` for a constant."""
+    """Stops torch.compile from treating the result of `dist.get_rank` as a constant."""
     from torch._dynamo import trace_rules
 
     trace_rules.manual_torch_name_rule_map.pop("torch.distributed.get_rank", None)
@@ -178,7 +186,7 @@ def stop_folding_ranks() -> None:
 
 
 def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], None]) -> None:
-    """Finds ranks that the job's code has read from the environment during its import."""
+    """Warns of globals that seem to hold a rank which the job's code read while being imported."""
     for module in modules:
         for name, value in vars(module).items():
             if RANK_NAME.fullmatch(name) and type(value) is int and value == 0 and Rank.world.size > 1:
@@ -186,7 +194,8 @@ def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], 
 
 
 def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Ends a compiled graph at each call. All ranks share the graphs, so none may contain a rank.
+    """Wraps `function` so that calling it breaks a compiled graph. A worker's ranks share their
+    compiled graphs, so no graph may contain anything specific to one rank.
     """
 
     @functools.wraps(function)

@@ -1,4 +1,7 @@
-"""A data shard as a rank of `torch.distributed`, and the calls that all ranks make together.
+"""The ranks of a script with `python.ranks`, and the base class of their collective calls.
+
+Each data shard (a fixed part of the batch) acts as one `torch.distributed` rank, and a worker may
+run several of them.
 
 **Invariant:** a worker runs one rank at a time, which is `Rank.current`.
 """
@@ -33,16 +36,17 @@ class World:
     device: torch.device
     is_bitwise: bool
     script: Path
-    # One for each `GradientAverage` of a rank, in the order of their creation.
+    # The gradient buffers: one for each `GradientAverage` that a rank creates, in order of
+    # creation.
     sums: list[BucketSums] = field(default_factory=list)
     globals: RankGlobals = field(default_factory=RankGlobals)
 
 
 class RankObserver:
-    """Lets a check watch a rank's step. This one does nothing."""
+    """Hooks through which a check can watch a rank's step. This base class does nothing."""
 
     def around_wait(self) -> contextlib.AbstractContextManager[Any]:
-        """Other ranks may run within it."""
+        """Surrounds the rank's wait in a collective, during which other ranks may run."""
         return contextlib.nullcontext()
 
     def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
@@ -54,17 +58,19 @@ class Rank:
     current: ClassVar["Rank"]
 
     def __init__(self, index: int, broadcasts: list[Tensor], is_replica: bool = False) -> None:
-        """`broadcasts` has what rank 0 has sent outside steps, and grows when it sends more. A rank
-        that is no replica only imports the script or lists its samples.
+        """`broadcasts` is the shared list of what rank 0 has broadcast outside steps. `is_replica`
+        is False for a temporary rank without a model, which only imports the script or runs its
+        sampler.
         """
         self.index = index
         self.broadcasts = broadcasts
         self.received_broadcasts = 0
         self.is_replica = is_replica
-        # A spare computes like rank 0 and gets all answers, but contributes nothing.
+        # True on a spare worker, whose rank repeats the work of rank 0 and receives the results of
+        # all collectives, but contributes nothing to them.
         self.is_shadow = False
         self.averages: list[GradientAverage] = []
-        # Its copies of the globals that its state lists.
+        # This rank's copies of the globals that are part of its state.
         self.globals = Rank.world.globals.new_copies() if is_replica else {}
         # The remaining attributes are for one step.
         self.lockstep: Lockstep | None = None
@@ -74,7 +80,7 @@ class Rank:
         # The learning rate of the first optimizer that has made an update.
         self.learning_rate: float | None = None
         self.observer = RankObserver()
-        # If set, receives a digest of each contribution.
+        # If set, this list receives a digest of what the rank contributes to each collective.
         self.trace: list[str] | None = None
 
     def note_learning_rate(self, optimizer: Any) -> None:
@@ -86,7 +92,7 @@ class Rank:
         Rank.world.globals.bind(self.globals)
         os.environ["RANK"] = str(self.index)
         if accelerate := sys.modules.get("accelerate.state"):
-            # It reads the rank once for the whole process.
+            # accelerate reads the rank only once per process, so update its cached value.
             for shared in filter(None, [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state]):
                 shared["process_index"] = self.index
 
@@ -101,10 +107,10 @@ class Rank:
 
 
 class Call:
-    """One rank's part in a collective. This one only waits for the others.
+    """One rank's call of a collective. This base class only waits for the other ranks.
 
-    `measure` and `perform` are called on the first of a worker's `calls`, once all its ranks have
-    made theirs.
+    Once all of a worker's ranks have made their call, `measure` and `perform` are invoked on the
+    first of them, with the list of all of them as `calls`.
     """
 
     # If False, the rank continues immediately and gets no result.
@@ -113,13 +119,13 @@ class Call:
     is_from_script = True
 
     def __init__(self, signature: str) -> None:
-        """`signature` must be equal on all ranks. Errors show it."""
+        """`signature` describes the call in errors, and must be equal on all ranks."""
         self.signature = signature
         self.rank = Rank.current
         self.line = calling_line(Rank.world.script)
 
     def send(self) -> Any:
-        """Returns the answer. It is shared with the worker's other ranks, so don't change it."""
+        """Makes the call and returns its result. Don't modify that: all local ranks share it."""
         lockstep = self.rank.lockstep
         return lockstep.send(self) if lockstep else self.answer_outside_step()
 
@@ -136,11 +142,11 @@ class Call:
         return ""
 
     def measure(self, calls: list[Any]) -> list[float]:
-        """Magnitudes, of which `perform` gets the maximum over all workers."""
+        """Returns magnitudes for scaling to fixed point. `perform` gets their global maximum."""
         return []
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Any:
-        """Returns the answer."""
+        """Communicates with the other workers, and returns the collective's result."""
         return None
 
 

@@ -1,8 +1,9 @@
-"""The checks of a script with ranks.
+"""Implements the reproducibility checks (see `checks`) for a script with `python.ranks`.
 
-A probe is a whole step of rank 0 without peers, on the batch of any shard. The owner of rank 0 uses
-the replica that it trains with, and other workers build one. So probes also differ if the script
-keeps anything outside its state.
+Here a *probe* is a digest of one whole step of rank 0, run without other workers on the batch of
+any data shard. The worker that owns rank 0 uses the model that it trains with, while other workers
+build a new one from the saved state. Probes therefore also differ if the script keeps anything
+outside its state. *Drift* means the unsaved attributes that have changed since startup.
 """
 
 import contextlib
@@ -28,6 +29,7 @@ from .rank_replica import RankReplica, Work
 from .snapshot import RANK_PREFIX
 from .state import MODEL_PREFIX
 
+# The two ranks that are used to test running several ranks on one worker.
 PAIR = (0, 1)
 MODULE_CURE = "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state()."
 STATE_CURE = "Keep everything that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
@@ -50,14 +52,16 @@ class RankChecks(Checks):
         self.function = "loss()" if replica.shorthand else "step()"
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
         self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
-        # The drift for which a new replica has given the results of the old one.
+        # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
+        # them.
         self.harmless_drift: set[str] = set()
-        # Saved attributes may be timestamps, so probes then leave out a rank's plain numbers.
+        # The saved attributes of a LightningModule may include timestamps, so in that case probes
+        # ignore the plain values in a rank's state.
         self.may_store_times = replica.script.saved_attributes is not None
         self.as_built = self.attribute_snapshot()
 
     def attribute_snapshot(self) -> Snapshot:
-        """Includes the modules and constants of rank 0, if this worker has it."""
+        """Also includes the modules and constants of rank 0, if this worker has built that rank."""
         local = self.ranks.built.get(0)
         if not local:
             return self.attributes.snapshot()
@@ -69,7 +73,7 @@ class RankChecks(Checks):
         return {path: value for path, value in attributes.snapshot().items() if model_attribute_of(path) not in saved}
 
     def drift(self) -> Snapshot:
-        # Attributes are missing on a worker without rank 0.
+        # Ignore missing attributes, since a worker without rank 0 lacks that rank's attributes.
         return {path: value for path, value in super().drift().items() if value}
 
     def state_digests(self) -> Snapshot:
@@ -96,7 +100,7 @@ class RankChecks(Checks):
         return hash_of(trace)
 
     def trace(self, works: list[Work], step: int, peers: Peers) -> list[list[str]]:
-        """Computes a step, and digests what each rank contributes and the state that it reaches."""
+        """Computes a step. Returns, for each rank, digests of its contributions and final state."""
         traces: list[list[str]] = [[] for _ in works]
         for work, trace in zip(works, traces, strict=True):
             work.local.rank.trace = trace
@@ -113,7 +117,7 @@ class RankChecks(Checks):
         return Work(self.ranks.get(index), self.replica.fetch(source), index, self.shard_samples)
 
     def plan_memory(self, source: BatchSource) -> int | None:
-        """The most ranks that fit into this worker, unless all do."""
+        """Returns the most ranks that fit into this worker's memory, or None if all fit."""
         work = self.work(0, source)
         activations = Activations(parameter for _, parameter in work.local.state.named_parameters())
         # Some functions, such as those of `torch.func`, refuse hooks on saved tensors.
@@ -134,11 +138,14 @@ class RankChecks(Checks):
         return max_ranks
 
     def check_ranks(self, step: int, sources: list[BatchSource]) -> None:
-        """Computes ranks 0 and 1 on one worker, and then each as if it had a worker of its own."""
+        """Checks that results don't depend on whether ranks share a worker: computes ranks 0 and 1
+        together, then each alone with the recorded collectives, and compares them.
+        """
         if self.ranks.capacity < len(PAIR):
             return
         before = self.global_objects()
         self.ranks.build(1)
+        # The globals that building another rank has reassigned or changed.
         rebound = differences(before, self.global_objects())
         del before
         recording = RecordingPeers(PAIR, self.replica.device)
@@ -162,7 +169,7 @@ class RankChecks(Checks):
         return None
 
     def global_objects(self) -> Snapshot:
-        """Tells which object each global is, without keeping it, and what it holds."""
+        """Describes each global's identity and contents, without keeping a reference to it."""
         modules = self.attributes.modules
         identities = {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
         contents = Attributes({}, modules.values()).snapshot()
@@ -214,18 +221,18 @@ class RankChecks(Checks):
             self.require_equal_weights(current)
 
     def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
-        """Only the owner of rank 0 has the attributes of its modules, so they explain nothing."""
+        """Ignores drift, because only the owner of rank 0 has that rank's attributes to compare."""
         super().blame_state(step, probes, [{} for _ in drifts])
 
     def drift_since_setup(self) -> list[str]:
-        """Unlike `drift`, this includes what the checks at the start have changed."""
+        """Unlike `drift`, this includes changes made during the startup checks."""
         return differences(self.as_built, self.attribute_snapshot())
 
     def has_new_drift(self) -> bool:
         return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift_since_setup()))
 
     def check_drift(self, source: BatchSource, step: int, validation: ValidationBatch | None) -> None:
-        """Compares rank 0 with a new replica of it, as a resume or a takeover would build it."""
+        """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
         when = f"on a rank that is built again after step {step + 1}"
         drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
@@ -249,7 +256,7 @@ class RankChecks(Checks):
         with noting(f"This evaluation passed after a step but fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)
-        # Results that never repeat, such as times, say nothing about the attributes.
+        # Ignore results that differ on every run, such as timings.
         unstable = differences(rebuilt, self.probe_evaluation(validation, step)) if changed else []
         return [name for name in changed if name not in unstable]
 
@@ -260,7 +267,7 @@ class RankChecks(Checks):
         replica.begin_evaluation(step + 1)
         replica.evaluate(source, 0, 0, samples)
         digests = replica.evaluation.digests()
-        # This releases the rank and the results.
+        # Begin again, to release the rank and the results.
         replica.begin_evaluation(step + 1)
         return digests
 
@@ -290,7 +297,7 @@ class AttentionSearch(RankObserver):
 
 
 class GlobalWatch(RankObserver):
-    """Finds the globals that other ranks change while one waits."""
+    """Finds the globals that other ranks change while one rank waits in a collective."""
 
     def __init__(self, attributes: Attributes) -> None:
         self.attributes = attributes

@@ -1,4 +1,6 @@
-"""Extends the encoding of states by what the steps of a rank create, such as a logger's meters."""
+"""Extends `encoding` for the state of a script with `python.ranks`. It adds devices, and instances
+of the script's own classes, such as a logger's meters, which a step may create.
+"""
 
 import sys
 from typing import Any
@@ -36,7 +38,9 @@ class RankDecoder(Decoder):
 
 
 def find_class(module: str, name: str) -> type | None:
-    """A class of the job's code whose objects consist of their attributes. Imports nothing."""
+    """Returns the named class if it is part of the job's code and its instances can be rebuilt from
+    their attributes alone; otherwise None. Never imports a module.
+    """
     kind = getattr(sys.modules.get(module), "__dict__", {}).get(name)
     if not isinstance(kind, type) or not is_script_class(kind):
         return None

@@ -1,4 +1,7 @@
-"""Gives a fork of a script in the form "step" its parent's moments and its own schedules."""
+"""Loads the optimizers of a *fork*, which is a new job that starts from a parent job's checkpoint,
+for a script in the "step" form. The fork takes the parent's optimizer moments, but keeps its own
+hyperparameters and learning-rate schedules.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,14 +13,15 @@ from .rank_state import RankState
 
 
 def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]) -> None:
-    """The optimizers and schedulers of `state` must be as `setup()` leaves them. Each of torch's
-    schedulers advances as often as its parent's did.
+    """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
+    schedulers is then stepped as many times as the parent's was.
     """
     repeated = {path: scheduler for path, scheduler in state.schedulers.items() if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)}
     scheduled = {id(scheduler.optimizer) for scheduler in repeated.values()}
     optimizer_states = {}
     for path, optimizer in state.optimizers.items():
-        # A step may have changed the learning rate by hand.
+        # If the optimizer's settings are unchanged and no scheduler controls it, keep the parent's
+        # parameter groups, because a step may have changed the learning rate by hand.
         keeps_groups = has_same_optimizers and id(optimizer) not in scheduled
         optimizer_states[path] = stored[path] if keeps_groups else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
     state.load_optimizers(optimizer_states)
@@ -35,7 +39,7 @@ def follows_metric(scheduler: Any) -> bool:
 
 
 def advances_of(scheduler_state: dict[str, Any]) -> int:
-    """A `ChainedScheduler` keeps no count of its own."""
+    """How often a scheduler was stepped. A `ChainedScheduler` has no count, so ask its first."""
     if "last_epoch" not in scheduler_state and scheduler_state.get("_schedulers"):
         return advances_of(scheduler_state["_schedulers"][0])
     return int(scheduler_state.get("last_epoch", 0))

@@ -1,6 +1,8 @@
-"""Gives each rank its own copy of the globals that the dict of `setup()` lists.
+"""Gives each rank its own copy of any global variable that is also in the dict that the script's
+`setup()` returns (the rank's *state*).
 
-A worker's ranks share all modules. So such a global is bound to the copy of the rank that runs.
+The ranks on one worker share all Python modules. Whenever the worker switches ranks, each such
+global is therefore rebound to the running rank's copy.
 """
 
 import contextlib
@@ -11,7 +13,7 @@ from typing import Any, NamedTuple
 
 from .errors import ScriptError
 
-# The objects of the listed globals, by their keys in the state.
+# The values of the per-rank globals, by their keys in the state.
 Values = dict[str, Any]
 
 
@@ -24,7 +26,8 @@ class Global(NamedTuple):
 class RankGlobals:
     def __init__(self) -> None:
         self.listed: list[Global] = []
-        # What each `setup()` gets a copy of, and what the globals are while no rank runs.
+        # `initial` holds the values that each new rank copies, `outside` those that apply while no
+        # rank runs, and `bound` those that are currently assigned.
         self.initial: Values = {}
         self.outside: Values = {}
         self.bound: Values = {}
@@ -32,7 +35,9 @@ class RankGlobals:
         self.reassigned: set[str] = set()
 
     def find(self, entries: Values) -> None:
-        """Takes the mutable entries of the first state, which must not be used afterwards."""
+        """Finds the globals among `entries`, the mutable entries of the first state that `setup()`
+        returned. That state must not be used afterwards.
+        """
         keys = {id(value): key for key, value in entries.items()}
         modules = [module for module in list(sys.modules.values()) if type(module) is types.ModuleType]
         found = [Global(module, name, keys[id(value)]) for module in modules for name, value in list(vars(module).items()) if id(value) in keys]
@@ -48,19 +53,19 @@ class RankGlobals:
         return copy.deepcopy(self.initial)
 
     def bind(self, values: Values) -> None:
-        """Without `values`, the globals get their own objects back."""
+        """Assigns `values` to the globals. If it is empty, restores their original objects."""
         self.reassigned.update(key for module, name, key in self.listed if vars(module).get(name) is not self.bound[key])
         self.bound = values or self.outside
         for module, name, key in self.listed:
             setattr(module, name, self.bound[key])
 
     def after_setup(self, state: dict[str, Any]) -> Values:
-        """The rank's values, which `setup()` may have assigned itself."""
+        """Returns the rank's values from its state, since `setup()` may have reassigned them."""
         self.reassigned.clear()
         return {key: state.get(key) for key in self.initial}
 
     def require_same_objects(self, values: Values, state: dict[str, Any]) -> None:
-        """Call after a step, while no rank runs."""
+        """Fails if a step reassigned such a global. Call this after a step, while no rank runs."""
         for module, name, key in self.listed:
             if key in self.reassigned or state.get(key) is not values[key]:
                 raise ScriptError(

@@ -1,4 +1,6 @@
-"""Computes the step of one rank again, without peers, and observes it."""
+"""Implements `Inspection` for a script with `python.ranks`: recomputes the step of one rank,
+without the other ranks, and records its operations, for example to find the source of a NaN.
+"""
 
 import contextlib
 from collections.abc import Iterator
@@ -58,7 +60,9 @@ class RankInspection(Inspection):
 
 
 class PassRecorder(RankObserver):
-    """Lets `observer` record forward passes, up to the first that is not finite."""
+    """Lets `observer` record a step's forward passes, up to the first that is not finite. Recording
+    pauses during backward passes, collectives and optimizer updates.
+    """
 
     def __init__(self, observer: Observer) -> None:
         self.observer = observer
@@ -74,6 +78,7 @@ class PassRecorder(RankObserver):
             yield
 
     def pause(self, change: int) -> None:
+        """Adds 1 to pause or -1 to resume. Pauses may be nested."""
         self.pauses += change
         self.observer.is_paused = self.has_failed or self.pauses > 0
 

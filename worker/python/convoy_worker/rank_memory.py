@@ -1,4 +1,6 @@
-"""Estimates how many ranks fit into a worker's memory, from one step of one rank."""
+"""Estimates how many ranks fit into a worker's memory, by measuring one step of one rank. With
+`python.ranks`, each rank on a worker has its own model, optimizer and activations.
+"""
 
 import contextlib
 import os
@@ -13,18 +15,20 @@ from .local_ranks import LocalRank
 from .process_group import outside_graphs
 from .rank import Rank, RankObserver
 
-# The agent sets it to the worker's share of its node; see `convoy_data::MEMORY_VARIABLE`.
+# The node's agent sets this variable to the worker's share of the node's memory; see
+# `convoy_data::MEMORY_VARIABLE`.
 MEMORY_VARIABLE = "CONVOY_WORKER_MEMORY_BYTES"
-# For CUDA's context, cuDNN's workspaces and NCCL's buffers, or for Python, torch and the loaders.
+# Memory set aside on a GPU for CUDA's context, cuDNN's workspaces and NCCL's buffers, and on a CPU
+# for Python, torch and the data loaders.
 RESERVE_BYTES = {"cuda": 2 << 30, "cpu": 1 << 29}
 # The backward pass and fragmentation need half as much again as the saved activations.
 ACTIVATION_FACTOR = 1.5
-# For each weight of an optimizer that has made no update yet, as in Adam.
+# The moments per weight to assume for an optimizer that has made no update yet, as in Adam.
 ASSUMED_MOMENTS = 2
 
 
 class SavedTensor:
-    """What autograd keeps in place of a tensor."""
+    """Wraps a tensor that autograd saves, and calls `release` when autograd drops it."""
 
     def __init__(self, tensor: Tensor, release: Callable[[], None]) -> None:
         self.tensor = tensor.detach()
@@ -35,14 +39,15 @@ class SavedTensor:
 
 
 class Activations(RankObserver):
-    """Follows the bytes that autograd holds for backward passes, apart from weights."""
+    """Tracks the bytes that autograd holds for backward passes, not counting weights."""
 
     def __init__(self, weights: Iterable[Tensor]) -> None:
         self.weights = {weight.untyped_storage().data_ptr() for weight in weights}
         self.references: Counter[tuple[int, int]] = Counter()
         self.live_bytes = 0
         self.peak_bytes = 0
-        # While this rank waits, the worker's other ranks hold as much.
+        # The most bytes held while the rank waits in a collective. All of a worker's ranks hold
+        # that much at the same time.
         self.waiting_bytes = 0
 
     def watching(self) -> contextlib.AbstractContextManager[Any]:
@@ -57,6 +62,7 @@ class Activations(RankObserver):
         return SavedTensor(tensor, lambda: self.count(storage, -1))
 
     def count(self, storage: tuple[int, int], change: int) -> None:
+        """Updates the reference count of `storage`, which is (address, size in bytes)."""
         was_live = self.references[storage] > 0
         self.references[storage] += change
         self.live_bytes += storage[1] * ((self.references[storage] > 0) - was_live)
@@ -69,12 +75,12 @@ class Activations(RankObserver):
 
 
 class MemoryPlan(NamedTuple):
-    # For each rank of a worker, and once for the worker.
+    # The memory needed per rank, and the memory needed once per worker.
     rank_bytes: int
     fixed_bytes: int
 
     def max_ranks(self) -> int | None:
-        """None if all of the job's ranks fit, or the memory is unknown. One is always tried."""
+        """At least 1, or None if all of the job's ranks fit or the memory size is unknown."""
         device = Rank.world.device
         if device.type == "cpu":
             total = int(os.environ.get(MEMORY_VARIABLE, "0"))
@@ -85,16 +91,20 @@ class MemoryPlan(NamedTuple):
 
 
 def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
-    """`local` has made a step, so its optimizers have their state, unless it only accumulated."""
+    """`local` must have run a step, so that its optimizers have their state. If that step only
+    accumulated gradients, the size of the state is estimated.
+    """
     captured = local.state.capture()
     pending = [parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None]
     pending_bytes = total_bytes(pending)
     state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
     gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
     sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
-    # During a commit, the snapshot has both the old and the new private part.
+    # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
+    # and the new per-rank part.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
-    # Pending gradients may differ on all ranks, unless a GradScaler has only skipped its update.
+    # Accumulated gradients may differ on every rank, and the snapshot holds them all. Non-finite
+    # ones don't count: they only mean that a GradScaler skipped its update.
     if all(parameter.grad.to_dense().isfinite().all() for parameter in pending):
         snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     if Rank.world.device.type == "cpu":

@@ -1,4 +1,10 @@
-"""The replica of a script with ranks: a state of its own for each data shard of the worker."""
+"""The `Replica` for a script with `python.ranks`, which runs its training steps and evaluations.
+
+Each of the worker's data shards (fixed parts of the batch) is a *rank* with its own model and
+optimizer. `train` runs one step of these ranks. The result is then either committed to the
+*snapshot*, the worker's copy of the state of all ranks, or rolled back. A spare worker runs a
+*shadow*, which repeats the step of rank 0 but contributes nothing.
+"""
 
 import contextlib
 import functools
@@ -32,7 +38,8 @@ from .shorthand import Shorthand
 from .snapshot import Recipe, Update
 from .tensors import Tensors
 
-# A rank's JSON is encoded and sent in each step, so a larger one gets a warning.
+# The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
+# size.
 LARGE_JSON_BYTES = 1 << 18
 LARGE_JSON_WARNING = "the state has long lists or arrays, which are saved in each step and slow it down: keep sums or a single tensor instead"
 PENDING_NOTE = (
@@ -51,8 +58,8 @@ class Work(NamedTuple):
 
 
 class TrainedStep(NamedTuple):
-    """For each of the worker's ranks, its loss, what it logged and, where known, its results by
-    sample.
+    """The results of a step. The first three fields have one entry per rank of this worker: its
+    loss, its logged values and, if known, its per-sample results.
     """
 
     losses: list[float]
@@ -60,7 +67,7 @@ class TrainedStep(NamedTuple):
     samples: list[tuple[list[Any], ...]]
     are_weights_finite: bool
     learning_rate: float
-    # Of what rank 0 contributed, if it was asked for.
+    # Digests of what rank 0 contributed to each collective, if they were requested.
     trace: list[str]
 
 
@@ -69,7 +76,8 @@ class RankReplica(Replica):
         join_world(World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn)
         data_parallel.install()
         if self.is_bitwise:
-            # TorchScript would derive gradients in another way after its first calls.
+            # Otherwise TorchScript would optimise a function after its first calls, changing its
+            # gradients.
             torch._C._jit_set_profiling_mode(False)
 
     def adapt_script(self) -> None:
@@ -88,7 +96,7 @@ class RankReplica(Replica):
         self.has_peers = True
         self.failed_shard: int | None = None
         self.heap = Heap()
-        # Of the step that has been computed, until it is committed or rolled back.
+        # `update` and `stepped` hold a computed step until it is committed or rolled back.
         self.update: Update | None = None
         self.stepped: list[LocalRank] = []
         self.evaluated: LocalRank | None = None
@@ -100,12 +108,12 @@ class RankReplica(Replica):
 
     def setup(self) -> Any:
         state = self.shorthand.setup() if self.shorthand else self.script.call("setup")
-        # The script may have changed the settings.
+        # Apply the kernel settings again, since the script may have changed them.
         self.kernels.apply()
         return state
 
     def build_state(self) -> list[Tensor]:
-        """A step chooses its own reductions."""
+        """Returns no fixed tensors to all-reduce, since the script makes its own collectives."""
         return []
 
     def trained_sizes(self) -> list[int]:
@@ -131,7 +139,7 @@ class RankReplica(Replica):
         return description["engine"]
 
     def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
-        """The moments of the parent, with this job's own settings and schedules."""
+        """Combines the parent job's optimizer moments with this job's settings and schedules."""
         snapshot = self.ranks.snapshot
         snapshot.replace(parent._replace(shared=snapshot.shared), {})
         state = self.ranks.get_as_rank_zero(0).state
@@ -156,13 +164,16 @@ class RankReplica(Replica):
         self.evaluated = None
         self.ranks.capacity = max(self.ranks.capacity, len(indexes))
         self.ranks.keep_only(indexes)
-        # Several ranks have a thread each, whose heaps would all stay at their peak.
+        # Retain freed memory only for a single rank. Several ranks have one thread each, and every
+        # thread's heap would stay at its peak size.
         self.heap.set_retaining(self.device.type == "cpu" and len(indexes) == 1)
         for index in indexes:
             self.ranks.get(index)
 
     def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
-        """Takes each shard's index, batch and size. `commit`, `skip` or `roll_back` must follow."""
+        """Runs one step. Each of `shards` is (index, batch, number of samples). The caller must
+        then call `commit`, `skip` or `roll_back`.
+        """
         self.failed_shard = None
         works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
         peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
@@ -173,7 +184,8 @@ class RankReplica(Replica):
         try:
             results = self.compute(works, step, peers)
         except MissingRank:
-            # Only the trial of `convoy validate` has no peers. Its step counts as skipped.
+            # This happens only in the trial run of `convoy validate`, which has no other ranks.
+            # Report the step as skipped.
             return TrainedStep([math.nan], [], [], False, 0.0, [])
         finally:
             first.rank.is_shadow = False
@@ -181,7 +193,8 @@ class RankReplica(Replica):
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
             self.warning_log.warn_once(LARGE_JSON_WARNING)
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
-        # In "fast", a spare's own results may differ from those of rank 0, so it loads them.
+        # In "fast" mode, a shadow's results may differ from rank 0's, so it reloads the snapshot
+        # instead of keeping them.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
         by_sample = [result.samples for result in results if result.samples]
         losses, logged = read_with_values([result.loss.reshape(1) for result in results], [result.logged for result in results])
@@ -225,7 +238,7 @@ class RankReplica(Replica):
         self.ranks.snapshot.drop_gradients()
 
     def roll_back(self) -> None:
-        """The ranks that took part in the step are loaded again when they are needed."""
+        """Discards the step. Its ranks are restored from the snapshot when they are next needed."""
         self.update = None
         self.stepped = []
 
@@ -240,8 +253,8 @@ class RankReplica(Replica):
             with self.kernels.strict_determinism():
                 results = Lockstep(tasks, peers).run()
         except BaseException:
-            # Loading would leave what has no `state_dict` in mid-step, such as a GradScaler's
-            # stage.
+            # Discard the interrupted ranks. Restoring them would not reset what `state_dict` omits,
+            # such as a GradScaler's stage within the step.
             interrupted = [work.local.rank.index for work in works]
             self.ranks.keep_only([index for index in self.ranks.built if index not in interrupted])
             raise
@@ -259,7 +272,7 @@ class RankReplica(Replica):
         if self.shorthand:
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
-        # Cached weights would be out of date after an update.
+        # Disable autocast's weight cache, which would be stale after an update inside the step.
         with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
             returned = self.script.call("step", work.local.state.root, work.batch, progress)
         return parse_result(returned, work.samples, self.warning_log.warn_once)
@@ -279,7 +292,7 @@ class RankReplica(Replica):
         has_pending = pending_gradients.drop_all_but_pending(local.state.named_parameters(), local.state.optimized_parameters())
         if has_pending and PENDING_NOTE not in self.script.notes:
             self.script.notes.append(PENDING_NOTE)
-        # A step without an update has a learning rate too.
+        # Report a learning rate even if the step made no update.
         for optimizer in local.state.optimizers.values():
             rank.note_learning_rate(optimizer)
         for average in rank.averages:
@@ -290,7 +303,9 @@ class RankReplica(Replica):
         self.evaluated = None
 
     def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
-        """Each shard is evaluated by its own rank, on the model that `convoy fetch` gives."""
+        """Evaluates a shard on its own rank, but with rank 0's buffers, so that the metrics match
+        the model that `convoy fetch` returns.
+        """
         if not self.evaluated or self.evaluated.rank.index != shard:
             self.evaluated = None
             self.evaluated = self.ranks.get_as_rank_zero(shard)
@@ -304,7 +319,8 @@ class RankReplica(Replica):
             (results,) = EvaluationLockstep([Task(local.rank, local.seeder, work)], Peers([shard], self.device), self.script.warnings).run()
         except MissingRank as error:
             raise ScriptError(str(error)) from None
-        # A module may do more in `train` and `eval` than set its flag.
+        # Call `train` instead of setting the flag, because a module may override `train` and
+        # `eval`.
         for module, mode in modes:
             module.train(mode)
         return results
@@ -314,7 +330,9 @@ class RankReplica(Replica):
 
 
 class EvaluationLockstep(Lockstep):
-    """Ranks have different numbers of validation batches, so each evaluates alone."""
+    """Runs an evaluation on one rank alone, and warns about collectives in it. Ranks can't
+    communicate then, because they have different numbers of validation batches.
+    """
 
     def __init__(self, tasks: list[Task], peers: Peers, warnings: list[str]) -> None:
         super().__init__(tasks, peers)

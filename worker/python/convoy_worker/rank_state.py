@@ -1,7 +1,8 @@
-"""The state of one rank: the dict that a script's `setup()` returns, as named tensors.
+"""Saves and restores the state of one rank, which is the dict that a script's `setup()` returns.
 
-*Weights* and the *shared* part, which has optimizers and schedulers, must be equal on all ranks
-between steps. The *private* part has all else, and may differ.
+The state is converted to named tensors in three parts. The *weights* and the *shared* part
+(optimizers and schedulers) must be equal on all ranks between steps. The *private* part holds
+everything else, such as buffers, and may differ between ranks.
 """
 
 from collections.abc import Container, Iterator
@@ -27,7 +28,7 @@ from .tensors import Tensors, is_expanded
 
 
 class Captured(NamedTuple):
-    """The names of `weights`, and those of the buffers in `private`, are as in a checkpoint."""
+    """A rank's state as tensors. Weights and buffers have the same names as in a checkpoint."""
 
     weights: Tensors
     shared: Tensors
@@ -60,23 +61,27 @@ class RankState:
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
         self.parameters = {path: parameter for path, parameter in self.parameters.items() if id(parameter) not in owned}
-        # By the prefix of their weights. A single module has none, so that its file loads as it is.
+        # The modules, keyed by the prefix of their weights' names. A single module gets no prefix,
+        # so that the saved weights load directly into it.
         is_single = len(modules) == 1 and not self.parameters
         self.modules = {"" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()}
         self.flags = {path: Flags(module) for path, module in modules.items()}
         self.order = self.list_optimized_parameters()
-        # Wrappers share these lists with their inner optimizers, but loading replaces them.
+        # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
+        # optimizers, and `load_state_dict` would break that by replacing them.
         self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
-        # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
+        # The paths of objects that can't be stored. A restored rank keeps the ones from its own
+        # `setup()`.
         self.constant_paths = set(RankEncoder(self.describe().private).objects)
         self.initial_structure = self.structure()
-        # The buffers that must stay finite. Others, such as attention masks, begin with infinities.
+        # The buffers that must stay finite. Others, such as attention masks, contain infinities
+        # from the start.
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
 
     def refuse_views_of_modules(self) -> None:
-        """Such an entry would be saved a second time, for each rank."""
+        """Rejects an entry that shares a module's memory, which would be saved again per rank."""
         storages = {storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())} - {None}
         for path, values in self.initial.values.items():
             for key, value in values.items():
@@ -84,12 +89,12 @@ class RankState:
                     raise ScriptError(f"the state's {join(path, key)} shares memory with a module: clone() it, or take it from the module in each step")
 
     def constants(self) -> dict[str, Any]:
-        """The functions and the objects of libraries, by their paths."""
+        """The entries that are not saved, such as functions and library objects, by path."""
         entries = {join(path, key): value for path, values in self.initial.values.items() for key, value in values.items()}
         return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
 
     def saved_ids(self) -> set[int]:
-        """Identifies what is saved even though a module has it as an attribute."""
+        """The ids of objects that are saved with the state, even if a module also holds them."""
         return set(map(id, [*self.values.originals.remaining(), *self.schedulers.values(), *self.others.values()]))
 
     def has_finite_buffers(self) -> bool:
@@ -114,7 +119,7 @@ class RankState:
         return list({id(parameter): parameter for optimizer in self.optimizers.values() for parameter in parameters_of(optimizer)}.values())
 
     def list_optimized_parameters(self) -> list[str]:
-        """An optimizer's state goes by the position of each parameter."""
+        """Lists each optimizer's parameters in order, since its state is indexed by position."""
         names = {id(parameter): name for name, parameter in self.named_parameters()}
         order = []
         for path, optimizer in self.optimizers.items():
@@ -127,8 +132,9 @@ class RankState:
         return order
 
     def lacks_moments_of(self, optimizer: Any) -> bool:
-        """Whether an optimizer outside the state has moments for its weights."""
-        # A wrapper, such as accelerate's, has the groups of its inner optimizer.
+        """Whether `optimizer` is missing from the state but has moments for the state's weights."""
+        # A wrapper, such as accelerate's, shares its groups with the inner optimizer, so it counts
+        # as saved.
         if any(optimizer.param_groups is saved.param_groups for saved in self.optimizers.values()):
             return False
         return any(optimizer.state.get(parameter) for _, parameter in self.named_parameters())
@@ -147,7 +153,7 @@ class RankState:
         return Captured(weights, shared, buffers | encoder.tensors)
 
     def structure(self) -> dict[str, Any]:
-        """What must be equal in the rank that saves a state and the one that loads it."""
+        """The sizes and types that must match between a rank that saves and one that loads."""
         groups = {path: [len(group["params"]) for group in optimizer.param_groups] for path, optimizer in self.optimizers.items()}
         return groups | {name: (tensor.shape, tensor.dtype) for name, tensor in (*self.named_parameters(), *self.named_buffers())}
 
@@ -187,7 +193,7 @@ class RankState:
         before = self.initial.objects
         changed = [path for path in {**before, **parts.objects} if before.get(path) is not parts.objects.get(path)]
         changed += sorted(parts.containers.keys() ^ self.initial.containers.keys())
-        # A restore could not put a tuple's earlier values back.
+        # A replaced tuple is a change too, because a restore can't modify a tuple in place.
         changed += [path for path, value in parts.containers.items() if isinstance(value, tuple) and value is not self.initial.containers.get(path)]
         if changed:
             raise ScriptError(
@@ -244,7 +250,7 @@ class RankState:
 
 
 def outermost(modules: dict[str, nn.Module]) -> dict[str, nn.Module]:
-    """Leaves out those that are part of another, such as `model_without_ddp`."""
+    """Leaves out modules that are part of another module, such as `model_without_ddp`."""
     inner = {id(part) for module in modules.values() for part in module.modules() if part is not module}
     return {path: module for path, module in modules.items() if id(module) not in inner}
 

@@ -1,4 +1,6 @@
-"""What a rank's step takes and returns."""
+"""The types that a script with `python.ranks` exchanges with Convoy in each step: the `progress`
+argument, and the parsed result of `step()`.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -16,19 +18,19 @@ from .samples import SampleResults
 
 @dataclass(frozen=True)
 class RankProgress(Progress):
-    # Of the latest evaluation; empty before the first.
+    # The metrics of the latest evaluation; empty before the first.
     metrics: dict[str, float]
 
 
 class StepResult(NamedTuple):
     loss: Tensor
-    # If the loss has a value for each sample.
+    # The per-sample results, if the loss has a value for each sample.
     samples: SampleResults | None
     logged: ShardValues
 
 
 def parse_result(returned: Any, samples: int, warn: Callable[[str], None]) -> StepResult:
-    """Of a dict that `step()` returns, the loss is the entry "loss", or else the first."""
+    """If `step()` returns a dict, the loss is its entry "loss", or else its first entry."""
     entries = returned if isinstance(returned, Mapping) else {"loss": returned}
     loss, by_sample = parse_loss(entries.get("loss", next(iter(entries.values()), None)), samples)
     return StepResult(loss, by_sample, ShardValues(entries, warn))

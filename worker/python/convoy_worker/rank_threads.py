@@ -1,6 +1,7 @@
-"""The threads on which a worker's ranks wait for each other. Only one thread runs at a time.
+"""The threads that run a worker's ranks, one per rank. They act as coroutines: only one runs at a
+time, and a rank pauses its thread while it waits for the others in a collective.
 
-They are kept for later steps, since OpenMP and oneDNN have their caches in each thread.
+The threads are reused for later steps, because OpenMP and oneDNN keep per-thread caches.
 """
 
 import _thread
@@ -11,13 +12,15 @@ from typing import Any
 
 class RankThread:
     def __init__(self) -> None:
-        # The next work, or None to continue the current one.
+        # Messages to the thread: a function to start, or None to resume the current one.
         self.orders: queue.SimpleQueue[Callable[[], Any] | None] = queue.SimpleQueue()
+        # The thread puts an item here whenever it pauses or finishes.
         self.pauses: queue.SimpleQueue[None] = queue.SimpleQueue()
         self.is_working = False
         self.result: Any = None
         self.error: BaseException | None = None
-        # Without the frames of `threading`, it appears in `convoy stack` only while it works.
+        # Use `_thread`, because without the stack frames of `threading`, an idle thread does not
+        # appear in `convoy stack`.
         _thread.start_new_thread(self.serve, ())
 
     def start(self, work: Callable[[], Any]) -> None:
@@ -32,7 +35,7 @@ class RankThread:
         self.pauses.get()
 
     def pause(self) -> None:
-        """Called by the work."""
+        """Called on this thread, by the running work. Blocks until `resume` is called."""
         self.pauses.put(None)
         self.orders.get()
 

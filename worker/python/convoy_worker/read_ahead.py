@@ -1,6 +1,6 @@
-"""Reads the next batch while the current one is computed.
+"""Prepares the next batch on a background thread while the current one is being computed.
 
-A thread of its own reads the batch, on a GPU into pinned memory, and uploads it on a second stream.
+With a GPU, the thread reads the batch into pinned memory and uploads it on a second CUDA stream.
 """
 
 import _thread
@@ -17,7 +17,7 @@ from torch import Tensor
 
 from .datasets import BatchSource, map_leaves, to_device
 
-# The batch that is about to be fetched, and the one after it.
+# Room for the batch that is about to be fetched, and the one after it.
 MAX_PREPARED_BATCHES = 2
 
 
@@ -34,7 +34,7 @@ class PreparedBatch:
 
 class ReadAhead:
     def __init__(self, device: torch.device) -> None:
-        """Create it after the loaders are forked, since it starts a thread."""
+        """This starts a thread, so create it only after the loader processes are forked."""
         self.device = device
         self.on_gpu: bool = device.type != "cpu"
         if self.on_gpu:
@@ -42,7 +42,8 @@ class ReadAhead:
             self.upload_stream = torch.cuda.Stream()
         self.prepared: dict[BatchSource, PreparedBatch] = {}
         self.tasks: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
-        # Without the frames of `threading`, it appears in `convoy stack` only while it works.
+        # Use `_thread`, because without the stack frames of `threading`, an idle thread does not
+        # appear in `convoy stack`.
         _thread.start_new_thread(self.run_tasks, ())
 
     def start(self, source: BatchSource) -> None:
@@ -50,13 +51,14 @@ class ReadAhead:
         if source in self.prepared:
             return
         if len(self.prepared) == MAX_PREPARED_BATCHES:
-            # It was meant for an earlier group.
+            # Drop the oldest batch. It was never fetched, because the job's workers have changed
+            # since.
             del self.prepared[next(iter(self.prepared))]
         batch = self.prepared[source] = PreparedBatch()
         self.tasks.put(functools.partial(self.prepare, source, batch))
 
     def close_later(self, file: int) -> None:
-        """Safe in `__del__`."""
+        """Closes `file` on the background thread. This is safe to call from `__del__`."""
         self.tasks.put(lambda: os.close(file))
 
     def fetch(self, source: BatchSource) -> Any:
@@ -69,7 +71,7 @@ class ReadAhead:
         if not self.on_gpu:
             return batch.value
         self.compute_stream.wait_event(batch.uploaded)
-        # Objects with their own `to` are still on the host.
+        # Only tensors were uploaded, so other objects with a `to` method still have to be moved.
         return to_device(batch.value, self.device)
 
     def run_tasks(self) -> None:
@@ -93,6 +95,6 @@ class ReadAhead:
         if not isinstance(value, Tensor):
             return value
         uploaded = value.to(self.device, non_blocking=True)
-        # Otherwise the next upload could reuse its memory while kernels still read it.
+        # Without this, the next upload could reuse the tensor's memory while kernels still read it.
         uploaded.record_stream(self.compute_stream)
         return uploaded

@@ -1,4 +1,8 @@
-"""Carries the settings of a script's Trainer into the job spec, and warns where the two differ."""
+"""Translates the *recipe* of a Lightning or Hugging Face Trainer (its batch size, training length
+and similar settings) into job spec keys, and warns where an existing spec differs.
+
+A *data shard* is one of the micro-batches into which Convoy splits each step's global batch.
+"""
 
 import json
 from typing import Any
@@ -9,12 +13,13 @@ from torch.utils import data
 from .needed_keys import need
 from .script import Script
 
-# As in `common/src/partition.rs`.
+# Must match `common/src/partition.rs`.
 MIN_SHARD_SAMPLES = 2
-# The values of these keys in a spec that lacks them.
+# The values that these keys have if the spec does not set them.
 DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
+# The spec values that mean that an optional setting is off.
 OFF_VALUES = (None, "pytorch", "f32")
-# Convoy knows which way these metrics rank.
+# Convoy already knows whether higher or lower is better for these metrics.
 STANDARD_METRICS = ("loss", "accuracy")
 
 
@@ -24,7 +29,9 @@ class Recipe:
         self.tables = {"python": script.python, "training": script.training}
 
     def state(self, key: str, value: object) -> None:
-        """`convoy new` writes the value. A different one in the spec takes precedence."""
+        """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
+        If an existing spec has a different value, that takes precedence, with a warning.
+        """
         need(key, value)
         table, name = key.split(".")
         given = self.tables[table].get(name, DEFAULTS.get(key))
@@ -46,7 +53,7 @@ class Recipe:
             self.script.warnings.append(f"the script's Trainer does not use {key} = {json.dumps(given)}, but the spec takes precedence: remove the key")
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
-        """Only with this key may a data shard have one sample."""
+        """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
         self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
 
     def list_unused(self, problem: str, subjects: list[str]) -> None:
@@ -54,11 +61,12 @@ class Recipe:
             self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
 
     def state_batch(self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool) -> None:
-        """Each of the Trainer's batches in a step becomes a data shard, or several if the job is to
-        have more workers than that.
+        """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
+        shard, or is split into several if the job needs more shards for its workers.
         """
         batches_per_step = accumulation * devices
         shards = self.script.training["data_shards"]
+        # Choose the fewest equal parts per batch that give at least the requested number of shards.
         divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
         parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
         need("training.data_shards", parts * batches_per_step)
@@ -103,12 +111,12 @@ class Recipe:
 
 
 def sampler_of(loader: Any) -> Any:
-    """`training.global_batch` replaces a plain batch sampler."""
+    """The loader's sampler. A plain BatchSampler is unwrapped, since Convoy forms the batches."""
     return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
 
 
 def batch_count(loader: Any) -> int | None:
-    """None for an endless sampler."""
+    """The number of batches, or None if the sampler has no length."""
     try:
         return len(loader)
     except TypeError:

@@ -1,4 +1,10 @@
-"""A worker's copy of a script: what Rust asks of it, whether or not the script has ranks."""
+"""A *replica* is one worker's copy of a user's script, with its model and data. The Rust engine
+drives training through this class.
+
+The base class handles what all scripts share: importing, loading data and evaluating. `LossReplica`
+implements training with one model per worker, and `RankReplica` with one per data shard (a fixed
+part of the batch), for `python.ranks`.
+"""
 
 import contextlib
 import json
@@ -43,7 +49,7 @@ AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 @dataclass(frozen=True)
 class Progress:
-    """Where the job is. `step` and `epoch` count from 0."""
+    """The `progress` argument of a script's functions. `step` and `epoch` count from 0."""
 
     step: int
     epoch: int
@@ -58,8 +64,8 @@ class Replica(ABC):
     debugger: "Debugger | None" = None
 
     def __init__(self, spec_json: str, on_gpu: bool, classes: int | None, data_shards: int) -> None:
-        """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace
-        them.
+        """Imports the script and opens its datasets. `classes` is given only if the data comes from
+        Convoy's own readers instead.
         """
         spec = json.loads(spec_json)
         self.python = spec["python"]
@@ -69,7 +75,7 @@ class Replica(ABC):
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
         self.device = torch.device("cuda:0" if on_gpu else "cpu")
         self.kernels = KernelSettings(self.training, self.device)
-        # Deterministic mode imports the compiler.
+        # Turning on deterministic mode imports torch's compiler, which is another large import.
         with importing_torch():
             self.kernels.apply()
         if on_gpu:
@@ -88,7 +94,8 @@ class Replica(ABC):
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
         if (self.script.has_ranks or self.sampler) and not self.script.is_main and (stated := stated_batch(self.script, data_shards)):
-            # Such scripts tend to rely on the size of their batches, so even a check needs it.
+            # Such scripts tend to rely on their batch size, so even a trial run needs it. Round it
+            # up to a multiple of the number of data shards.
             need("training.global_batch", stated + -stated % data_shards)
 
     @abstractmethod
@@ -101,15 +108,15 @@ class Replica(ABC):
 
     @abstractmethod
     def build_model(self) -> dict[str, Any]:
-        """Returns the objects whose random generators are seeded with those of the datasets."""
+        """Builds the model. Returns named objects to search for random generators to seed."""
 
     @abstractmethod
     def build_state(self) -> list[Tensor]:
-        """Runs after the loaders are forked. Returns the result of `build`."""
+        """Runs after the loaders are forked. Returns the tensors that every step all-reduces."""
 
     @abstractmethod
     def trained_sizes(self) -> list[int]:
-        """The number of elements of each parameter that an optimizer has."""
+        """The number of elements of each parameter that is in an optimizer."""
 
     @abstractmethod
     def weight_bytes(self) -> int:
@@ -121,7 +128,7 @@ class Replica(ABC):
 
     @abstractmethod
     def state_tensors(self, engine: str) -> Tensors:
-        """The replicated state, of which `engine` is the part that Rust holds."""
+        """The training state as named tensors. `engine` is Rust's part, to be stored with it."""
 
     @abstractmethod
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
@@ -129,11 +136,11 @@ class Replica(ABC):
 
     @abstractmethod
     def extra_state_names(self) -> list[str]:
-        """The entries of the model's `state_dict` that are no tensors."""
+        """The names of the entries in the model's `state_dict` that are not tensors."""
 
     @abstractmethod
     def train_without_peers(self) -> None:
-        """From now on, steps have only the first of the data shards."""
+        """Makes later steps compute only the first data shard, as a single-process trial does."""
 
     @abstractmethod
     def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
@@ -143,10 +150,10 @@ class Replica(ABC):
 
     @abstractmethod
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
-        """Takes the results of the evaluation after `steps` steps."""
+        """Receives the results of the evaluation after `steps` steps."""
 
     def sample_counts(self) -> list[int]:
-        """For training, the number of draws in a pass."""
+        """The numbers of training and validation samples. A sampler decides the first, if any."""
         return [self.sampler.draws if self.sampler else self.datasets.samples, self.datasets.validation_samples]
 
     def build(self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None) -> list[Tensor]:
@@ -159,7 +166,7 @@ class Replica(ABC):
         roots = self.build_model()
         script.warnings.extend(script.command_line.warnings())
         self.evaluation = Evaluation(script, self.device)
-        # The script may have changed the settings.
+        # Apply the kernel settings again, since the script may have changed them.
         self.kernels.apply()
         script.warnings.extend(self.kernels.notes())
         if self.is_bitwise:
@@ -182,7 +189,7 @@ class Replica(ABC):
         return self.submit(Request(is_training, epoch, indexes))
 
     def request_draws(self, epoch: int, position: int) -> tuple[Batch, list[int]]:
-        """The sampler's batch that begins at this position of a pass, and its samples."""
+        """Requests the sampler's batch at `position` of an epoch. Also returns its indexes."""
         assert self.sampler
         request = self.sampler.request(epoch, position)
         return self.submit(request), request.indexes
@@ -197,19 +204,20 @@ class Replica(ABC):
             return self.read_ahead.fetch(source)
         except ConvoyError:
             if self.debugger and isinstance(source, Batch):
-                # The exception was raised in a loader process.
+                # The exception was raised in a loader process, so load the batch again here, where
+                # the debugger can stop at it.
                 with self.debugger.examining_exceptions("the dataset"):
                     self.datasets.load(source.request)
             raise
 
     def attach_debugger(self, shard: int, terminal: str) -> None:
-        # `pdb` changes how Python reads its input, and only this command needs it.
+        # Import lazily, because importing `pdb` changes how Python reads its input.
         from .debugger import Debugger
 
         self.debugger = Debugger(self.script.path, shard, terminal)
 
     def debugging(self, shard: int) -> contextlib.AbstractContextManager[None]:
-        """Surrounds the script's work for a data shard."""
+        """A context around the script's work on a data shard, in which a debugger may stop."""
         return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
 
     def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:

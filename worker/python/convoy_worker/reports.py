@@ -1,5 +1,5 @@
-"""Saves the images that `report()` returns, and a model's configuration, among the job's files; see
-`common/src/output_files.rs`.
+"""Saves the images that a script's `report()` returns, and the configuration of a Hugging Face
+model, in the job's output folder. See `common/src/output_files.rs` for that folder's layout.
 """
 
 import os
@@ -12,14 +12,14 @@ from .errors import ScriptError
 from .images import ImageTooLarge, encode
 from .script import Script
 
-# As `OUTPUT_VARIABLE` in `worker/session/src/lib.rs`.
+# The variable must match `OUTPUT_VARIABLE` in `worker/session/src/lib.rs`.
 OUTPUT_FOLDER = Path(os.environ.get("CONVOY_OUTPUT_DIR", "."))
 MAX_IMAGES = 16
 MAX_NAME_BYTES = 64
 
 
 def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
-    """A job goes on if an image exceeds a limit, or can't be written."""
+    """An image that exceeds a limit or can't be written causes only a warning."""
     if not isinstance(returned, Mapping | None):
         raise ScriptError(f'report() must return a dict of images, such as {{"samples": tensor}}, or None, not {type(returned).__name__}')
     images = list((returned or {}).items())
@@ -37,7 +37,7 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
 
 
 def save_model_files(script: Script) -> None:
-    """Every reporting worker saves these files once, since earlier copies may be on lost nodes."""
+    """Each worker that reports saves these once, since earlier copies may be on a lost node."""
     if script.save_model_files:
         try:
             script.save_model_files(OUTPUT_FOLDER)
@@ -54,7 +54,8 @@ def image_path(name: str, steps: int) -> Path:
 
 def write_whole(path: Path, content: bytes) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
-    # A worker that was evicted may still be writing the same image.
+    # Use a unique temporary name, because a worker that was evicted from the job may still be
+    # writing the same image.
     temporary = path.with_name(f".{os.urandom(8).hex()}.convoy.tmp")
     try:
         temporary.write_bytes(content)

@@ -1,11 +1,12 @@
-"""Refuses datasets whose samples change when they are read, as by an augmentation in place.
+"""Rejects datasets whose samples change when they are read, for example by in-place augmentation.
 
-Loaders last for all epochs, so that caches work. Such changes would therefore accumulate, and
-differently in each loader. A cache changes a dataset too, so only the samples are compared: from
-time to time, a loader reads an earlier batch with other random numbers, and then as it did before.
+Loader processes last for all epochs, so that caches work. Such changes would therefore accumulate,
+differently in each loader. Filling a cache also changes a dataset, so only the returned samples are
+compared: from time to time, a loader rereads an earlier batch (a *reference*), first with different
+random numbers and then with the original ones, and checks that it gets the same batch as before.
 
-**Invariant:** the clock decides when batches are compared, never what they contain. So a comparison
-never calls `set_epoch` with another epoch than that of the batch being loaded.
+**Invariant:** the clock decides when batches are compared, but never what they contain. A
+comparison therefore calls `set_epoch` only with the epoch of the batch being loaded.
 """
 
 import dataclasses
@@ -23,10 +24,12 @@ from .errors import DATASET_CURE, NODE_ERRORS, RANDOMNESS_CURE, ScriptError, cla
 from .loading import Request
 from .mutations import Search
 
-# Comparisons take this share of a loader's time, so cheap samples are compared more often.
+# Comparisons may take this fraction of a loader's time, so cheap samples are compared more often. A
+# loader earns credit as time passes, and spends it on comparisons.
 TIME_SHARE = 0.05
 INITIAL_CREDIT_S = 0.25
-# A spare must not save up comparisons for the moment at which it takes over.
+# Limits the credit earned while idle, so that a spare worker doesn't run a burst of comparisons
+# when it takes over.
 MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
@@ -41,7 +44,8 @@ class Reference(NamedTuple):
 
 class Rules(NamedTuple):
     is_bitwise: bool
-    # Otherwise only the first batch of each split is compared, and nothing is refused.
+    # If False, only the first batch of each split is compared, and a difference causes only a
+    # warning.
     keeps_comparing: bool
 
 
@@ -69,7 +73,7 @@ class SampleCheck:
         self.latest_load = time.monotonic()
 
     def load(self, request: Request) -> Any:
-        """Returns what `Datasets.load` does."""
+        """Loads a batch like `Datasets.load`, after running a comparison if one is due."""
         now = time.monotonic()
         self.credit_s += TIME_SHARE * min(now - self.latest_load, MAX_CREDITED_GAP_S)
         self.latest_load = now
@@ -97,7 +101,7 @@ class SampleCheck:
         elif split.references:
             self.compare(split, self.generator.choice(split.references))
         try:
-            # Last, because a dataset may reuse the memory of its batches.
+            # Load the real batch last, because a dataset may reuse the memory of its batches.
             batch = self.datasets.load(request)
         except NODE_ERRORS:
             raise
@@ -113,7 +117,8 @@ class SampleCheck:
     def compare(self, split: Split, reference: Reference) -> None:
         if reference.request.is_training:
             self.search.read_variant(reference.request)
-        # A dataset may return another sample after a read error, so a difference is confirmed.
+        # Confirm a difference with a second read, because a dataset may substitute another sample
+        # after a read error.
         if self.differs(reference) and self.differs(reference):
             self.judge(split, reference.request)
         else:
@@ -124,8 +129,8 @@ class SampleCheck:
         return contents is not None and bool(changed_paths(reference.contents, contents))
 
     def judge(self, split: Split, request: Request) -> None:
-        """A single difference may stem from a read error in the reference. Unseeded randomness is
-        tolerated in "fast" and in validation.
+        """Fails or warns after a batch differed. A single difference may come from a read error in
+        the reference. Unseeded randomness is tolerated in "fast" mode and in validation.
         """
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)
@@ -138,7 +143,7 @@ class SampleCheck:
         split.has_warned = True
         split.is_unreproducible = split.latest_differed
         split.latest_differed = True
-        # The same read error may have affected the others.
+        # Discard the other references, which the same read error may have affected.
         split.references.clear()
 
 

@@ -1,7 +1,8 @@
-"""Lets the script's `sampler()` choose the samples of each pass.
+"""Lets the script's `sampler()` choose the samples of each *pass* over the data (usually an epoch).
 
-Every worker lists the whole pass, from a new sampler and with the seed of that pass. So any worker
-can load any data shard, and passes can be listed in any order.
+Every worker lists the whole pass, using a new sampler and that pass's seed, and cuts it into *data
+shards*, the micro-batches of a step. Any worker can therefore load any shard, and passes can be
+listed in any order. A *draw* is one item that the sampler yields.
 """
 
 import array
@@ -22,30 +23,32 @@ from .script import Script
 from .seeding import Seeder
 from .stated_batch import stated_loader_batch
 
-# The current pass, and the next one, whose batches are loaded ahead.
+# Cache the current pass and the next one, whose first batches are prefetched.
 CACHED_PASSES = 2
-# A seed from the clock may change during one comparison, but hardly during all.
+# Comparing seeds is retried, because a seed taken from the clock may change during one comparison,
+# but is unlikely to during all.
 MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
     "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself. This may separate samples that must share "
     "a batch, such as several images of each class for a triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
 )
 
-# The keys of one data shard.
+# The dataset keys (usually indexes) of one data shard.
 Keys = Sequence[Any]
 
 
 class Sampler:
     def __init__(self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int) -> None:
-        """`training` is that table of the job spec."""
+        """`training` is the job spec's [training] table."""
         self.script = script
         self.dataset = dataset
         self.seed: int = training["seed"]
         self.data_shards = data_shards
         self.shard_size: int = training["global_batch"] // data_shards
-        # Whether the sampler goes on after the end of a pass.
+        # Whether the sampler has no length and still had draws left at the end of a pass.
         self.is_cut_off = False
-        # These are compared with rank 0. The last one also shows a dependence such as `rank // 2`.
+        # The ranks that are compared with rank 0 to see whether the sampler depends on the rank.
+        # The last rank also reveals a dependence such as `rank // 2`.
         self.compared_ranks = sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
         self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
         first = self.list_pass(0)
@@ -64,9 +67,9 @@ class Sampler:
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
-        """For each generator that `sampler()` seeds from its rank, and for each rank, the first rank
-        with the same seed. Other generators get one seed for all ranks, since each rank may take
-        its part of one permutation.
+        """Maps each generator that `sampler()` seeds from its rank to a list that gives, for each
+        rank, the first rank with the same seed. Other generators get one seed on all ranks, since
+        the ranks may each take their part of a common permutation.
         """
         broadcasts: list[Any] = []
 
@@ -101,7 +104,8 @@ class Sampler:
             if not differing:
                 break
             after = states_of_rank(0)
-            # These have no seed, or one from a clock that has just advanced.
+            # Generators that differ even for the same rank have no seed, or one from a clock that
+            # has just advanced.
             unstable = set(differences(before, after))
             found |= differing - unstable
             if not unstable:
@@ -144,7 +148,9 @@ class Sampler:
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
     def list_pass(self, epoch: int) -> list[Keys]:
-        """The data shards of all steps. A sampler that depends on its rank is run for each."""
+        """Lists the data shards of all steps of a pass. A sampler that depends on its rank is run
+        once per rank.
+        """
         if not self.script.has_ranks:
             return self.list_batches(epoch, 1)
         broadcasts: list[Any] = []
@@ -165,17 +171,17 @@ class Sampler:
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
 
     def create(self, seeder: Seeder, epoch: int) -> Iterable[Any]:
-        """Calls `sampler()`, and gives its generators to `seeder`."""
+        """Calls `sampler()`, and registers its random generators with `seeder`."""
         seeder.seed("sampler", epoch)
         sampler = self.script.call("sampler", self.dataset)
         if not isinstance(sampler, Iterable):
             raise ScriptError(f"sampler() must return a Sampler, a BatchSampler or a list of indexes, not {type(sampler).__name__}")
-        # A list has no generator, and may be long.
+        # Don't search a list, which has no generator and may be long.
         seeder.find_generators(Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler}))
         return sampler
 
     def list_batches(self, epoch: int, parts: int) -> list[Keys]:
-        """A sampler without a length gives one of so many `parts` of the dataset's."""
+        """Runs the sampler once. If it has no length, takes `len(dataset) / parts` samples."""
         seeder = Seeder(self.seed)
         sampler = self.create(seeder, epoch)
         seeder.rank_by_generator = {name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()}
@@ -197,7 +203,7 @@ class Sampler:
         return batches
 
     def keep_batches_whole(self, sampler: Any) -> None:
-        """For a sampler of single indexes, whose order may assume a batch size."""
+        """Warns if a sampler of single indexes may assume a different batch size than a shard's."""
         if isinstance(sampler, range) or type(sampler).__module__.startswith("torch."):
             return
         size = assumed_batch_size(sampler)
@@ -213,7 +219,8 @@ class Sampler:
             )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
-        # Each tuple takes the next keys of the one iterator, and an incomplete one is dropped.
+        # Zipping one iterator with itself groups its keys into batches, and drops an incomplete
+        # last one.
         return [compact(keys) for keys in zip(*[draws] * self.shard_size, strict=False)]
 
     def take_batches(self, draws: Iterator[Any]) -> list[Keys]:
@@ -236,12 +243,12 @@ class Sampler:
 
 
 def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
-    """Their keys may differ in other parts, such as the rank."""
+    """Compares only the sample indexes, since keys may differ in other parts, such as the rank."""
     return all(list(map(index_of, one)) == list(map(index_of, other)) for one, other in zip(first, second, strict=False))
 
 
 def assumed_batch_size(sampler: Any) -> int | None:
-    """From the attribute `batch_size`, or from `p` classes by `k` images."""
+    """The sampler's `batch_size`, or `p * k` for a sampler of p classes with k images each."""
     for names in (["batch_size"], ["p", "k"], ["P", "K"]):
         factors: list[Any] = [getattr(sampler, name, None) for name in names]
         if all(type(factor) is int and factor > 0 for factor in factors):
@@ -265,11 +272,12 @@ def length_of(sampler: Any) -> int | None:
 
 
 def is_batch(draw: Any) -> bool:
-    """A tuple is one key, for example of two datasets."""
+    """Whether `draw` is a whole batch. A tuple is a single key, for example into two datasets."""
     return isinstance(draw, list) or getattr(draw, "ndim", 0) > 0
 
 
 def compact(keys: Iterable[Any]) -> Keys:
+    """Stores the keys in an array if they are all non-negative integers, and else in a list."""
     keys = list(keys)
     try:
         return array.array("Q", map(operator.index, keys))
@@ -278,6 +286,6 @@ def compact(keys: Iterable[Any]) -> Keys:
 
 
 def index_of(key: Any) -> int:
-    """The sample under which reports list a key that is no index: its first index, or else 0."""
+    """The sample index under which reports list `key`: its first non-negative integer, or 0."""
     parts = key if isinstance(key, tuple) else [key]
     return next((int(part) for part in parts if hasattr(part, "__index__") and part >= 0), 0)

@@ -1,4 +1,6 @@
-"""Finds what users know a sample by: its file, its image, its targets and its prediction."""
+"""Extracts what diagnostic reports show about a sample of a script's dataset: its file, image,
+targets and prediction. Scripts don't declare these, so they are guessed from common conventions.
+"""
 
 import bisect
 import dataclasses
@@ -14,25 +16,25 @@ from torch.utils.data import ConcatDataset, Subset
 MAX_IMAGE_SIDE = 160
 # These masks of Hugging Face's processors mark padding, not classes.
 PADDING_MASKS = ("['pixel_mask']", "['attention_mask']")
-# Label smoothing puts a few nodes between the loss and the likelihood.
+# How far to search the autograd graph for the NLL loss. Label smoothing puts a few nodes before it.
 MAX_SEARCHED_NODES = 8
 # The value of unlabelled pixels in Pascal VOC, Cityscapes and torchvision's references.
 IGNORED_PIXEL = 255
 
 
 class Image(NamedTuple):
-    """A shrunken image with its targets. `boxes` and `mask` are empty unless they were found."""
+    """A downscaled image with its targets. `boxes` and `mask` are empty unless they were found."""
 
     shape: list[int]
     planes: list[float]
     # Left, top, right, bottom, class and 0 for each box, as in the batches of Convoy's readers.
     boxes: list[float]
-    # The class of each pixel, or -1 where the picture stays clear.
+    # The class of each pixel, or -1 where no mask is drawn.
     mask: list[float]
 
 
 class SampleResults(NamedTuple):
-    """A shard's values by sample. Labels and predictions are empty unless they are known."""
+    """The per-sample values of one micro-batch. Labels and predictions are empty if unknown."""
 
     losses: Tensor
     labels: Tensor
@@ -43,7 +45,9 @@ class SampleResults(NamedTuple):
 
 
 def sample_results(losses: Tensor) -> SampleResults:
-    """If the losses are a cross-entropy, autograd has saved its labels and log-probabilities."""
+    """Adds labels and predictions to `losses` if they come from a cross-entropy, for which autograd
+    has saved the labels and log-probabilities.
+    """
     nodes: list[Any] = [losses.grad_fn]
     labels = predictions = torch.empty(0, dtype=torch.long)
     while len(nodes) < MAX_SEARCHED_NODES and nodes and type(nodes[0]).__name__ != "NllLossBackward0":
@@ -66,7 +70,7 @@ def named_tensors(value: Any, path: str) -> Iterator[tuple[str, Tensor]]:
 
 
 def find_images(batch: Any, samples: int, with_targets: bool = True) -> list[Image]:
-    """The first tensor that is a batch of images, or else the first image of each sample."""
+    """One image per sample, from the first 4-d tensor of the batch, or else its 3-d tensors."""
     tensors = [tensor for path, tensor in named_tensors(batch, "") if tensor.numel() and not path.endswith(PADDING_MASKS)]
     stacked = next((tensor for tensor in tensors if tensor.ndim == 4 and len(tensor) == samples), None)
     single = [tensor for tensor in tensors if tensor.ndim == 3 and len(tensor) <= 4 and tensor.is_floating_point()]
@@ -129,7 +133,9 @@ def shrunken_boxes(target: Mapping[str, Any], factor: int) -> list[float]:
 
 
 def shrunken_mask(target: Mapping[str, Any], size: torch.Size, factor: int) -> list[float]:
-    """Gives the pixels of an instance its class. Masks of another size than the image are left out."""
+    """The downscaled class of each pixel, from a class mask or from instance masks. Masks whose
+    size differs from the image's are ignored.
+    """
     classes = target.get("class_mask")
     instances = target.get("masks")
     if isinstance(classes, Tensor) and classes.shape == size:
@@ -153,7 +159,9 @@ def innermost(dataset: Any, index: int) -> tuple[Any, int]:
 
 
 def file_of(dataset: Any, index: int) -> str | None:
-    """From the dataset's first list that has a path for each sample, like `ImageFolder.samples`."""
+    """The sample's file, from the first list attribute of the dataset that has a path for each
+    sample, like `ImageFolder.samples`.
+    """
     dataset, index = innermost(dataset, index)
     for entries in getattr(dataset, "__dict__", {}).values():
         if isinstance(entries, list | tuple) and len(entries) == len(dataset):

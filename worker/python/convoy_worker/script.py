@@ -1,4 +1,10 @@
-"""Imports the user's script, and calls the functions of its contract with their parameters."""
+"""Imports the user's script, checks that it defines the functions that Convoy needs (its
+*contract*), and calls them with their parameters filled in.
+
+A script has one of two *forms*. In the "loss" form it defines `model()`, `loss()` and
+`optimizer()`; in the "step" form, `setup()` and `step()`. For Lightning and Hugging Face scripts,
+an *adapter* supplies these functions instead.
+"""
 
 import copy
 import difflib
@@ -19,7 +25,7 @@ from .needed_keys import need
 from .takeover import starts_a_trainer
 from .warning_log import WarningLog
 
-# The functions of the form "loss", with their positional arguments.
+# The functions of the "loss" form, with their positional arguments.
 CONTRACT = {
     "model": (),
     "dataset": (),
@@ -33,7 +39,7 @@ CONTRACT = {
     "metrics": (),
     "summarize": ("metrics",),
 }
-# The form "step" has these instead of the functions that take or build the model.
+# The "step" form has STEP_FUNCTIONS instead of MODEL_FUNCTIONS.
 STEP_FUNCTIONS = {"setup": (), "step": ("state", "batch", "progress"), "evaluate": ("state", "batch")}
 MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
 SAMPLER_FUNCTION = {"sampler": ("dataset",)}
@@ -42,7 +48,7 @@ REPORT_FUNCTION = {"report": ("model", "progress")}
 TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
 # Any one of these shows that a script was written for Convoy.
 PORTED_FUNCTIONS = ("model", "dataset", "loss", "optimizer", "step", "validation_dataset", "after_step")
-# Arguments that Convoy fills in. All others are parameters.
+# Arguments that Convoy fills in. All other extra arguments are set by `python.parameters`.
 PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
@@ -64,38 +70,44 @@ class Script:
             self.contract.update(SAMPLER_FUNCTION)
         if python.get("report", False):
             self.contract.update(REPORT_FUNCTION)
-        # Only the spec's [data] tell the number of classes.
+        # The number of classes is provided only if the spec has a [data] table.
         self.has_data = "classes" in provided
+        # The default of each parameter, or None if it has none that the spec could hold.
         self.defaults: dict[str, Any] = {}
         self.notes: list[str] = []
         self.warnings = warning_log.warnings
         self.warn_once = warning_log.warn_once
-        # A spare calls this instead of `loss`.
+        # A spare worker, which has no samples in a step, calls this instead of `loss`.
         self.skip_loss: Callable[[Any], None] = lambda _progress: None
-        # Takes the name of a collective that an adapter has replaced.
+        # An adapter calls this with the name of a collective that it has replaced, to warn about
+        # it.
         self.note_collective: Callable[[str], None] = lambda _name: None
-        # The steps of the whole job, once the data are open.
+        # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
         # Set by an adapter that has found a DataLoader for training.
         self.loader_batch_size: int | None = None
         # Takes a rank's state, and returns the first argument of `evaluate`.
         self.select_evaluated: Callable[[dict[str, Any]], Any] = (lambda state: state) if self.form == "step" else (lambda state: state["model"])
-        # Set for a script with ranks. Any worker can build that rank.
+        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
         self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
-        # Set by an adapter that saves attributes of the model. Lists them, given a rank's state.
+        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
+        # state.
         self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
         self.arguments: list[str] = python.get("arguments", [])
-        # Set by an adapter whose `evaluate` returns outputs. Computes metrics from those of all batches.
+        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
+        # of all batches.
         self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
-        # Set by an adapter. Writes what is needed beside the weights to use the model.
+        # Set by an adapter. Writes the files that are needed besides the weights to use the model.
         self.save_model_files: Callable[[Path], None] | None = None
-        # Objects of an adapter's library whose attributes change, but are saved or decide no result.
+        # Library objects that the checks ignore: their attributes change, but are either saved or
+        # don't affect results.
         self.ignored_objects: list[object] = []
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
         self.module, self.trainer_call = import_script(path, self.command_line, self.is_main, provided["device"].type != "cpu")
-        # The functions of a script with a Trainer may have any names.
+        # A script with a Trainer was not written for Convoy, so its functions may have Convoy's
+        # names by chance. Use only `report`.
         names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()
         members = vars(self.module).items()
         self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in names and is_function(value)}
@@ -118,18 +130,19 @@ class Script:
             need("python.main", True)
 
     def may_need_main(self) -> bool:
-        """A script that defines a function of Convoy, or has parameters, is ported already."""
+        """Whether the script seems to start a Trainer, and has not been ported to Convoy."""
         is_ported = self.has_data or self.parameters or any(self.defines([name]) for name in PORTED_FUNCTIONS)
         files = [Path(str(module.__file__)) for module in self.modules()]
         return not is_ported and starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
 
     def adapt(self) -> None:
-        """Adds the functions that a library supplies."""
+        """Adds the functions that an adapter supplies for Hugging Face or Lightning."""
         if self.trainer_call and not self.trainer_call.is_lightning:
             from . import hugging_face
 
             hugging_face.adapt(self, self.trainer_call)
-        # Each form has the name of its main function.
+        # Each form is named after its main function, so this checks that the script lacks that
+        # function.
         elif self.form not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
             from . import lightning_forms
 
@@ -141,7 +154,9 @@ class Script:
         return all(accepts(vars(self.module).get(name), known[name]) for name in names)
 
     def note_unused_functions(self) -> None:
-        """Scripts that are older than these functions may use their names for something else."""
+        """Suggests spec keys for functions that the script defines but the spec does not enable.
+        They are opt-in, because older scripts may use the same names for something else.
+        """
         if "report" not in self.contract and self.defines_report():
             need("python.report", True)
             self.warnings.append("Convoy does not call report(); to enable it, set python.report = true")
@@ -154,12 +169,14 @@ class Script:
             self.warnings.append("Convoy does not call sampler(); to enable it, set python.sampler = true")
 
     def defines_report(self) -> bool:
-        """The name is common, so the function counts only with an argument `progress`."""
+        """The name is common, so `report` counts only if its second argument is `progress`."""
         function: Any = vars(self.module).get("report")
         return accepts(function, REPORT_FUNCTION["report"]) and list(inspect.signature(function).parameters)[1:2] == ["progress"]
 
     def schedule_settings(self) -> list[object]:
-        """What a scheduler may depend on. Released checkpoints have a digest of the first two."""
+        """The values that a scheduler may depend on. Existing checkpoints store a digest of the
+        first two, so these must stay as they are.
+        """
         return [self.parameters, self.steps, *self.arguments]
 
     def call(self, name: str, *arguments: Any) -> Any:
@@ -174,7 +191,8 @@ class Script:
         for argument in named:
             if argument.name not in (*PROVIDED, *self.provided):
                 default = as_json(argument.default)
-                # `convoy new` writes defaults into the spec, which would override a different one.
+                # `convoy new` writes defaults into the spec, where they apply to all functions. So
+                # record none if two functions have different defaults.
                 self.defaults[argument.name] = default if self.defaults.get(argument.name, default) == default else None
 
         def bound(*arguments: Any) -> Any:
@@ -187,7 +205,8 @@ class Script:
         if name in self.provided:
             return self.provided[name]
         if name in self.parameters:
-            # TOML has no tuples, so an unchanged value keeps the type of its default.
+            # TOML has no tuples, so if the value equals the default, pass the default itself to
+            # keep its type.
             value = self.parameters[name]
             if isinstance(value, list | dict):
                 return argument.default if value == as_json(argument.default) else copy.deepcopy(value)
@@ -236,7 +255,7 @@ class Script:
 
 
 def is_function(value: object) -> bool:
-    """A global such as `model = Net()` is callable too, but no function of the contract."""
+    """Excludes modules: a global such as `model = Net()` is callable, but is not a function."""
     return callable(value) and not isinstance(value, nn.Module)
 
 

@@ -1,5 +1,5 @@
-"""Seeds every random generator from the job's seed and the place in the job, so that no draw
-depends on the worker.
+"""Seeds every random generator of a script from the job's seed and the current position in the job,
+such as the step and data shard. Random numbers therefore never depend on which worker draws them.
 """
 
 import contextlib
@@ -26,8 +26,9 @@ NUMPY_GENERATORS = (numpy_random.Generator, numpy_random.RandomState) if numpy_r
 class Seeder:
     def __init__(self, job_seed: int) -> None:
         self.job_seed = job_seed
+        # The script's own generators, by the path at which they were found.
         self.found: dict[str, Any] = {}
-        # The seeds of these generators also depend on a rank.
+        # For each generator whose seed should differ between ranks, the rank to mix into the seed.
         self.rank_by_generator: dict[str, int] = {}
 
     def find_generators(self, attributes: Attributes) -> None:
@@ -39,12 +40,14 @@ class Seeder:
         self.found = {path: value for path, value in self.attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
 
     def seed(self, *place: object) -> None:
+        """Seeds all generators for `place`, such as ("shard", step, shard)."""
+
         def derive(name: str) -> int:
             key = (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
             return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(), "little")
 
         torch.default_generator.manual_seed(derive("torch"))
-        # False in a forked loader, which must not touch the GPU.
+        # This is False in a forked loader process, which must not touch the GPU.
         has_gpu = torch.cuda.is_initialized()
         if has_gpu:
             torch.cuda.manual_seed(derive("cuda"))
@@ -70,7 +73,7 @@ class Seeder:
 
     @contextlib.contextmanager
     def keeping_generators(self) -> Iterator[None]:
-        """Lets other code draw from the generators meanwhile. OpenCV's can't be read."""
+        """Restores the generators' states on exit, except OpenCV's, which can't be read."""
         generators = [torch.default_generator, random, *self.found.values()]
         if numpy_random:
             generators.append(numpy_random)

@@ -1,4 +1,8 @@
-"""Expands `model()`, `optimizer()` and `loss()` into the `setup()` and `step()` of a rank."""
+"""Runs a script in the "loss" form with `python.ranks`.
+
+Ranks always run a `setup()` and a `step()`. This module builds those two functions from the
+script's `model()`, `optimizer()` and `loss()`, as a standard DDP training loop would combine them.
+"""
 
 import weakref
 from typing import Any
@@ -28,14 +32,15 @@ class Shorthand:
         optimization = Optimization(replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm"))
         self.monitors = optimization.monitors()
         self.optimizations[Rank.current] = optimization
-        # It adds itself to the rank. Any parameter may be unused in any shard.
+        # The constructor registers the object with the rank. Don't overlap reductions, since any
+        # parameter may be unused on any rank.
         GradientAverage(uncompiled(model), overlaps=False)
         return {
             "model": model,
             "optimizer": optimization.optimizer,
             "schedulers": [schedule.scheduler for schedule in optimization.schedules],
             "scaler": torch.amp.GradScaler(replica.device.type, enabled=replica.training["precision"] == "f16"),
-            # How far the schedulers are.
+            # How many steps and epochs the schedulers have been advanced through.
             "steps": 0,
             "epochs": 0,
         }
@@ -50,7 +55,8 @@ class Shorthand:
         optimization = self.optimizations[local.rank]
         average = local.rank.averages[-1]
         scaler = state["scaler"]
-        # An epoch ends outside a step, and a step that was not finite is undone.
+        # Let the schedulers catch up. They may be behind because epochs end outside a step, and
+        # because a non-finite step is undone.
         advance_schedulers(optimization, state, progress.step, progress)
         average.broadcast_buffers()
         with replica.autocast():
@@ -58,14 +64,16 @@ class Shorthand:
             loss, results = average_loss(returned, samples)
         logged = ShardValues(values, replica.warning_log.warn_once)
         average.arm()
-        # The rank takes part even if its loss reaches no parameter.
+        # Begin the pass now, so that the rank joins the reduction even if its loss reaches no
+        # parameter.
         average.begin_pass()
         scaled = scaler.scale(loss)
         if loss.requires_grad:
             scaled.backward()
         else:
             finish_averages(local.rank)
-        # An optimizer or `after_step` that draws random numbers must get the same on all ranks.
+        # Reseed, because an optimizer or `after_step` that draws random numbers must get the same
+        # ones on all ranks.
         local.seeder.seed("update", progress.step)
         scaler.unscale_(optimization.optimizer)
         optimization.prepare_gradients()
@@ -74,7 +82,8 @@ class Shorthand:
         advance_schedulers(optimization, state, progress.step + 1, progress)
         with torch.no_grad():
             replica.script.call("after_step", state["model"], progress)
-        # The scaler may have skipped the update, which would leave them pending.
+        # Clear the gradients. If the scaler skipped the update, they would otherwise be saved as
+        # accumulated gradients.
         for parameter in optimization.parameters():
             parameter.grad = None
         return StepResult(loss.detach(), results, logged)

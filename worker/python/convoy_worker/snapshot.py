@@ -1,8 +1,9 @@
-"""The replicated state of a script with ranks: a copy of the weights and the shared part, and the
-private part of every rank of the job.
+"""The *snapshot* of a script with `python.ranks`: every worker's copy of the state of all ranks
+after the last complete step. It holds one copy of the weights and the *shared* part (optimizers and
+schedulers), which are equal on all ranks, and each rank's *private* part (everything else).
 
-A step changes the ranks' own replicas in any way. They are loaded from here if it fails, and so is
-the replica of a rank that a worker takes over.
+A step may change the ranks' own models in any way. If it fails, they are restored from the
+snapshot. A worker that takes over another worker's rank also loads it from here.
 
 **Invariant:** the snapshot changes only after all reductions of a step are complete.
 """
@@ -22,8 +23,9 @@ from .rank_state import Captured
 from .state import MODEL_PREFIX, RANKS_VERSION, check_order, check_shapes, check_version
 from .tensors import DTYPE_NAMES, DTYPES, Tensors, flat_bytes, pack_text, unpack, unpack_text, words_for
 
-# A tensor of this size is sent only to workers that lack its content, as a queue or a pool of
-# images changes little or alike on all ranks. Smaller ones are sent in each step.
+# A private tensor of at least this size is keyed by its digest, and sent only to workers that lack
+# that content. A queue or an image pool often stays unchanged or is equal on all ranks. Smaller
+# tensors are sent in every step.
 LARGE_BYTES = 1 << 16
 
 SHARED_PREFIX = "state.shared."
@@ -34,16 +36,16 @@ LARGE_PREFIX = "state.large."
 class PrivatePart(NamedTuple):
     # The small tensors; see `tensors.pack`.
     packed: Tensor
-    # The key, type and shape of each large one, by its name.
+    # The [key, dtype, shape] of each large tensor, by name.
     large: dict[str, list[Any]]
 
 
 class Recipe(NamedTuple):
-    """Digests that tell what a fork has changed."""
+    """Digests that show which settings a fork (a job started from a checkpoint) has changed."""
 
-    # Of the optimizers and schedulers as `setup()` leaves them.
+    # The digest of the optimizers and schedulers as `setup()` leaves them.
     optimizers: str
-    # Of all else that a scheduler may depend on.
+    # The digest of everything else that a scheduler may depend on.
     settings: str
 
 
@@ -65,18 +67,20 @@ class Snapshot:
         self.recipe = recipe
         self.weights: Tensors = {}
         self.shared: Tensors = {}
-        # None for a rank that is as `setup()` leaves it.
+        # Each rank's private part; None for a rank whose state is still as `setup()` leaves it.
         self.private: list[PrivatePart | None] = [None] * ranks
         self.large: Tensors = {}
-        # Of the latest evaluation.
+        # The metrics of the latest evaluation.
         self.metrics: dict[str, float] = {}
-        # Whether the pending gradients in the private parts still count.
+        # Whether the accumulated gradients in the private parts are still valid.
         self.keeps_gradients = True
-        # Counts this process's changes, to tell which replicas are out of date.
+        # Incremented on every change in this process, to tell which ranks are out of date.
         self.version = 0
 
     def prepare(self, captured: dict[int, Captured], is_shadow: bool, peers: Peers) -> Update:
-        """Exchanges the private parts of all ranks. The first of `captured` has its shared part."""
+        """Exchanges the private parts of all ranks with the other workers. The first entry of
+        `captured` must include the shared part. A shadow (a spare's rank) only receives.
+        """
         own_large: Tensors = {}
         own = {rank: self.split(state.private, own_large) for rank, state in captured.items()}
         vectors = {rank: [part.packed, pack_text(json.dumps(part.large) if part.large else "")] for rank, part in own.items()}
@@ -94,7 +98,7 @@ class Snapshot:
         return Update(first.weights, first.shared, private, large | exchange_missing(list(providers), large, provided, peers))
 
     def split(self, tensors: Tensors, large: Tensors) -> PrivatePart:
-        """Adds the large tensors to `large`, by their keys."""
+        """Packs the small tensors, and adds the large ones to `large` under their keys."""
         small = {}
         descriptions = {}
         for name, tensor in tensors.items():
@@ -117,7 +121,7 @@ class Snapshot:
         self.version += 1
 
     def drop_gradients(self) -> None:
-        """A pending gradient that is not finite would otherwise spoil every later update."""
+        """Discards accumulated gradients, since a non-finite one would spoil every later update."""
         self.keeps_gradients = False
         self.version += 1
 
@@ -132,7 +136,8 @@ class Snapshot:
         return self.weights | {name: tensor for name, tensor in (self.private_tensors(0) or {}).items() if name.startswith(MODEL_PREFIX)}
 
     def tensors(self, engine: str) -> Tensors:
-        """What checkpoints and handovers hold. `engine` is the part of the state that Rust holds.
+        """The snapshot as named tensors, for a checkpoint or for sending to another worker.
+        `engine` is the part of the state that Rust holds.
         """
         description = {
             "version": RANKS_VERSION,
@@ -157,7 +162,7 @@ class Snapshot:
             raise StateMismatch(f"the checkpoint was saved with a different number of ranks: set training.data_shards = {len(description['large'])}")
         check_shapes(self.model_tensors(), {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}, "setup()")
         check_order(self.order, description["order"])
-        # The copies let the buffer of a handover be freed.
+        # Copy the tensors, so that the buffer in which they were received can be freed.
         parts = {rank: PrivatePart(tensors[f"{RANK_PREFIX}{rank}"].clone(), large) for rank, large in enumerate(description["large"]) if large is not None}
         large = {key: tensor.clone() for key, tensor in with_prefix(tensors, LARGE_PREFIX).items()}
         return Update({name: tensors[name] for name in self.weights}, with_prefix(tensors, SHARED_PREFIX), parts, large), description
@@ -170,7 +175,9 @@ class Snapshot:
 
 
 def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: Peers) -> Tensors:
-    """Returns those of `keys` that any worker lacks. Each has one provider."""
+    """Exchanges the large tensors that any worker lacks, and returns those that this one lacked.
+    Each key has exactly one providing worker; this one provides those in `provided`.
+    """
     if not keys:
         return {}
     is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
@@ -184,7 +191,7 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
     for key in provided.intersection(parts):
         parts[key].copy_(own[key])
     peers.reduce(words)
-    # A view would keep the whole buffer for as long as one of its tensors lasts.
+    # Copy each part, because a view would keep the whole buffer alive.
     return {key: part.clone() for key, part in parts.items() if key not in own}
 
 
@@ -194,7 +201,7 @@ def with_prefix(tensors: Tensors, prefix: str) -> Tensors:
 
 @torch.no_grad()
 def copy_into(previous: Tensors, tensors: Tensors) -> Tensors:
-    """Copies `tensors`, reusing the memory of `previous`. Tied ones stay tied."""
+    """Copies `tensors`, reusing the memory of `previous`. Tied tensors stay tied."""
     copies: dict[int, Tensor] = {}
     used: set[int] = set()
     sources = []
@@ -207,7 +214,7 @@ def copy_into(previous: Tensors, tensors: Tensors) -> Tensors:
         copies[id(tensor)] = copy
         used.add(id(copy))
         sources.append(tensor)
-    # Lists of one type and device take one kernel on a GPU.
+    # Group the copies by dtype and device, so that each group takes a single GPU kernel.
     pairs: dict[tuple[Any, Any], tuple[list[Tensor], list[Tensor]]] = {}
     for source in sources:
         targets, values = pairs.setdefault((source.dtype, source.device), ([], []))

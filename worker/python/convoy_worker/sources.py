@@ -1,5 +1,8 @@
-"""Lists the code that a worker runs: the pinned files, and the modules that it imports from
-elsewhere. The leader compares the lists; installed packages are compared by version instead.
+"""Fingerprints the code that a worker runs, so that the lead coordinator can check that all workers
+run the same code.
+
+This covers the *pinned* files (the snapshot of the code folder taken when the job was submitted),
+and modules imported from elsewhere. Installed packages are compared by version instead.
 """
 
 import ast
@@ -19,17 +22,18 @@ from typing import NamedTuple
 from .errors import ScriptError
 from .pins import USED, Pins
 
-# As in `common/src/script.rs`.
+# These limits must match `common/src/script.rs`.
 MAX_FILES = 128
 MAX_VERSIONS = 128
 MAX_NAME_BYTES = 200
-# Tells a module from a pinned file of the same name.
+# Added to the name of a module from outside, to distinguish it from a pinned file of the same name.
 OUTSIDE_SUFFIX = " (not pinned)"
-# An editable install of a large library would take a minute to parse.
+# Limits the files parsed per package, since an editable install of a large library would take a
+# minute.
 MAX_PARSED_IN_PACKAGE = 300
 
 INSTALLED_MARKERS = ("/site-packages/", "/dist-packages/")
-# torch and Triton write these modules while they run.
+# torch and Triton generate modules with these paths at run time.
 GENERATED_MARKERS = ("/_remote_module_", "/torchinductor_", "/.triton/")
 
 
@@ -54,7 +58,7 @@ class Sources:
         self.pins = Pins()
         self.warn = warn
         self.imported: list[Module] = []
-        # Of the modules from outside, by path.
+        # The digests and names of the modules from outside the pinned files, by path.
         self.digests: dict[str, str] = {}
         self.names: dict[str, str] = {}
         self.is_complete = False
@@ -64,7 +68,8 @@ class Sources:
         def get_code(loader: machinery.SourceFileLoader, name: str) -> types.CodeType | None:
             if is_installed(os.path.abspath(loader.path)):
                 return cached_code(loader, name)
-            # A .pyc file hides an edit that keeps the length, within the same second.
+            # Compile from source, because a cached .pyc would hide an edit that keeps the file's
+            # length and happens within the same second.
             source = loader.get_data(loader.path)
             self.on_import(Module(name, os.path.abspath(loader.path)), source)
             return loader.source_to_code(source, loader.path)
@@ -88,7 +93,7 @@ class Sources:
             )
         if digest not in (None, digest_of(source)):
             problem = f"{module.path} is outside the job's code snapshot and has changed since this worker started: undo the edit, and resume the job"
-            # The script may catch the error.
+            # Also warn, because the script may catch the error.
             self.warn(problem)
             raise ScriptError(problem)
 
@@ -99,8 +104,8 @@ class Sources:
             self.names[path] = module.file_name()
 
     def complete(self) -> None:
-        """Adds the modules that import statements name, as those in functions may run much later.
-        Call it before loaders are forked.
+        """Adds the modules named in import statements, since imports inside functions may run much
+        later. Call this before the loader processes are forked.
         """
         pending = collections.deque(self.imported)
         seen: set[str] = set()
@@ -123,7 +128,7 @@ class Sources:
         return sorted(self.names.values())
 
     def describe(self) -> dict[str, dict[str, int | bool]]:
-        """The `files` of a `ScriptFingerprint`."""
+        """Returns the `files` field of Rust's `ScriptFingerprint`."""
         entries = [(file.name, Entry(file.digest, bool(state & USED))) for file, state in self.pins.states()]
         entries += [(self.names[path] + OUTSIDE_SUFFIX, Entry(digest, True)) for path, digest in self.digests.items()]
         groups = collections.defaultdict(list)
@@ -138,8 +143,8 @@ class Sources:
 
 
 def group(names: list[str]) -> dict[str, str]:
-    """Maps each name to itself or to a pattern, so that at most `MAX_FILES` remain. The largest
-    groups of similar files go first.
+    """Maps each name to itself or to a glob pattern, so that at most `MAX_FILES` distinct names
+    remain. The largest groups of similar files are merged first.
     """
     groups = {name: name for name in names}
     patterns: list[Callable[[PurePath], str]] = [lambda path: str(path.parent / f"*{path.suffix}"), lambda path: f"{path.parts[0]}/*", lambda _: "*"]
@@ -174,8 +179,8 @@ def is_installed(path: str) -> bool:
 
 @functools.cache
 def installed_in(folder: str) -> set[str]:
-    """The entries that `pip install --target` has put into a folder. A torch that is built from
-    source is compared by its version too.
+    """The top-level names that `pip install --target` has put into `folder`. torch always counts as
+    installed, so that a build from source is also compared by version.
     """
     names = {"torch", "torchgen"}
     with contextlib.suppress(OSError):

@@ -1,5 +1,6 @@
-"""The state that all workers replicate, as named tensors: the model's `state_dict` as `model.*`,
-and all else as `state.*`.
+"""Saves and loads the training state of a script without `python.ranks`, as named tensors. The
+model's `state_dict` is stored as `model.*`, and everything else as `state.*`. Checkpoints and
+transfers to new workers both use this format.
 """
 
 import json
@@ -26,16 +27,18 @@ class State:
         self.model, self.optimization, self.device, self.steps_per_epoch = model, optimization, device, steps_per_epoch
         self.flags = Flags(model)
         self.steps = self.epochs = 0
-        # Tells whether a fork has another schedule than its parent. A lambda may depend on any of
-        # the `settings`, but a scheduler that follows a metric can't be run again, so it starts
-        # anew only if it has changed itself.
+        # `recipe` is a digest that shows whether a fork (a job started from another's checkpoint)
+        # has a different schedule than its parent, in which case its schedule is replayed. A lambda
+        # scheduler may depend on any of `settings`. A scheduler that follows a metric can't be
+        # replayed, so `settings` are then left out, and it restarts only if its own configuration
+        # has changed.
         follows_metric = bool(optimization.monitors())
         recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
         self.recipe = digest([recipe.tensors[JSON_NAME]])
 
     def describe(self, engine: str) -> tuple[Tensors, dict[str, Any]]:
-        """The tensors of the model, and the rest. `engine` is the part of the state that Rust
-        holds.
+        """Returns the model's tensors, and a dict of everything else. `engine` is the part of the
+        state that Rust holds.
         """
         entries = self.model.state_dict()
         weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
@@ -59,8 +62,8 @@ class State:
 
     @torch.no_grad()
     def load(self, tensors: Tensors, is_fork: bool) -> str:
-        """Takes the state, and returns Rust's part of it. After a `StateMismatch`, nothing has
-        changed.
+        """Loads the state, and returns Rust's part of it. If this raises `StateMismatch`, nothing
+        has changed.
         """
         check_version(tensors, VERSION)
         weights, own = self.describe("")
@@ -83,7 +86,7 @@ class State:
 
 def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[str, Any]) -> None:
     """Loads the model's `state_dict`, whose names have `prefix` in `tensors` and in `extra`."""
-    # A state_dict also carries the versions of its modules.
+    # Start from the model's own state_dict, because it also carries the modules' version metadata.
     entries = model.state_dict()
     for name, value in entries.items():
         entries[name] = tensors[MODEL_PREFIX + prefix + name] if isinstance(value, Tensor) else extra[prefix + name]

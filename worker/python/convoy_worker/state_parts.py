@@ -1,4 +1,7 @@
-"""Finds the parts of the dict that a script's `setup()` returns."""
+"""Sorts the contents of the dict that a script's `setup()` returns into the parts that are saved
+differently: *objects* with their own `state_dict`, the *containers* that hold them, and plain
+*values*.
+"""
 
 import argparse
 import enum
@@ -19,16 +22,19 @@ from .rank import Rank
 
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 TRAINING_TYPES = (torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler)
+# Types whose attributes are never searched for parts.
 NO_OBJECTS = (dict, list, tuple, deque, Tensor, type, enum.Enum, types.ModuleType, torch.utils.data.Dataset)
 
 
 class StateParts:
-    """Parts are known by their path, such as `optimizers.0`. An object that can be reached in
-    several ways has the first.
+    """Each part is identified by its path, such as `optimizers.0`. An object that is reachable in
+    several ways gets the first path found.
     """
 
     def __init__(self, root: dict[str, Any], container_paths: Container[str] | None = None) -> None:
-        """With the `container_paths` from after `setup()`, objects that steps add are values."""
+        """`container_paths` lists the containers that existed after `setup()`. If it is given, any
+        container that a step has added since is treated as a plain value.
+        """
         self.container_paths = container_paths
         # Modules, parameters, optimizers, and other objects with a `state_dict`.
         self.objects: dict[str, Any] = {}
@@ -62,15 +68,17 @@ class StateParts:
     def add_object(self, path: str, value: Any) -> None:
         self.seen.add(id(value))
         self.objects[path] = value
-        # A wrapper leaves the state of its inner object out of its `state_dict`, as SAM and timm's
-        # `PlateauLRScheduler` do.
+        # A wrapper may leave its inner object's state out of its `state_dict`, as SAM and timm's
+        # `PlateauLRScheduler` do, so add the inner object too.
         if isinstance(value, torch.optim.Optimizer):
             self.add_instances(path, vars(value), (torch.optim.Optimizer,))
         elif is_scheduler(value):
             self.add_instances(path, vars(value), (ReduceLROnPlateau,))
 
     def add_optimizers_of(self, path: str, module: nn.Module) -> None:
-        """A trainer may be a module itself, whose `state_dict` lacks these."""
+        """Adds the optimizers, schedulers and scalers that a module holds as attributes, which its
+        `state_dict` omits. A script's trainer class may be such a module.
+        """
         attributes = {name: value for name, value in vars(module).items() if name not in MODULE_INTERNALS}
         self.add_instances(path, attributes, TRAINING_TYPES)
         for name, value in attributes.items():
@@ -79,7 +87,7 @@ class StateParts:
 
     def add_instances(self, path: str, container: Any, classes: tuple[type, ...]) -> None:
         for key, value in items_of(container):
-            # Lightning's wrapper has no state of its own.
+            # Skip Lightning's optimizer wrapper, which has no state of its own.
             if isinstance(value, classes) and id(value) not in self.seen and not hasattr(value, "_to_lightning_optimizer"):
                 self.add_object(join(path, key), value)
 
@@ -105,8 +113,9 @@ def is_container(value: Any) -> bool:
 
 
 def is_plain_object(value: Any) -> bool:
-    """An object of one of the script's own classes, such as an image pool, or one of a library that
-    holds weights, such as timm's `ModelEma`.
+    """Whether the attributes of `value` should be saved. That holds for an instance of the script's
+    own classes, such as an image pool, and for a library object with weights, such as timm's
+    `ModelEma`.
     """
     if isinstance(value, NAMESPACES):
         return True

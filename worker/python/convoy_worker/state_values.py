@@ -1,4 +1,6 @@
-"""Saves and restores the entries of a rank's state that are no modules, optimizers or objects."""
+"""Saves and restores the plain *values* in the dict that a script's `setup()` returns: the entries,
+such as counters, lists and tensors, that have no `state_dict` of their own.
+"""
 
 import copy
 import sys
@@ -17,8 +19,8 @@ Values = dict[str, dict[Any, Any]]
 
 
 class StateValues:
-    """Omits entries that are unchanged since `setup()`, so that a fork's new parameters take
-    effect.
+    """Entries that are unchanged since `setup()` are not saved, so that a job started from the
+    checkpoint with different parameters gets its own values for them.
     """
 
     def __init__(self, initial: StateParts, global_ids: Container[int]) -> None:
@@ -46,7 +48,7 @@ class StateValues:
 
 
 def set_entries(container: Any, present_keys: list[Any], values: dict[Any, Any]) -> None:
-    # Backwards, since the container may be a list.
+    # Delete in reverse order, so that the indexes stay valid if the container is a list.
     for key in reversed(present_keys):
         if key not in values:
             del container[key]
@@ -65,7 +67,8 @@ def is_unchanged(initial: Any, value: Any) -> bool:
     if type(initial) is not type(value):
         return False
     if is_plain(value) and is_plain(initial):
-        # Unlike `==`, this tells 1 from 1.0, and sees the order of keys.
+        # Unlike `==`, comparing reprs distinguishes 1 from 1.0, and notices a different order of
+        # keys.
         return repr(initial) == repr(value)
     if type(value) is tuple and len(value) == len(initial):
         return all(map(is_unchanged, initial, value))
@@ -73,7 +76,7 @@ def is_unchanged(initial: Any, value: Any) -> bool:
 
 
 def is_data(value: Any) -> bool:
-    """All else, such as functions and the objects of libraries, counts as a constant."""
+    """Whether `value` is saved. Anything else, such as a function, is treated as a constant."""
     numpy = sys.modules.get("numpy")
     return isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque, *([numpy.ndarray] if numpy else [])))
 
@@ -90,7 +93,9 @@ def copy_if_plain(value: Any) -> Any:
 
 
 def with_types_of(template: Any, value: Any) -> Any:
-    """The encoding turns a `defaultdict` or a named tuple into its base class."""
+    """Gives `value` the container types of `template`. This is needed because encoding turns a
+    `defaultdict` or a named tuple into its base class.
+    """
     if isinstance(template, dict) and isinstance(value, dict):
         result = copy.copy(template)
         result.clear()

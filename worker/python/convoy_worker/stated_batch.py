@@ -1,4 +1,6 @@
-"""Finds the batch size that a script states in its own code."""
+"""Finds the batch size that a script states in its own code, so that `convoy new` can use it for
+`training.global_batch`.
+"""
 
 import argparse
 import inspect
@@ -7,19 +9,20 @@ import types
 
 from .script import Script
 
+# A larger value is assumed not to be a batch size.
 MAX_STATED = 2**16
 USES_DDP = re.compile(rb"DistributedSampler|DistributedDataParallel|init_process_group|strategy *= *.ddp")
 TRAINING_FUNCTIONS = ("dataset", "collate", "sampler", "optimizer", "loss", "model", "step", "setup")
 
 
 def stated_batch(script: Script, data_shards: int) -> int | None:
-    """The global batch size that follows from the script's own."""
+    """The global batch size implied by the script, or None if it states no batch size."""
     if global_batch := stated_value(script, "global_batch"):
         return global_batch
     size = stated_loader_batch(script)
     if size is None:
         return None
-    # With DDP, each process has a batch of that size.
+    # With DDP, that is the size per process, and each process corresponds to one data shard.
     return size * data_shards if USES_DDP.search(script.path.read_bytes()) else size
 
 
@@ -29,7 +32,9 @@ def stated_loader_batch(script: Script) -> int | None:
 
 
 def stated_value(script: Script, key: str) -> int | None:
-    """The value of a parameter, a global variable, or an option in a global namespace."""
+    """Finds `key` as a function parameter, a global variable, or an option in a global namespace
+    such as argparse's result.
+    """
     candidates: list[object] = []
     for name in filter(script.functions.__contains__, TRAINING_FUNCTIONS):
         if argument := inspect.signature(script.functions[name]).parameters.get(key):

@@ -1,5 +1,6 @@
-"""`SyncBatchNorm` for ranks. Torch's own refuses CPUs; this one uses BatchNorm's kernels on all
-devices, and needs one collective in each direction.
+"""Implements `SyncBatchNorm` for scripts with `python.ranks`. PyTorch's version works only on GPUs.
+This one uses BatchNorm's kernels on any device, with one collective in each of the forward and
+backward passes.
 """
 
 from typing import Any
@@ -22,9 +23,10 @@ def forward(module: nn.SyncBatchNorm, features: Tensor) -> Tensor:
 
 
 def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-    """The mean and the biased variance of each channel, and the number of its values."""
+    """Each channel's mean and biased variance over all ranks, and the number of values in it."""
     dtype = torch.promote_types(features.dtype, torch.float32)
     channels = features.shape[1]
+    # Each rank sends its means, its variances and its count in one vector.
     own = torch.zeros(2 * channels + 1, dtype=dtype, device=features.device)
     if features.numel():
         own[:channels], own[channels:-1] = torch.batch_norm_update_stats(features.to(dtype), None, None, 0.0)
@@ -60,12 +62,13 @@ class Normalize(torch.autograd.Function):
         features, weight, mean, variance, count = context.saved_tensors
         needs_features, needs_weight, needs_bias = context.needs_input_grad[:3]
         inverse_deviation = (variance + context.eps).rsqrt()
-        # As if the statistics were constants.
+        # First compute the gradients as if the mean and variance were constants.
         for_features, for_weight, for_bias = torch.ops.aten.native_batch_norm_backward(
             gradient, features, weight, mean, variance, mean, inverse_deviation, False, context.eps, [needs_features, True, True]
         )
         if needs_features:
-            # What reaches the features through the statistics is linear in them.
+            # Then add the gradient that flows through the mean and variance, which is linear in the
+            # features.
             mean_for_weight, mean_for_bias = AllReduce("the backward pass of SyncBatchNorm", torch.stack([for_weight, for_bias]), "SUM").send() / count
             shape = [1, -1] + [1] * (features.ndim - 2)
             factor = weight * inverse_deviation

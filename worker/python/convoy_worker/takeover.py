@@ -1,4 +1,6 @@
-"""Stops a script where it starts the training loop of a Trainer, and keeps that Trainer."""
+"""Intercepts a script's call that starts a Hugging Face or Lightning Trainer. The script is stopped
+at that call, and Convoy keeps the Trainer to run the training itself.
+"""
 
 import ast
 import contextlib
@@ -15,10 +17,11 @@ from typing import Any
 HUGGING_FACE = "transformers.trainer"
 HUGGING_FACE_ARGUMENTS = "transformers.training_args"
 LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
-# Lightning would refuse hardware that this worker lacks, or start processes of its own.
+# These override the arguments of Lightning's Trainer, which would otherwise reject hardware that
+# this worker lacks, or start processes of its own.
 LIGHTNING_HARDWARE = {"accelerator": "cpu", "devices": 1, "num_nodes": 1, "strategy": "auto", "precision": None, "sync_batchnorm": False}
 SAVING_METHODS = ("save_model", "push_to_hub", "save_checkpoint")
-# Names of the calls that start such a loop.
+# The names of the calls that start training, by package.
 STARTING_CALLS = {"transformers": ("train",), "lightning": ("fit", "LightningCLI"), "pytorch_lightning": ("fit", "LightningCLI")}
 
 
@@ -26,11 +29,11 @@ STARTING_CALLS = {"transformers": ("train",), "lightning": ("fit", "LightningCLI
 class TrainerCall:
     is_lightning: bool
     trainer: Any
-    # Those of the call, by name.
+    # The arguments of the intercepted call, by name.
     arguments: dict[str, Any]
     # For Lightning: the arguments of the constructor that differ from their defaults.
     options: dict[str, Any]
-    # Such as `train.py:12`.
+    # The location of the call, such as `train.py:12`.
     line: str
 
 
@@ -48,7 +51,7 @@ class Takeover:
 
     @contextlib.contextmanager
     def intercepting(self) -> Iterator[None]:
-        """Afterwards, `call` is set if the code within has started to train."""
+        """Patches the Trainers within the block. Afterwards, `call` is set if one was started."""
         sys.meta_path.insert(0, self)
         try:
             with self.patches:
@@ -61,7 +64,7 @@ class Takeover:
             sys.meta_path.remove(self)
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> machinery.ModuleSpec | None:
-        """Patches a library when the script imports it, which takes seconds."""
+        """An import hook. A library takes seconds to import, so patch it only on demand."""
         spec = machinery.PathFinder.find_spec(name, path) if name in (HUGGING_FACE, HUGGING_FACE_ARGUMENTS, *LIGHTNING) else None
         if spec and spec.loader:
             execute = spec.loader.exec_module
@@ -75,7 +78,8 @@ class Takeover:
 
     def patch(self, name: str, module: Any) -> None:
         if name == HUGGING_FACE:
-            # `train` first runs `model_init`, and prepares the model.
+            # Stop at the inner loop if possible, because `train` first runs `model_init` and
+            # prepares the model.
             has_loop = hasattr(module.Trainer, "_inner_training_loop")
             self.stop_at(module.Trainer, "_inner_training_loop" if has_loop else "train", is_lightning=False)
         elif name in LIGHTNING:
@@ -96,7 +100,8 @@ class Takeover:
             trainer = named.pop("self")
             if self.call is None:
                 self.call = TrainerCall(is_lightning, trainer, named, vars(trainer).get("convoy_options", {}), self.calling_line())
-                # The script may catch the exception, and go on with a model that is not trained.
+                # Block the saving methods too, because the script may catch the exception and go on
+                # to save an untrained model.
                 for name in SAVING_METHODS:
                     if hasattr(trainer_type, name):
                         self.replace(trainer_type, name, stop)
@@ -114,7 +119,9 @@ class Takeover:
 
 
 def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[[Any], None]:
-    """The Trainer moves batches to the device of its arguments, which refuse bf16 without one."""
+    """Wraps `TrainingArguments.__post_init__` to select this worker's device. The Trainer moves
+    batches to that device, and without a GPU the arguments reject bf16 unless `use_cpu` is set.
+    """
 
     def check_for_worker(arguments: Any) -> None:
         arguments.use_cpu = not on_gpu
@@ -124,6 +131,7 @@ def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[
 
 
 def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
+    """Wraps Lightning's `Trainer.__init__` to record its options and override its hardware."""
     defaults = {name: parameter.default for name, parameter in signature(construct).parameters.items()}
 
     def construct_on_cpu(trainer: Any, **options: Any) -> None:
@@ -134,7 +142,8 @@ def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
 
 
 def starts_a_trainer(sources: list[bytes]) -> bool:
-    """Whether this code, which begins with the script, looks as if its `__main__` called a Trainer.
+    """Guesses whether the script's `__main__` block starts a Trainer. `sources` holds the job's
+    source files, with the script first.
     """
     if b"__main__" not in sources[0]:
         return False

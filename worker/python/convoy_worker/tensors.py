@@ -1,4 +1,6 @@
-"""Converts between tensors and bytes."""
+"""Converts tensors to and from bytes, and packs named tensors into one vector of *words* (int64),
+the form in which workers send them to each other.
+"""
 
 import json
 from collections.abc import Iterable
@@ -19,14 +21,14 @@ DTYPES = {
     "F64": torch.float64,
 }
 DTYPE_NAMES = {dtype: name for name, dtype in DTYPES.items()}
-# Groups exchange 64-bit integers.
+# Workers exchange data as 64-bit integers.
 WORD_BYTES = 8
 
 Tensors = dict[str, Tensor]
 
 
 def host_bytes(tensor: Tensor) -> Tensor:
-    """The elements in row-major order as bytes in main memory; a view if they are there already."""
+    """The tensor's elements as row-major bytes on the CPU. Copies only if necessary."""
     return flat_bytes(tensor.detach().cpu())
 
 
@@ -37,7 +39,7 @@ def flat_bytes(tensor: Tensor) -> Tensor:
 
 
 def is_expanded(tensor: Tensor) -> bool:
-    """Such a tensor is a constant, since it can't be written to."""
+    """Whether the tensor is the result of `expand`. It can't be written to, so it is a constant."""
     return any(stride == 0 and size > 1 for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
 
 
@@ -54,18 +56,18 @@ def to_text(tensor: Tensor) -> str:
 
 
 def digest(tensors: Iterable[Tensor]) -> str:
-    """32 hexadecimal digits."""
+    """Hashes the bytes of the tensors, and returns 32 hexadecimal digits."""
     return convoy_native.digest(map(host_bytes, tensors))
 
 
 def describe(tensors: Tensors) -> list[tuple[str, str, list[int]]]:
-    """The name, type and shape of each."""
+    """The name, dtype and shape of each tensor."""
     return [(name, DTYPE_NAMES[tensor.dtype], list(tensor.shape)) for name, tensor in tensors.items()]
 
 
 def pack(tensors: Tensors) -> Tensor:
-    """One vector of words: the length of a header, the header, and the tensors. Each begins at a
-    word.
+    """Packs the tensors into one vector of words: the length of a JSON header, the header, and the
+    tensors' bytes. Each part starts at a word boundary.
     """
     parts = with_header(tensors)
     lengths = [words_for(part.nbytes) for part in parts]
@@ -81,7 +83,7 @@ def with_header(tensors: Tensors) -> list[Tensor]:
 
 
 def unpack(packed: Tensor) -> Tensors:
-    """The inverse of `pack`, as views."""
+    """The inverse of `pack`. The returned tensors are views of `packed`."""
     offset = 1
 
     def take(dtype: torch.dtype, shape: list[int]) -> Tensor:

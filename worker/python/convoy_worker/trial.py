@@ -1,5 +1,6 @@
-"""The check of `convoy new` and `convoy validate`: one process trains a step, and a fresh one must
-continue from its state with the same bits.
+"""The *trial* with which `convoy new` and `convoy validate` check a script: one process trains a
+step and saves its state, and then a fresh process must continue from that state with bit-identical
+results. See `checks` for the terms *probe* and *drift*.
 """
 
 import contextlib
@@ -21,7 +22,8 @@ from .stated_batch import stated_batch
 from .tensors import pack, unpack
 
 WHEN = "in a fresh process that continues from the same state"
-# Recipes change their augmentation in their first or last epochs.
+# How many epochs at each end of the job are tried, since training recipes tend to change their
+# augmentation in the first or last epochs.
 CHECKED_EPOCHS = 25
 CHECKED_SAMPLES = 8
 CHECKED_SEEDS = 4
@@ -45,14 +47,14 @@ class Trial:
         return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attribute_snapshot(), "drift": checks.drift()}
 
     def start_fresh_process(self, probe: Probe) -> NoReturn:
-        """Replaces this process, which also frees its memory."""
+        """Re-executes this process, which also frees its memory, and passes the results on."""
         file = write_batch((self.packed, self.saved, self.observe(probe)))
         os.set_inheritable(file, True)
         os.chdir(START_FOLDER)
         os.execve(sys.executable, [*sys.orig_argv, f"--earlier-results={file}"], START_ENVIRONMENT)
 
     def load_state(self, file: int) -> str:
-        """Takes the earlier process's state, and returns Rust's part of it."""
+        """Loads the earlier process's state, and returns Rust's part of it."""
         packed, saved, self.earlier = read_batch(file)
         engine = self.replica.load_state(unpack(packed), is_fork=False)
         if lost := differences(saved, self.checks.state_digests()):
@@ -60,9 +62,11 @@ class Trial:
         return engine
 
     def compare(self, probe: Probe) -> None:
+        """Compares this fresh process with the earlier one. Raises an error if they disagree."""
         checks, earlier, fresh = self.checks, self.earlier, self.observe(probe)
         different = differences(earlier["attributes"], fresh["attributes"])
-        # Others, such as a start time, are suspected only if nothing has changed.
+        # Suspect the attributes that training has changed. Others that differ, such as a start
+        # time, are suspected only if there are no such attributes.
         changed = [path for path in different if path in earlier["drift"] or path in fresh["drift"]]
         is_equal = earlier["probe"] == probe
         checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
@@ -74,8 +78,9 @@ class Trial:
         self.check_set_epoch()
 
     def check_set_epoch(self) -> None:
-        """Loaders work ahead and are then sent back, so `set_epoch` must be able to go back too.
-        The reads in between reveal changes in place that depend on the epoch.
+        """Checks that `set_epoch` can return to an earlier epoch, which happens when loaders have
+        prefetched ahead and training goes back. Reading samples in between reveals in-place changes
+        that depend on the epoch.
         """
         datasets = self.replica.datasets
         epochs = range(self.replica.training["epochs"])

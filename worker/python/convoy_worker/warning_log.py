@@ -1,8 +1,11 @@
-"""Collects the warnings about a script, for the report of a check and for the worker's log."""
+"""Collects the warnings about a user's script. They appear in the output of `convoy new` and
+`convoy validate`, and in the worker's log.
+"""
 
 import os
 
-# `convoy run` shows the lines of the log that have this; see `cli/launch/src/run/script_warnings.rs`.
+# `convoy run` shows the log lines that contain this marker; see
+# `cli/launch/src/run/script_warnings.rs`.
 MARKER = "script warning: "
 
 
@@ -13,20 +16,20 @@ class WarningLog:
         self.worker_pid = os.getpid()
 
     def warn(self, warning: str) -> None:
-        """Also works in a loader, whose list the worker never sees."""
+        """Records a warning. A forked loader prints it instead, since its list is a mere copy."""
         if os.getpid() == self.worker_pid:
             self.warnings.append(warning)
         else:
             os.write(2, f"{log_line(warning)}\n".encode(errors="replace"))
 
     def warn_once(self, warning: str) -> None:
-        """For a warning that each step may give."""
+        """Like `warn`, but skips duplicates. Use this for warnings that every step may raise."""
         if warning not in self.warnings:
             self.warn(warning)
 
     def new_lines(self) -> list[str]:
-        """What the worker has not logged yet."""
-        # A script with ranks gives the same warnings for each of them.
+        """Returns the log lines that the worker has not written yet."""
+        # Remove duplicates, since a script with ranks raises the same warnings for each rank.
         distinct = list(dict.fromkeys(self.warnings))
         new = distinct[self.logged :]
         self.logged = len(distinct)

@@ -1,8 +1,11 @@
-// Preloaded into a script's worker and the programs that it starts. Reads of a pinned file by its
-// original path go to the pinned copy; writes and all other files are left alone.
+// A library that is preloaded (LD_PRELOAD) into a Python worker and the programs that it starts.
 //
-// Wrappers get their symbols from labels, because the declarations in glibc's headers differ
-// between its versions.
+// When a job is submitted, Convoy pins its code folder: it takes a snapshot of the files. This
+// library redirects reads of such a file from its original path to the pinned copy, so that later
+// edits don't affect the job. Writes, and all other files, are left alone.
+//
+// The wrappers get their symbol names from asm labels instead of being declared under those names,
+// because the declarations in glibc's headers differ between versions.
 
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -26,7 +29,8 @@
 
 static bool only_reads(int flags) { return (flags & (O_ACCMODE | O_TRUNC | O_EXCL)) == O_RDONLY; }
 
-// A file that is read and written through one descriptor, as SQLite does, must be the original.
+// Recreates a deleted original from its copy. A file that is read and written through one
+// descriptor, as SQLite does, must be opened at its original path.
 static void restore_original(const Entry *entry) {
     int saved = errno;
     int from = syscall(SYS_openat, AT_FDCWD, text(entry->copy), O_RDONLY | O_CLOEXEC);
@@ -40,7 +44,8 @@ static void restore_original(const Entry *entry) {
     errno = saved;
 }
 
-// O_PATH is how `pins.py` reaches an original.
+// Chooses between the original and the copy. O_PATH is never redirected, which is how `pins.py`
+// reaches an original.
 static const char *path_to_open(const Entry *entry, const char *path, int flags) {
     if (!entry || entry->state & WRITTEN || flags & O_PATH) return path;
     if (only_reads(flags)) return text(entry->copy);
@@ -49,7 +54,8 @@ static const char *path_to_open(const Entry *entry, const char *path, int flags)
     return path;
 }
 
-// A later worker that read the pinned file would overwrite what this one has added.
+// Marks a file as written, and adds it to the list for later workers on this node. If they read the
+// pinned copy instead, they would overwrite what this worker has added.
 static void record_write(Entry *entry, uint32_t state) {
     if (atomic_fetch_or(&entry->state, state) & WRITTEN) return;
     int saved = errno;
@@ -96,14 +102,15 @@ static const char *path_to_inspect(int folder, const char *path) {
     return entry && !(entry->state & WRITTEN) ? text(entry->copy) : path;
 }
 
-// The copy lacks the original's permissions.
+// Check write and execute access on the original, because the copy lacks its permissions.
 static const char *path_to_access(int folder, const char *path, int mode) {
     return mode & (W_OK | X_OK) ? path : path_to_inspect(folder, path);
 }
 
-// Listing: after a folder's own entries come its pinned files that were deleted.
+// Listing a folder: its real entries come first, followed by its pinned files whose originals were
+// deleted.
 
-// More folders with deleted files than this are rarely open at once.
+// The most folders with deleted files that can be listed at once. More are rarely open.
 #define MAX_LISTINGS 64
 
 static struct Listing {
@@ -167,7 +174,8 @@ static int record_replacement(Entry *entry, int result) {
     return result;
 }
 
-// A file that seems to exist can be deleted, even if another worker has done so already.
+// A pinned file appears to exist even if its original is gone, so deleting it must succeed, even if
+// another worker has already done so.
 #define DELETE(folder, ...)            \
     Entry *entry = find(folder, path); \
     return record_replacement(entry, entry && is_deleted(entry) ? 0 : next(__VA_ARGS__));
@@ -177,7 +185,8 @@ static int record_replacement(Entry *entry, int result) {
 
 // Starting programs
 
-// The library's path has the worker's pid, which another process may get after the worker's end.
+// Removes this library from a new program's environment once the worker has exited. The library's
+// path contains the worker's pid, which another process may then get.
 static void forget_ended_worker(char *const envp[]) {
     struct stat status;
     const char *library = text(table->library);
@@ -189,7 +198,8 @@ static void forget_ended_worker(char *const envp[]) {
     }
 }
 
-// The kernel reads the original of a pinned program.
+// Starts a program. The kernel loads it from the original file, so a pinned program is marked as
+// EXPOSED.
 #define START(Result, has_failed, program, envp, ...)     \
     if (!table) return next(__VA_ARGS__);                 \
     Entry *entry = find(AT_FDCWD, program);               \
@@ -202,7 +212,8 @@ static void forget_ended_worker(char *const envp[]) {
 
 typedef char *const *Strings;
 
-// Each of these also exists for large files, with the same types on 64-bit machines.
+// Each of these functions also has a large-file variant with the suffix 64, whose types are the
+// same on 64-bit machines.
 #define WRAP_FOR_SIZE(size)                                                                                          \
     WRAP(int, open##size, (const char *path, int flags, ...), READ_MODE OPEN(int, -1, AT_FDCWD, flags, path, flags, mode)) \
     WRAP(int, openat##size, (int at, const char *path, int flags, ...), READ_MODE OPEN(int, -1, at, flags, at, path, flags, mode)) \
@@ -223,7 +234,8 @@ typedef char *const *Strings;
 WRAP_FOR_SIZE()
 WRAP_FOR_SIZE(64)
 
-// Rust's standard library calls `statx` if anything defines it, so this must work before glibc 2.28.
+// Rust's standard library calls `statx` if any library defines it, so this wrapper must also work
+// before glibc 2.28, which lacks the function.
 WRAP(int, statx, (int at, const char *path, int flags, unsigned mask, void *out),
     if (next) return next(at, path_to_inspect(at, path), flags, mask, out);
     errno = ENOSYS;

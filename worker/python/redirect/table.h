@@ -1,5 +1,8 @@
-// Finds the pinned file that a path means, in the table that `convoy_worker/pins.py` writes. All
-// processes of a worker share the table. It is not used through functions that `redirect.c` wraps.
+// Looks up paths in the table of a job's pinned files: the files of its code folder, of which
+// Convoy took a copy when the job was submitted. `convoy_worker/pins.py` writes the table, and all
+// processes of a worker share it.
+//
+// This code must not call the functions that `redirect.c` wraps, so it makes raw system calls.
 
 #include <errno.h>
 #include <fcntl.h>
@@ -16,22 +19,23 @@
 
 #define TABLE_SETTING "CONVOY_CODE_TABLE="
 
-// What the worker's processes have done with a file.
+// Flags that record what the worker's processes have done with a file.
 enum {
     USED = 1,
-    // They or earlier workers have opened the original for writing, so that they read it.
+    // This or an earlier worker has opened the original for writing, so reads now go to the
+    // original.
     WRITTEN = 2,
-    // Its content is their own, or they have deleted it.
+    // The worker has replaced the file's whole content, or has deleted it.
     REPLACED = 4,
-    // They may have read what someone else wrote into the original.
+    // The worker may have read changes that someone else made to the original.
     EXPOSED = 8,
 };
 
-// A text is the offset of a C string in the table. Paths have no links in their folders.
+// The offset of a C string within the table. The folders in stored paths contain no symlinks.
 typedef uint32_t Text;
 
 typedef struct {
-    // The last component of `original`, and a part of that string. Entries are sorted by it.
+    // The last component of `original`, pointing into that string. Entries are sorted by this name.
     Text name;
     Text original;
     Text copy;
@@ -39,7 +43,7 @@ typedef struct {
 } Entry;
 
 typedef struct {
-    // These identify the original folder even after it is renamed or deleted.
+    // The device and inode identify the original folder even after it is renamed or deleted.
     uint64_t folder_device;
     uint64_t folder_inode;
     uint64_t library_device;
@@ -48,7 +52,7 @@ typedef struct {
     Text library;
     // The file that lists the originals that workers have written, for later workers.
     Text written_list;
-    // The programs that were started, less those that have loaded this library.
+    // The number of programs that were started but have not loaded this library.
     _Atomic int32_t unredirected;
     uint32_t count;
     Entry entries[];
@@ -62,7 +66,8 @@ static bool inspect(int folder, const char *path, struct stat *status) {
     return syscall(SYS_newfstatat, folder, path, status, AT_EMPTY_PATH) == 0;
 }
 
-// glibc passes the arguments of `main`. `getenv` may be the program's own, as it is in bash.
+// Maps the table when the library is loaded. glibc passes constructors the arguments of `main`,
+// which is used here instead of `getenv`, because a program such as bash may define its own.
 __attribute__((constructor)) static void map_table(int count, char **arguments, char **settings) {
     (void)count;
     (void)arguments;
@@ -78,7 +83,7 @@ __attribute__((constructor)) static void map_table(int count, char **arguments, 
     table->unredirected--;
 }
 
-// Writes the path of a descriptor, or of AT_FDCWD.
+// Writes the path of the directory descriptor `folder`, which may be AT_FDCWD, into `path`.
 static bool locate(int folder, char path[PATH_MAX]) {
     struct stat status;
     if (!inspect(folder, "", &status)) return false;
@@ -94,7 +99,7 @@ static bool locate(int folder, char path[PATH_MAX]) {
     return true;
 }
 
-// Appends components that don't exist, and so are no links.
+// Appends path components that don't exist, and therefore can't be symlinks.
 static bool append_missing(char real[PATH_MAX], char *components) {
     for (char *part; (part = strsep(&components, "/"));) {
         char *last = strrchr(real, '/');
@@ -129,12 +134,12 @@ static bool resolve_folder(int folder, const char *path, size_t length, char rea
     return append_missing(real, whole);
 }
 
-// Whether `file` lies directly in the folder with these `length` bytes.
+// Whether `file` lies directly in `folder`, whose path has `length` bytes.
 static bool is_in(const char *file, const char *folder, size_t length) {
     return strncmp(file, folder, length) == 0 && strrchr(file, '/') == file + length;
 }
 
-// Not inlined, so that other paths don't pay for its buffer.
+// Not inlined, so that lookups of other file names don't pay for its large stack buffer.
 __attribute__((noinline)) static Entry *find_from(Entry *entry, int folder, const char *path, const char *name) {
     char real[PATH_MAX];
     if (!resolve_folder(folder, path, name - path, real)) return NULL;
@@ -145,8 +150,8 @@ __attribute__((noinline)) static Entry *find_from(Entry *entry, int folder, cons
     return NULL;
 }
 
-// The entry whose original `path` names. It takes no system call unless the last component is that
-// of a pinned file.
+// Returns the entry whose original is `path`, or NULL. This makes no system call unless the file
+// name matches that of a pinned file.
 static Entry *find(int folder, const char *path) {
     if (!table || !path) return NULL;
     const char *slash = strrchr(path, '/');
