@@ -219,8 +219,8 @@ fn missing_data_file_is_named_with_its_key() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: data.train_labels = {file:?}: the file does not exist; run `cargo xtask quickstart` to fetch the \
-             dataset of the examples, or correct the path"
+            "error: data.train_labels = {file:?}: the file does not exist; run `cargo xtask quickstart` to download the \
+             example dataset, or correct the path"
         ),
     );
 }
