@@ -149,14 +149,18 @@ impl EventLines {
             return None;
         }
         self.generation = view.generation;
-        // A generation without members represents a rollback to a checkpoint.
         let members = view
             .workers
             .iter()
             .filter(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Training));
         let members = members.count() as u64;
+        // No worker trains after a rollback, or after all workers have left as planned. A rollback
+        // loses steps, so it is reported even while the run stops.
         if members == 0 {
-            return self.shows_planned_changes().then(|| one_line(&view.reason));
+            if self.shows_planned_changes() {
+                return Some(one_line(&view.reason));
+            }
+            return view.rollback_reason.as_deref().map(one_line);
         }
         let workers = count(members, "worker");
         let line = if self.is_verbose {

@@ -244,6 +244,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
             .map(numerics::excluded_node)
             .collect(),
         repeated_breaks: view.repeated_breaks.clone(),
+        rollback_reason: view.rollback_reason.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),
         is_untrained_continuation: view.is_untrained_continuation,
         times: Some(times(view.times)),

@@ -86,6 +86,8 @@ pub struct JobView {
     pub annotations: BTreeMap<String, String>,
     /// Oldest first.
     pub excluded_nodes: Vec<NodeExclusion>,
+    /// Why the job was rolled back to a checkpoint. Set until its workers form a new generation.
+    pub rollback_reason: Option<String>,
     /// See [`Job::comparable_until`].
     pub comparable_until: Option<StepIndex>,
     /// See [`Job::is_untrained_continuation`].
@@ -183,6 +185,7 @@ pub struct LiveState<'a> {
 pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
     let progress = progress(job, live);
     let goodput = stall::goodput(job, live);
+    let generation = job.newest_generation();
     let written = job
         .checkpoints
         .iter()
@@ -228,6 +231,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
             .repeated_breaks
             .filter(|_| !job.phase.is_over())
             .map(str::to_owned),
+        rollback_reason: generation.and_then(|newest| newest.restored.clone()),
         comparable_until: job.comparable_until(),
         is_untrained_continuation: job.is_untrained_continuation(),
         warnings: warnings(job, live),

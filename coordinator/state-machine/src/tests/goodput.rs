@@ -69,8 +69,10 @@ fn rolled_back_steps_are_counted_as_rework() {
     let spent = |scenario: &Scenario| scenario.job().time(None).unwrap().spent;
     let before = spent(&scenario);
     assert_eq!((before.steps_us, before.rework_us), (0, 10_000_000));
+    assert_eq!(view(&scenario).rollback_reason.unwrap(), "nobody is left");
     let next = formation(scenario.job(), 3, 0);
     scenario.apply_ok(Command::FormGeneration(next));
+    assert_eq!(view(&scenario).rollback_reason, None);
     assert_eq!(spent(&scenario), before, "nobody reported since");
     assert_eq!(view(&scenario).goodput.unwrap().share, Some(0.0));
     // 5 s after the last report of the first members.

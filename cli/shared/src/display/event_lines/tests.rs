@@ -235,3 +235,16 @@ fn default_output_explains_a_rollback_but_not_the_end_of_a_stopped_run() {
     job.workers = vec![worker(0, "exited")];
     assert!(events.update(&job).is_empty());
 }
+
+#[test]
+fn rollback_is_explained_even_while_the_run_stops() {
+    let mut events = EventLines {
+        is_stopping: true,
+        ..EventLines::default()
+    };
+    let mut job = view(v1::JobState::Forming);
+    job.generation = 2;
+    job.reason = "all workers were lost; waiting for a slot".to_owned();
+    job.rollback_reason = Some("all workers were lost".to_owned());
+    assert_eq!(events.update(&job), ["all workers were lost"]);
+}
