@@ -180,3 +180,19 @@ fn fashion_mnist(folder: &Path) -> Value {
         "augment": { "crop_padding": 2, "flip": true },
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Linux's limit for a single command-line argument, `MAX_ARG_STRLEN`.
+    const MAX_ARGUMENT_BYTES: usize = 128 * 1024;
+    /// The other keys of the configuration, including the path of the model's source.
+    const OTHER_KEYS_BYTES: usize = 2 * 1024;
+
+    #[test]
+    fn exporter_fits_into_the_argument_that_passes_it_to_pytorch() {
+        let bytes = json!(EXPORTER).to_string().len();
+        assert!(bytes + OTHER_KEYS_BYTES < MAX_ARGUMENT_BYTES, "{bytes}");
+    }
+}
