@@ -114,7 +114,7 @@ impl Author {
         match self {
             Self::Trusted => Ok(()),
             Self::Other(whose) => bail!(printable(&format!(
-                "{whose}, and its {subject} would be used with your permissions: add --trust if you trust them"
+                "{whose}, and its {subject} would be used with your permissions; add --trust if you trust the author"
             ))),
         }
     }

@@ -117,7 +117,8 @@ impl ChaosRun {
         let driver = self.driver.insert(connect(scenario, arguments).await?);
         driver.wait_for_nodes(scenario).await?;
         driver.clear_faults().await?;
-        let folder = current_dir().context("the working directory is gone")?;
+        let folder =
+            current_dir().context("the current directory no longer exists; cd to one that does")?;
         let style = OutputStyle {
             plain: arguments.plain,
             verbose: true,
@@ -134,7 +135,7 @@ impl ChaosRun {
                 let workers = scenario.job.workers;
                 if scenario.replaces_disks() {
                     screen.print_line(
-                        "before the faults, one job trains to its end and one is paused",
+                        "preparing a finished job and a paused job before injecting faults",
                     );
                     self.idle_jobs = Some(IdleJobs::prepare(driver, &spec, workers).await?);
                 }
@@ -156,7 +157,7 @@ impl ChaosRun {
         driver.clean_up().await;
         let idle_checks = match &self.idle_jobs {
             Some(idle_jobs) => {
-                screen.print_line("the finished job is fetched, and the paused one resumed");
+                screen.print_line("fetching the finished job's model and resuming the paused job");
                 idle_jobs.check(driver).await
             }
             None => Vec::new(),
@@ -292,7 +293,7 @@ impl ChaosRun {
         {
             local.keep_files();
             eprint_line(format_args!(
-                "the files of the cluster stay in {}",
+                "the test cluster's files were kept in {}",
                 local.folder().display()
             ));
         }
@@ -317,7 +318,7 @@ impl ChaosRun {
             Ok(None) => {}
             Ok(Some(job)) => {
                 if let Err(error) = driver.jobs.cancel(&job, reason).await {
-                    eprint_line(format_args!("job {job} was not cancelled: {error}"));
+                    eprint_line(format_args!("could not cancel job {job}: {error}"));
                 }
             }
             Err(error) => eprint_line(error),

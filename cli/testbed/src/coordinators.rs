@@ -113,7 +113,7 @@ impl LocalCoordinators {
     /// Waits until a coordinator reports itself as leader, and returns its index.
     pub async fn leader(&self) -> anyhow::Result<usize> {
         let coordinators = CoordinatorsClient::new(self.caller());
-        let leader = eventually("a coordinator to lead", START_TIMEOUT, async || {
+        let leader = eventually("a leader to be elected", START_TIMEOUT, async || {
             self.members.check()?;
             let status = coordinators.status().await.ok();
             let leader_status =

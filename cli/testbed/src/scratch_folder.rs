@@ -17,8 +17,8 @@ impl ScratchFolder {
     /// Creates `parent/PREFIX-PID`, and `parent` if needed. Adds a suffix if the name is taken,
     /// since PIDs repeat in containers.
     pub fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
-        let parent =
-            std::path::absolute(parent).context("the working directory no longer exists")?;
+        let parent = std::path::absolute(parent)
+            .context("the current directory no longer exists; cd to one that does")?;
         let create = create_dir_all(&parent);
         create.with_context(|| format!("can't create {}", parent.display()))?;
         let name = format!("{prefix}-{}", std::process::id());

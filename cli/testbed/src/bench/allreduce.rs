@@ -133,7 +133,9 @@ async fn start(
         None | Some(0) => Ok(address),
         Some(delay_ms) => {
             let relay = delay::start_relay(address.parse()?, Duration::from_millis(delay_ms));
-            Ok(relay.context("cannot start a relay")?.to_string())
+            Ok(relay
+                .context("cannot start the TCP relay for --delay-ms")?
+                .to_string())
         }
     };
     let plain_ring = delay_ms.map(|_| ("ring", Some("--ring-only")));

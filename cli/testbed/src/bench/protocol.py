@@ -14,7 +14,7 @@ def die_with_parent(parent):
     """The kernel ends this process when the one that started it ends."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
-        sys.exit("the process that started this one is gone")
+        sys.exit("exiting because the parent process has exited")
 
 
 class Member:

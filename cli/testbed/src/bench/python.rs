@@ -33,7 +33,8 @@ impl Python {
         if arguments.without_python {
             return Ok(None);
         }
-        let venv = absolute(VENV_DIR).context("the working directory no longer exists")?;
+        let venv = absolute(VENV_DIR)
+            .context("the current directory no longer exists; cd to one that does")?;
         let program = match &arguments.python {
             // A bare name such as `python3` stays as it is, to be looked up in PATH.
             Some(path) if path.components().count() > 1 => absolute(path)?,
@@ -95,10 +96,11 @@ impl Python {
         {
             return Ok(());
         }
-        let venv = absolute(VENV_DIR).context("the working directory no longer exists")?;
+        let venv = absolute(VENV_DIR)
+            .context("the current directory no longer exists; cd to one that does")?;
         ensure!(
             self.program == venv.join("bin/python"),
-            "{program} has no {package} {version}: install it, or skip the PyTorch comparison \
+            "{program} does not have {package} {version}; install it, or skip the PyTorch comparison \
              with --without-python"
         );
         eprint_line(format_args!("first use: installing {package} {version}"));
@@ -107,7 +109,7 @@ impl Python {
         let installed = installed().await?;
         ensure!(
             installed == version,
-            "{program} has {package} {installed} after installing {version}"
+            "installed {package} {version}, but {program} still reports version {installed}"
         );
         Ok(())
     }

@@ -120,8 +120,8 @@ async fn prepare(
     );
     ensure!(
         max_workers <= slots,
-        "{max_workers} workers need one slot each, but the nodes have only {slots}: remove that \
-         number from --workers"
+        "{max_workers} workers need one slot each, but the nodes have only {slots}; remove \
+         {max_workers} from --workers"
     );
     spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
     // Disable spares (standby workers), whose waiting time would distort the step times.
@@ -237,7 +237,7 @@ fn table(points: &[ScalingPoint]) -> String {
         );
     }
     format!(
-        "\nsteps of {images:.0} images; all-reduce is the time not overlapped with backward, \
-         including waits for slower workers\n{table}"
+        "\n{images:.0} images per step. The all-reduce time excludes overlap with the backward \
+         pass and includes waiting for slower workers.\n{table}"
     )
 }

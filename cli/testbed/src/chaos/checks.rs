@@ -83,7 +83,7 @@ fn check_urgent_jobs(starts_s: &[Option<f64>]) -> Check {
         name: "urgent jobs",
         passed: Some(starts_s.iter().all(Option::is_some)),
         details: format!(
-            "from submission to a reported step: {}",
+            "time from submission to first step: {}",
             Vec::from_iter(starts).join(", ")
         ),
     }
@@ -93,13 +93,16 @@ fn check_urgent_jobs(starts_s: &[Option<f64>]) -> Check {
 fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     let copies = view.inputs.iter().map(|input| input.node_ids.len()).min();
     let details = match copies {
-        Some(copies) => format!("each on {} or more", count(copies as u64, "node")),
+        Some(copies) => format!(
+            "every input is stored on {} or more",
+            count(copies as u64, "node")
+        ),
         None => "the job has no stored inputs".to_owned(),
     };
     Check {
         name: "inputs",
         passed: Some(copies.is_some_and(|copies| copies >= min)),
-        details: format!("{details} (at least {min})"),
+        details: format!("{details} (required: {min})"),
     }
 }
 
@@ -155,7 +158,7 @@ fn check_weights(outcome: &ScenarioOutcome<'_>) -> Check {
                 ),
                 false => (
                     Some(false),
-                    format!("SHA-256 {actual}..., without faults {expected}..."),
+                    format!("SHA-256 is {actual}..., but {expected}... without faults"),
                 ),
             }
         }
@@ -170,7 +173,7 @@ fn check_weights(outcome: &ScenarioOutcome<'_>) -> Check {
 /// Checked explicitly, because automatic restarts would hide crashes.
 fn check_crashes(crashes: Option<&[String]>) -> Check {
     let details = match crashes {
-        None => "not checked: the cluster is not the scenario's own".to_owned(),
+        None => "not checked: the scenario did not start this cluster".to_owned(),
         Some([]) => "none".to_owned(),
         Some(crashes) => {
             // Omit the log tails, which were printed when the processes exited.
@@ -189,12 +192,12 @@ fn check_goodput(view: &v1::JobView, min: Option<f64>) -> Check {
     let goodput = convoy_cli::goodput::goodput(view);
     let share = goodput.as_ref().and_then(|goodput| goodput.share);
     let line = goodput.as_ref().and_then(convoy_cli::goodput::line);
-    let details = line.unwrap_or_else(|| "unknown: the job made no step".to_owned());
+    let details = line.unwrap_or_else(|| "unknown: the job completed no steps".to_owned());
     Check {
         name: "goodput",
         passed: min.map(|min| share.is_some_and(|share| share >= min)),
         details: match min {
-            Some(min) => format!("{details} (at least {})", percent_roughly(min)),
+            Some(min) => format!("{details} (required: at least {})", percent_roughly(min)),
             None => details,
         },
     }
@@ -204,16 +207,16 @@ fn check_recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
     let percentiles = Percentiles::from_recoveries(recoveries);
     let details = match percentiles {
         Some(Percentiles { p50, p90, max }) => {
-            format!("p50 {p50:.2} s, p90 {p90:.2} s, max {max:.2} s without a step after a fault")
+            format!("training stalled for p50 {p50:.2} s, p90 {p90:.2} s, max {max:.2} s per fault")
         }
-        None => "no step followed a fault".to_owned(),
+        None => "not measured: no step completed after a fault".to_owned(),
     };
     let max = percentiles.map(|percentiles| percentiles.max);
     Check {
         name: "recovery",
         passed: longest_s.map(|longest| max.is_some_and(|max| max <= longest)),
         details: match longest_s {
-            Some(longest) => format!("{details} (at most {longest} s)"),
+            Some(longest) => format!("{details} (limit: {longest} s)"),
             None => details,
         },
     }

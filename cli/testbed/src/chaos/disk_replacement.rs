@@ -29,7 +29,7 @@ impl DiskReplacement {
             node,
             is_wiped: false,
             started: Instant::now(),
-            status: "it is not drained yet".to_owned(),
+            status: "the node is not drained yet".to_owned(),
         }
     }
 
@@ -55,7 +55,7 @@ impl DiskReplacement {
         self.status = Node::from(view.clone()).reason;
         let cluster = local
             .as_mut()
-            .context("the scenario has no cluster of its own")?;
+            .context("disks can be replaced only in a cluster that the scenario started")?;
         cluster.supervise()?;
         // `silent_ms` is set only while the agent has a session with the leader.
         let is_connected =

@@ -81,7 +81,7 @@ impl IdleJobs {
         {
             ensure!(
                 start >= *step,
-                "{id} was paused at step {step}, and went back to step {start}"
+                "{id} was paused at step {step}, but resumed from the earlier step {start}"
             );
         }
         let resumed = format!("{id} resumed from step {step}");
@@ -94,7 +94,7 @@ impl IdleJobs {
             "{resumed} and ended with SHA-256 {actual}, but the run without faults had {expected}"
         );
         Ok(format!(
-            "{resumed} and ended with the same bits as without faults"
+            "{resumed} and ended with the same weights as without faults"
         ))
     }
 }
@@ -144,7 +144,7 @@ impl SavedJob {
             "{id} has SHA-256 {actual}, but before the faults it had {weights_sha256}"
         );
         Ok(format!(
-            "{id} was fetched with the same bits as before the faults"
+            "{id} was fetched with the same weights as before the faults"
         ))
     }
 }

@@ -25,7 +25,7 @@ const MIN_SHARD_SAMPLES: u32 = 4;
 pub(super) const EPOCHS: u32 = 60;
 
 pub(super) fn no_job_error() -> anyhow::Error {
-    let reason = "the scenario names no job for this cluster: set job.spec to a job spec, or select a running job with --job";
+    let reason = "the scenario does not specify a job to run on this cluster; set job.spec to a job spec, or select a running job with --job";
     UsageError(reason.to_owned()).into()
 }
 
@@ -40,7 +40,9 @@ pub(super) async fn upload_inputs(
     let mut spec = build_spec(scenario, local)?;
     let folder = match &scenario.job.spec {
         Some(path) => convoy_documents::base_folder(path)?,
-        None => current_dir().context("the working directory no longer exists")?,
+        None => {
+            current_dir().context("the current directory no longer exists; cd to one that does")?
+        }
     };
     let input_uploader = InputUploader {
         caller,

@@ -239,12 +239,12 @@ impl LocalCluster {
             self.restarts.remove(&process);
             match &process {
                 ProcessId::Agent(name) => {
-                    eprint_line(format_args!("the agent of {name} is started again"));
+                    eprint_line(format_args!("restarting the agent of {name}"));
                     let agent = self.start_agent(name)?;
                     self.agents.insert(name.clone(), agent);
                 }
                 ProcessId::Coordinator(index) => {
-                    eprint_line(format_args!("coordinator {} is started again", index + 1));
+                    eprint_line(format_args!("restarting coordinator {}", index + 1));
                     self.coordinators.respawn(*index)?;
                 }
             }

@@ -100,7 +100,7 @@ pub(super) fn draw(report: &ChaosReport<'_>) -> String {
 
 fn draw_title(svg: &mut Svg, report: &ChaosReport<'_>) {
     let verdict = match report.has_passed() {
-        true => "all checks hold",
+        true => "all checks passed",
         false => "a check failed",
     };
     svg.text((LABEL_X, 28.0), "title", report.scenario);

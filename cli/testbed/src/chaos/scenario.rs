@@ -59,7 +59,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
         return Err(no_job_error());
     }
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
-        let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: add a [cluster] section, and omit --attach and --job";
+        let reason = "replace_disk deletes the files of nodes, so it works only on a cluster that the scenario starts; add a [cluster] section, and omit --attach and --job";
         return Err(UsageError(reason.to_owned()).into());
     }
     Ok(scenario)
@@ -93,7 +93,8 @@ pub(super) fn check_reachable(
         _ => return Ok(()),
     };
     Err(UsageError(format!(
-        "the fault with at_{unit} = {at} would never happen: the job has {}; lower it, or raise job.epochs",
+        "the fault with at_{unit} = {at} would never happen: the job has {}; lower at_{unit}, or \
+         raise job.epochs",
         count(end, unit)
     )))
 }

@@ -354,7 +354,7 @@ fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
         });
     }
     let drained = snapshot.drained.first().ok_or(
-        "there is no node to add: an existing cluster can only get back nodes that were drained",
+        "there is no node to add; on an existing cluster, only drained nodes can be added back",
     )?;
     Ok(FaultTarget {
         subject: Some(Subject::Node(drained.to_string())),
@@ -391,7 +391,7 @@ fn transfer_nodes(job: &v1::JobView) -> Result<(String, String), String> {
     let staging = job.staging.clone();
     let nodes = staging.and_then(|view| Some((view.status?.source_node_id?, view.node_id)));
     let reason =
-        "no node was seen fetching an input; prolong transfers with job.upload and slow links";
+        "no node was seen fetching an input; use job.upload and slow links for longer transfers";
     nodes.ok_or_else(|| reason.to_owned())
 }
 

@@ -10,7 +10,7 @@ use convoy_output::eprint_line;
 use convoy_status::JobState;
 use tokio::time::Instant;
 
-const CANCEL_REASON: &str = "its chaos scenario is done with it";
+const CANCEL_REASON: &str = "no longer needed by the chaos scenario";
 
 /// At most one urgent job is open at a time.
 #[derive(Debug, Default)]
@@ -99,7 +99,7 @@ impl UrgentJobs {
         };
         match jobs.cancel(job, CANCEL_REASON).await {
             Err(error) if error.is_connection_loss() => {
-                eprint_line(format_args!("job {job} was not cancelled: {error}"))
+                eprint_line(format_args!("could not cancel job {job}: {error}"))
             }
             Ok(()) | Err(_) => self.open = None,
         }

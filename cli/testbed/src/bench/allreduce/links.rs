@@ -71,7 +71,10 @@ impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // With two nodes there is only one link, so neither can be singled out.
         if self.0.len() < 3 {
-            return write!(f, "finding a slow node takes at least three hosts");
+            return write!(
+                f,
+                "not checked for slow nodes, which needs at least three hosts"
+            );
         }
         let mut table =
             table_with_headers(&["node", "best busbw in a pair", "with", "worst", "with"]);

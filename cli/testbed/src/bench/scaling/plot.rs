@@ -81,7 +81,7 @@ pub(super) fn draw(points: &[ScalingPoint], name: &str) -> String {
 /// Draws titles, axes and the legend for panels at the x offsets `left` and `right`.
 fn draw_frame(svg: &mut Svg, [left, right]: [f64; 2]) {
     let titles = [
-        "images a second and efficiency; grey is linear scaling",
+        "images per second and efficiency; grey is linear scaling",
         "parts of a step, ms",
     ];
     for (x, title) in [left, right].into_iter().zip(titles) {

@@ -164,7 +164,8 @@ impl ChaosDriver {
         match &target.command {
             FaultCommand::StartNode => {
                 let local = self.local.as_mut();
-                let local = local.context("there is no cluster to add a node to")?;
+                let local = local
+                    .context("nodes can be added only to a cluster that the scenario started")?;
                 let name = local.add_node()?;
                 let description = format!("{name} was started");
                 return Ok(Some((Subject::Node(name), description)));
@@ -172,7 +173,9 @@ impl ChaosDriver {
             FaultCommand::CutLink(node) => {
                 let time = Duration::from_millis(duration_ms);
                 let local = self.local.as_mut();
-                local.context("there is no link to cut")?.cut(node, time)?;
+                local
+                    .context("links can be cut only in a cluster that the scenario started")?
+                    .cut(node, time)?;
                 let description = format!("cut {node} off from everyone for {time:?}");
                 return Ok(Some((Subject::Node(node.to_string()), description)));
             }
@@ -183,7 +186,7 @@ impl ChaosDriver {
             }
             FaultCommand::ReplaceDisk(node) => {
                 self.replacement = Some(DiskReplacement::new(node.clone()));
-                let description = format!("{node} drains and gets an empty disk");
+                let description = format!("draining {node} to replace its disk with an empty one");
                 return Ok(Some((Subject::Node(node.to_string()), description)));
             }
             FaultCommand::Drain(node) => self.drains.insert(node, duration_ms),
