@@ -42,10 +42,10 @@ pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) ->
     };
     let best_by = match spec.best_by {
         Some(_) => "",
-        None => "training.best_by to its name, and ",
+        None => "training.best_by to the metric's name, and ",
     };
     format!(
-        "the best epoch is chosen by the script's metric {metric}{default}: set \
+        "the best epoch is chosen by the script's metric {metric}{default}; to be explicit, set \
          {best_by}training.best_is to \"lowest\" or \"highest\""
     )
 }

@@ -82,7 +82,9 @@ pub const SCRIPT_CACHE_VARIABLES: [&str; 5] = [
 pub enum MemberSpecError {
     /// The variable is not in [`MEMBER_VARIABLES`].
     #[error(
-        "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}; and for a script, {} and names that begin with {}",
+        "non-admin users may not set {} in [env], because environment variables can make a node \
+         load code or leak files and credentials. Remove the variable, or have an admin submit \
+         the job. Allowed variables: {}. Scripts may also set {} and names that begin with {}",
         quoted(name),
         MEMBER_VARIABLES.join(", "),
         SCRIPT_CACHE_VARIABLES.join(", "),
@@ -91,20 +93,21 @@ pub enum MemberSpecError {
     Variable { name: String },
     /// An empty value counts as unset.
     #[error(
-        "members may not leave {name} in [env] empty: that would remove the node's own setting. Give it a value, or remove it"
+        "non-admin users may not leave {name} in [env] empty, because that would clear the \
+         node's own setting; give the variable a value, or remove it"
     )]
     EmptyValue { name: String },
     /// A region becomes part of the names of hosts that receive credentials.
     #[error(
-        "members may set {name} in [env] only to a region, since it becomes part of a host name. \
-         Use a name such as \"eu-west-1\", or have an admin submit the job"
+        "non-admin users may set {name} in [env] only to a region, since the value becomes part \
+         of a host name. Use a name such as \"eu-west-1\", or have an admin submit the job"
     )]
     Region { name: String },
     /// See [`SCRIPT_CACHE_VARIABLES`].
     #[error(
-        "members may not set {name} in [env] if model.init or [data] is a URL, since the node \
-         would use it for those downloads too. Set it in the script instead, with \
-         os.environ[\"{name}\"] = ... above its imports"
+        "non-admin users may not set {name} in [env] if model.init or [data] is a URL, since the \
+         variable would also affect those downloads. Instead, put os.environ[\"{name}\"] = ... \
+         above the script's imports"
     )]
     CacheOfDownloads { name: String },
 }

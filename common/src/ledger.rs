@@ -278,7 +278,7 @@ impl Ledger {
         };
         if oldest.parent != Generation(0) {
             audit.findings.push(format!(
-                "generation {} continues generation {}, which is not in the history",
+                "generation {} continues from generation {}, which is not in the history",
                 oldest.number, oldest.parent
             ));
         } else if self.start_of(oldest) != self.first_step() {

@@ -30,15 +30,13 @@ pub enum PlanError {
     NoBatch { samples: u64 },
     /// Even a single step with all samples would have undersized shards.
     #[error(
-        "{samples} samples cannot be split into {data_shards} data shards of at least \
-         {MIN_SHARD_SAMPLES} samples, which BatchNorm needs at any batch size: lower \
-         training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
+        "the training set's {samples} samples cannot be split into {data_shards} data shards, because BatchNorm needs at least {MIN_SHARD_SAMPLES} samples per shard; lower training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
     )]
     TooFewSamples { samples: u64, data_shards: u32 },
     /// The job takes only full batches, and the samples don't fill one.
     #[error(
-        "this job drops incomplete batches, and its training set ({samples} samples) is smaller \
-         than one batch: lower training.global_batch from {global_batch}"
+        "the training set has {samples} samples, fewer than one batch of {global_batch}, and \
+         this job drops incomplete batches; lower training.global_batch"
     )]
     NoFullBatch { samples: u64, global_batch: u64 },
 }

@@ -30,7 +30,8 @@ pub enum KeyFileError {
     NotRegularFile { path: PathBuf },
     /// The permissions are too wide.
     #[error(
-        "the cluster key {} has permissions {mode:04o}, wider than 0600, so other users may have access to it: run chmod 600 {0}, or mount its Secret with defaultMode: 0400",
+        "the cluster key {} has permissions {mode:04o}, so other users may have access to it; \
+         run chmod 600 {0}, or on Kubernetes mount the Secret with defaultMode: 0400",
         .path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },

@@ -96,7 +96,7 @@ impl Gate {
         peer: &Peer,
     ) -> Result<Principal, AccessDenied> {
         if self.access.is_owner_only() {
-            let unchecked = || Err(NotOwner::Unknown("it was not looked up".to_owned()));
+            let unchecked = || Err(NotOwner::Unknown("no lookup was done".to_owned()));
             peer.owner_check.clone().unwrap_or_else(unchecked)?;
         }
         Ok(Principal::Unrestricted)

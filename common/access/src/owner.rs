@@ -25,11 +25,15 @@ const DEFAULT_OVERFLOW_UID: u32 = 65_534;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOwner {
     #[error(
-        "this run admits only the Unix user who started it (uid {owner}) and root, but the connection belongs to uid {peer}: connect as that user, or have them start the run with --cluster-key FILE and share the key"
+        "this run admits only root and the Unix user who started it (uid {owner}), but you \
+         connected as uid {peer}. Connect as uid {owner}, or ask that user to start the run with \
+         --cluster-key FILE and share the key"
     )]
     OtherUser { owner: u32, peer: u32 },
     #[error(
-        "this run admits only the Unix user who started it and root, but the user of the connection is unknown ({0}): start the run with --cluster-key FILE, or with --insecure to admit all users"
+        "this run admits only root and the Unix user who started it, but cannot tell which user \
+         you are: {0}. Start the run with --cluster-key FILE, or with --insecure to admit all \
+         users"
     )]
     Unknown(String),
 }
@@ -90,7 +94,7 @@ fn socket_uid(addresses: SocketAddresses) -> io::Result<u32> {
     // All unmapped users share the overflow uid, so it identifies a user only if none is unmapped.
     if uid == overflow_uid() && !maps_all_users(&fs::read_to_string("/proc/self/uid_map")?) {
         return Err(io::Error::other(format!(
-            "in this user namespace, uid {uid} stands for all users outside it"
+            "all users outside this user namespace appear as uid {uid}"
         )));
     }
     Ok(uid)

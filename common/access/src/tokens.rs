@@ -55,7 +55,8 @@ pub enum KeyTokenError {
     #[error("the token is malformed: copy the entire output of `convoy token`")]
     Malformed,
     #[error(
-        "the token was made with another cluster key: make one with the --cluster-key FILE of this cluster"
+        "the token was made with another cluster key; run `convoy token --cluster-key FILE` with \
+         this cluster's key"
     )]
     WrongKey,
     #[error("the token expired {ago_s} s ago: `convoy token` prints a new one")]

@@ -96,7 +96,7 @@ impl AccountsClient {
             stub.reserve_coordinator(v1::ReserveCoordinatorRequest {})
                 .await
         };
-        Ok(self.query("reserve an id", reserve).await?.id)
+        Ok(self.query("reserve a coordinator id", reserve).await?.id)
     }
 
     /// Requests a signed token with at most the caller's rights.

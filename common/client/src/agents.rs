@@ -29,7 +29,8 @@ pub async fn connect(
 ) -> Result<AuthenticatedChannel<Channel>, String> {
     let parsed: SocketAddr = address.parse().map_err(|_| {
         format!(
-            "{address:?} is not a valid agent address: its copy_port may be in use, or the agent may be too old"
+            "{address:?} is not a valid agent address; the agent's copy_port may be in use, or \
+             the agent may be too old"
         )
     })?;
     let endpoint =
@@ -77,9 +78,9 @@ async fn await_response<T>(
 ) -> Result<T, String> {
     match timeout(RESPONSE_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err("its agent is too old to measure links: upgrade it".to_owned())
-        }
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(
+            "the node's agent is too old to measure links; upgrade Convoy on that node".to_owned(),
+        ),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("no answer within {} s", RESPONSE_TIMEOUT.as_secs())),
     }

@@ -245,7 +245,7 @@ impl RemoteStore {
         match run_on_thread(|| FileList::parse(bytes)).await {
             Ok(list) if list.id() == id => Ok(list),
             Ok(_) | Err(_) => Err(TransferError::Rejected(
-                "it sent the wrong file list".to_owned(),
+                "the node sent the wrong file list".to_owned(),
             )),
         }
     }
@@ -341,7 +341,7 @@ impl RemoteStore {
                 }
             }
             Err(TransferError::Unreachable(
-                "its agent has stopped".to_owned(),
+                "the node's agent has stopped".to_owned(),
             ))
         };
         tokio::select! {
@@ -354,7 +354,7 @@ impl RemoteStore {
 fn endpoint(address: &str) -> Result<Endpoint, TransferError> {
     let invalid_address = || {
         TransferError::Rejected(format!(
-            "{address:?} is not a valid agent address: is its copy_port in use?"
+            "{address:?} is not a valid agent address; the agent's copy_port may be in use"
         ))
     };
     let address: std::net::SocketAddr = address.parse().map_err(|_| invalid_address())?;

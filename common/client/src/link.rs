@@ -90,7 +90,7 @@ impl<S: Side> Link<S> {
         drop(self.events);
         let _ = self.close.send(());
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "the task that held the session failed");
+            tracing::error!(%error, "the background task for the coordinator connection failed");
         }
     }
 }
@@ -138,7 +138,9 @@ impl<S: Side> LinkTask<S> {
             match end {
                 SessionEnd::CloseRequested => {
                     if !session.close(CLOSE_TIMEOUT).await {
-                        tracing::warn!("the coordinator may have missed the last reports");
+                        tracing::warn!(
+                            "the connection did not close cleanly, so the coordinator may have missed the last reports"
+                        );
                     }
                     return;
                 }

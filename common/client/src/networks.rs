@@ -34,16 +34,14 @@ pub enum NetworkTransferError {
     #[error(transparent)]
     Coordinators(#[from] crate::ClientError),
     /// Fewer than a majority of the coordinators stored the file.
-    #[error("the model was uploaded to only {stored} of {total} coordinators, but a majority is \
-         required: {}", failures.join("; "))]
+    #[error("the model was uploaded to only {stored} of {total} coordinators, but a majority is required. Errors: {}", failures.join("; "))]
     NoQuorum {
         stored: usize,
         total: usize,
         /// The errors of the other coordinators.
         failures: Vec<String>,
     },
-    #[error("no coordinator has the model file that the job was submitted with: submit the job again; \
-         {}", failures.join("; "))]
+    #[error("no coordinator has the model file that the job was submitted with; submit the job again. Errors: {}", failures.join("; "))]
     Missing {
         /// The error of each coordinator.
         failures: Vec<String>,
@@ -114,7 +112,7 @@ async fn send(
         stub.keep(parts),
     )
     .await;
-    let result = result.map_err(|_| "it timed out".to_owned())?;
+    let result = result.map_err(|_| "the upload timed out".to_owned())?;
     result
         .map(drop)
         .map_err(|status| status.message().to_owned())
@@ -168,7 +166,7 @@ async fn open_download(
     let mut stub = connect(address, endpoints).await?;
     let sha256 = sha256.to_owned();
     let read = timeout(PART_TIMEOUT, stub.read(v1::NetworkWanted { sha256 })).await;
-    let read = read.map_err(|_| "it did not respond in time".to_owned())?;
+    let read = read.map_err(|_| "no response in time".to_owned())?;
     let read = read.map_err(|status| status.message().to_owned())?;
     Ok(read.into_inner())
 }

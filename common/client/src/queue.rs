@@ -158,7 +158,7 @@ fn add_upgrade_hint(status: Status) -> Status {
 }
 
 fn add_limits_hint(status: Status) -> Status {
-    explain_unimplemented(status, "commands, limits or usage history")
+    explain_unimplemented(status, "command jobs, limits or usage history")
 }
 
 fn explain_unimplemented(status: Status, features: &str) -> Status {
@@ -166,6 +166,6 @@ fn explain_unimplemented(status: Status, features: &str) -> Status {
         return status;
     }
     Status::unimplemented(format!(
-        "its version does not support {features}; upgrade the coordinators"
+        "this coordinator's version does not support {features}; upgrade the coordinators"
     ))
 }

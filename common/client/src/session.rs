@@ -284,9 +284,7 @@ fn check_epoch<T>(
         .err()
         .map(|status| format!(" ({})", status.message()));
     let message = format!(
-        "its cluster has epoch {remote_epoch}, but this node has already joined a recovered \
-         cluster with epoch {local_epoch}{}. To move the node to another cluster, stop its agent \
-         and remove coordinators-NODE.json from its work_dir",
+        "this node has already joined a recovered cluster (cluster epoch {local_epoch}), but this coordinator is still at cluster epoch {remote_epoch}{}. To move the node to another cluster, stop the agent and remove coordinators-NODE.json from the agent's work_dir",
         detail.unwrap_or_default()
     );
     match response {

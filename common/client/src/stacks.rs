@@ -34,7 +34,7 @@ impl JobsClient {
                 result => result,
             }
         };
-        let operation = "read the stacks";
+        let operation = "read the stack traces";
         let reply = self.caller.query(operation, CALL_TIMEOUT, read).await?;
         Ok(JobStacks {
             groups: reply.groups.into_iter().map(parse_stack_group).collect(),

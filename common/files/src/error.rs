@@ -95,7 +95,7 @@ impl FileError {
         let kind = self.source.kind();
         if let Some(free) = self.free_bytes() {
             format!(
-                "; {free} bytes are free on its file system: free up space or choose another folder"
+                "; {free} bytes are free on the file system, so free up space or choose another folder"
             )
         } else if let Some(folder) = self.missing_folder() {
             format!(
@@ -108,10 +108,9 @@ impl FileError {
         } else if Errno::from_io_error(&self.source) == Some(Errno::NXIO) {
             "; if this is a named pipe, start its reader first".to_owned()
         } else if kind == io::ErrorKind::ReadOnlyFilesystem {
-            "; its file system is read-only: choose another folder".to_owned()
+            "; the file system is read-only, so choose another folder".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {
-            "; this user lacks permission: choose another folder or change its permissions"
-                .to_owned()
+            "; change the permissions or choose another folder".to_owned()
         } else {
             String::new()
         }

@@ -498,7 +498,7 @@ fn full_disk_error_reports_the_free_bytes() {
         error.to_string(),
         format!(
             "cannot write {}: No space left on device (os error 28); {free} bytes are free on \
-             its file system: free up space or choose another folder",
+             the file system, so free up space or choose another folder",
             path.display()
         )
     );

@@ -10,7 +10,7 @@ pub enum HubError {
     Address { reason: String },
     /// The file is not cached, and offline mode is on.
     #[error(
-        "{address} is not in the local cache, and HF_HUB_OFFLINE is set: unset it, or give the \
+        "{address} is not in the local cache, and HF_HUB_OFFLINE is set; unset HF_HUB_OFFLINE, or give the \
          path of a local file"
     )]
     Offline { address: String },

@@ -128,7 +128,7 @@ impl Claim {
         progress: &Progress,
     ) -> Result<(), InputError> {
         let read_error = |source| FileError::new("read", name, source);
-        let damaged = || read_error(io::Error::other("it is damaged"));
+        let damaged = || read_error(io::Error::other("the file is damaged"));
         let list = read_list(bundle).map_err(read_error)?;
         if crate::digest_of(&list) != self.id() {
             return Err(damaged().into());
@@ -156,7 +156,9 @@ fn read_list(bundle: &mut dyn Read) -> io::Result<Vec<u8>> {
     bundle.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
     if magic != MAGIC || length > MAX_LIST_BYTES {
-        return Err(io::Error::other("it is not a version 1 input bundle"));
+        return Err(io::Error::other(
+            "not a Convoy input bundle of format version 1",
+        ));
     }
     let mut list = Vec::new();
     if bundle.take(length).read_to_end(&mut list)? as u64 != length {

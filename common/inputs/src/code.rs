@@ -168,8 +168,9 @@ impl CodeFiles {
         }
         if !self.exposed.is_empty() {
             notes.push(format!(
-                "warning: a secret from the spec is also in {}. All members of a cluster can read a job's code: \
-                 read the secret from os.environ instead, and revoke it if this code was submitted",
+                "warning: a secret from the spec is also in {}. Other users of the cluster can \
+                 read a job's code, so read the secret from os.environ instead. If this code was \
+                 already submitted, revoke the secret",
                 short_list(self.exposed.iter().map(quote))
             ));
         }

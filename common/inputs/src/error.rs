@@ -15,8 +15,8 @@ pub enum InputError {
     Malformed(&'static str),
     /// The file list exceeds its limit on entries or bytes.
     #[error(
-        "too many files: the limit is {} files, and {} for the list of their names; pack the \
-         images into archives with `convoy data pack`",
+        "too many files: a job's input may have at most {} files, and the list of file names may \
+         take at most {}; pack the images into archives with `convoy data pack`",
         crate::MAX_FILES,
         size(crate::MAX_LIST_BYTES)
     )]
@@ -24,8 +24,8 @@ pub enum InputError {
     /// A script's folder holds more than code.
     #[error(
         "the script's folder {} is copied as the job's code, but holds more than {limit}; the \
-         largest entries are {largest}. List those that are not code in a .gitignore or \
-         .convoyignore file there, or move the script into a folder of its own",
+         largest entries are {largest}. Add entries that are not code to a .gitignore or \
+         .convoyignore file in that folder, or move the script into a folder of its own",
         folder.display()
     )]
     CodeTooLarge {
@@ -45,8 +45,8 @@ pub enum InputError {
     },
     /// The input does not fit within the store's size limit.
     #[error(
-        "{} don't fit into the input store {}: its limit is {}, with {} in use; raise the \
-         agent's `input_limit_mb` (without an agent, CONVOY_CACHE_MB){}",
+        "{} of job files don't fit into the cache {}, which is limited to {} and has {} in use. \
+         Raise the agent's `input_limit_mb`, or CONVOY_CACHE_MB if you run without an agent{}",
         size(*needed_bytes), folder.display(), size(*limit_bytes), size(*in_use_bytes),
         if needed_bytes > limit_bytes { "" } else { ", or cancel jobs whose files are cached there" }
     )]
@@ -60,9 +60,9 @@ pub enum InputError {
     },
     /// The input does not fit on the disk.
     #[error(
-        "{} don't fit on the disk of the input store {}: {} can be made available, of which {} \
-         must stay free. Free up space, or move the agent's `input_dir` (without an agent, \
-         CONVOY_CACHE) to a larger disk",
+        "{} of job files don't fit on the disk of the cache {}: at most {} is available, of \
+         which {} must stay free. Free up space, or move the cache to a larger disk with the \
+         agent's `input_dir`, or with CONVOY_CACHE if you run without an agent",
         size(*needed_bytes), folder.display(), size(*free_bytes), size(*spare_bytes)
     )]
     DiskFull {
@@ -75,7 +75,7 @@ pub enum InputError {
         spare_bytes: u64,
     },
     /// The work was cancelled through its `Progress`.
-    #[error("it was cancelled")]
+    #[error("the operation was cancelled")]
     Cancelled,
 }
 

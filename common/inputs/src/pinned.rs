@@ -162,10 +162,11 @@ impl PinnedFiles {
         }
         if path == self.store.object_path(&content.digest) {
             self.store.discard(&content.digest);
-            return Err(io::Error::other("its copy in the input store was damaged"));
+            return Err(io::Error::other("the cached copy of the file was damaged"));
         }
         Err(io::Error::other(
-            "it has changed since the job pinned it; put the old file back, or submit a new job",
+            "the file has changed since the job was submitted; restore the original file, or \
+             submit a new job",
         ))
     }
 
@@ -214,7 +215,7 @@ impl PinnedFiles {
             match self.external_path(entry) {
                 Some(path) if path.exists() => mismatches.add(&path, "has changed"),
                 Some(path) => mismatches.add(&path, "is missing"),
-                None => mismatches.add(entry.name, "is not in the store"),
+                None => mismatches.add(entry.name, "is not in the cache"),
             }
         }
         mismatches

@@ -217,7 +217,7 @@ impl Stamps {
         copy(&mut file, before.len(), &mut hasher, progress)?;
         let stamp = Stamp::from_metadata(path, &before);
         if stamp != Stamp::from_metadata(path, &file.metadata()?) {
-            let reason = "it changed while being read; try again once writing has finished";
+            let reason = "the file changed while being read; try again once it is complete";
             return Err(io::Error::other(reason));
         }
         let content = ContentId {

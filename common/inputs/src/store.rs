@@ -153,7 +153,7 @@ impl Store {
     /// delete it, for example in a sandbox, it leaves a report for [`Store::discard_reported`].
     pub fn discard(&self, digest: &Digest) {
         let path = self.object_path(digest);
-        tracing::warn!(path = %path.display(), "deleting a damaged file from the input store");
+        tracing::warn!(path = %path.display(), "deleting a damaged file from the input cache");
         if fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             let _ = File::create(self.unpacked_path(digest).with_extension(DAMAGED));
         }

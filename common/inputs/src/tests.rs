@@ -194,7 +194,7 @@ fn input_that_cannot_fit_is_rejected_without_evicting() {
     assert!(
         error
             .to_string()
-            .contains("its limit is 1.0 MB, with 614.4 kB"),
+            .contains("limited to 1.0 MB and has 614.4 kB"),
         "{error}"
     );
     assert_eq!(store.complete_inputs().len(), 3);

@@ -319,7 +319,7 @@ fn publish_objects(
             .is_ok_and(|file| file.len() != content.bytes)
         {
             remove_if_present(path)?;
-            let reason = io::Error::other("another process wrote to it; try again");
+            let reason = io::Error::other("another process wrote to the file; try again");
             return Err(FileError::new("store", path, reason));
         }
         let target = store.object_path(&content.digest);

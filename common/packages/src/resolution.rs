@@ -86,8 +86,8 @@ pub fn pin(
     }
     Ok(lock.address_with_query().map(|address| {
         format!(
-            "warning: {address} is saved in the job's lock file with its query string, which other \
-         users can read: revoke any token in that URL"
+            "warning: other users can read the job's lock file, which contains the URL {address} \
+             including its query string; revoke any token in that URL"
         )
     }))
 }
@@ -185,7 +185,12 @@ impl Resolver<'_> {
             command.arg("--script").arg(&self.file);
         }
         let found = capture(command, self.progress)?;
-        minor_version(&found).ok_or_else(|| format!("uv found Python {:?}", found.trim()))
+        minor_version(&found).ok_or_else(|| {
+            format!(
+                "uv reported the unrecognized Python version {:?}",
+                found.trim()
+            )
+        })
     }
 
     fn command(&self) -> Command {

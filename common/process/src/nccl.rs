@@ -24,7 +24,7 @@ pub const WITHOUT_PEER_ACCESS: [(&str, &str); 3] = [
 pub const DEFAULT_TOPOLOGY_FILE: &str = "/var/run/nvidia-topologyd/virtualTopology.xml";
 
 /// The fix for an error of [`raise_locked_memory`].
-pub const LOCKED_MEMORY_HINT: &str = "have an admin set LimitMEMLOCK=infinity for slurmd, the container runtime or the agent's service; until then, NCCL_IB_DISABLE=1 uses TCP";
+pub const LOCKED_MEMORY_HINT: &str = "have an admin set LimitMEMLOCK=infinity for slurmd, the container runtime or the agent's service; until then, set NCCL_IB_DISABLE=1 to use TCP";
 
 /// The lowest limit considered safe. RDMA locks several MiB per NCCL channel and peer, so the
 /// common default limits of 64 KiB to 64 MiB may be too low.

@@ -6,7 +6,9 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 #[derive(Debug, thiserror::Error)]
 pub enum ParentDeathError {
     /// The parent exited before the child could request the signal.
-    #[error("the parent process (pid {expected}) has exited; the parent is now pid {actual}")]
+    #[error(
+        "the parent process (pid {expected}) has exited; this process was reparented to pid {actual}"
+    )]
     ParentGone {
         /// The pid that started this process.
         expected: u32,

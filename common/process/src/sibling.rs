@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// A sibling binary could not be located.
 #[derive(Debug, thiserror::Error)]
 pub enum SiblingError {
-    #[error("cannot find {name}: the path of the running binary is unknown: {source}")]
+    #[error("cannot find {name}, because the path of the running binary is unknown: {source}")]
     UnknownCurrentExe {
         name: String,
         source: std::io::Error,

@@ -152,8 +152,12 @@ fn from_debian(staging: &Staging) -> Result<PathBuf> {
         let from = unpacked
             .join("usr/share/datasets/fashion-mnist")
             .join(dataset_file.name);
-        fs::rename(&from, finished.join(dataset_file.name))
-            .with_context(|| format!("the package has no {}", from.display()))?;
+        fs::rename(&from, finished.join(dataset_file.name)).with_context(|| {
+            format!(
+                "the downloaded Debian package is missing {}",
+                from.display()
+            )
+        })?;
     }
     Ok(finished)
 }

@@ -67,7 +67,7 @@ pub(super) fn check_site_certificate(config: &CoordinatorConfig) -> Option<Findi
         (None, Some(_), _) => ("site_key", "site_certificate"),
         (Some(_), Some(_), None) => (
             "site_certificate",
-            "credentials, which `convoy cluster init` sets",
+            "the credentials setting, which `convoy cluster init` writes",
         ),
     };
     Some(Finding::value(path(key), format!("needs {missing}")))
@@ -146,7 +146,8 @@ pub(super) fn check_advertised(
         None if !has_interface && listen.is_some_and(|address| address.is_unspecified()) => Some(
             Finding::value(
                 path("listen"),
-                "listening on all addresses requires advertised_address, so that others know which one to use",
+                "listening on all addresses requires advertised_address, so that other hosts \
+                 know which address to connect to",
             )
             .note("set advertised_address = \"ADDRESS\""),
         ),
@@ -328,7 +329,8 @@ pub(super) fn check_reachable(config: &CoordinatorConfig) -> Option<Finding> {
     (config.listen.ip().is_unspecified() && !has_advertised_address).then(|| {
         Finding::value(
             path("listen"),
-            "listening on all addresses requires advertised_address, so that others know which one to use",
+            "listening on all addresses requires advertised_address, so that other hosts know \
+             which address to connect to",
         )
         .note("set advertised_address = \"http://HOST:PORT\"")
     })
@@ -359,8 +361,8 @@ pub(super) fn check_silence_timeout(timings: &TimingsConfig) -> Option<Finding> 
     (is_in_range && waited_ms < needed_ms).then(|| {
         let reason = format!(
             "is too short: healthy agents and workers would be considered lost after a failover. \
-             They need up to {needed_ms} ms to find the new leader, which waits only {waited_ms} \
-             ms (twice this value)"
+             They need up to {needed_ms} ms to find the new leader, but a new leader waits only \
+             twice this setting, {waited_ms} ms"
         );
         Finding::value(path("timings.silence_ms"), reason).note(format!(
             "set timings.silence_ms to {} or more",

@@ -315,7 +315,7 @@ fn conflicting_settings_are_reported() {
         "interface = \"eth1\"",
         "listen = \"0.0.0.0\"",
         &[
-            "4:10 listen: listening on all addresses requires advertised_address, so that others know which one to use",
+            "4:10 listen: listening on all addresses requires advertised_address, so that other hosts know which address to connect to",
         ],
     );
     check_agent(
@@ -406,14 +406,14 @@ fn unreachable_coordinator_and_short_timeouts_are_reported() {
         &[
             "4:26 timings.silence_ms: is too short: healthy agents and workers would be \
              considered lost after a failover. They need up to 5000 ms to find the new leader, \
-             which waits only 4998 ms (twice this value)",
+             but a new leader waits only twice this setting, 4998 ms",
         ],
     );
     let standalone = "id = 1\nlisten = \"0.0.0.0:7700\"\ndata_dir = \"data\"\ninsecure = true\n";
     assert_eq!(
         problems(CoordinatorConfig::parse(standalone, "coordinator.toml")),
         [
-            "2:10 listen: listening on all addresses requires advertised_address, so that others know which one to use"
+            "2:10 listen: listening on all addresses requires advertised_address, so that other hosts know which address to connect to"
         ]
     );
     let with_advertised = format!("advertised_address = \"http://a:7700\"\n{standalone}");

@@ -61,7 +61,8 @@ fn decode_utf8(bytes: &[u8]) -> Result<&str, EncodingError> {
             before: String::from_utf8_lossy(before).into_owned(),
             after: String::from_utf8_lossy(after).into_owned(),
             reason: format!(
-                "the byte {byte:#04x} is not UTF-8: the file has another encoding, such as Windows-1252"
+                "the byte {byte:#04x} is not UTF-8; the file has another encoding, such as \
+                 Windows-1252"
             ),
         }
     })

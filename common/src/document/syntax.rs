@@ -115,7 +115,7 @@ fn detect_deep_key(source: &str, errors: &[toml::de::Error]) -> Option<Problem> 
         start += line.len();
     }
     let reason = format!("this key has {max_dots} dots, so it is nested too deeply");
-    let note = "each dot begins a table: remove the key, or put its name in quotes";
+    let note = "each dot in a key starts a nested table; remove the key, or quote its name";
     Some(problem(source, deepest, &reason, note.to_owned()))
 }
 
@@ -163,7 +163,7 @@ fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
                 source,
                 start..start + text.len() + 2,
                 "a backslash between double quotes begins an escape sequence",
-                "write a path with forward slashes, as Linux sees it (C:\\ is /mnt/c/ in WSL); between single quotes a backslash is plain text".to_owned(),
+                "use single quotes for a literal backslash. For a path, use its Linux form with forward slashes; in WSL, C:\\ is /mnt/c/".to_owned(),
             )
         })
     })
@@ -180,8 +180,7 @@ fn confusable_character_hint(line: &str) -> Option<String> {
         .chars()
         .find_map(|character| Some((character, looks_like(character)?)))?;
     Some(format!(
-        "this line contains the Unicode character U+{:04X}, which looks like a plain {kind}: \
-         retype it",
+        "this line contains the Unicode character U+{:04X}, which looks like a plain {kind}; retype that character",
         u32::from(character)
     ))
 }

@@ -51,7 +51,7 @@ impl fmt::Display for StagingView {
         write!(f, "node {} is {}", self.node, self.status)?;
         match self.nodes {
             0 | 1 => Ok(()),
-            nodes => write!(f, " (1 of {nodes} such nodes)"),
+            nodes => write!(f, " (1 of {nodes} nodes still preparing)"),
         }
     }
 }

@@ -182,7 +182,7 @@ fn history_that_misses_the_first_step_is_detected() {
     ledger.generations.remove(0);
     assert_eq!(
         findings(&ledger),
-        "generation 2 continues generation 1, which is not in the history"
+        "generation 2 continues from generation 1, which is not in the history"
     );
     ledger.generations = vec![generation(1, 0, 3)];
     assert!(findings(&ledger).contains("begins with generation 1 after 3 steps"));

@@ -120,8 +120,8 @@ fn plan_errors_include_the_numbers_and_a_hint() {
     };
     assert_eq!(
         message(15, 16, 8),
-        "15 samples cannot be split into 8 data shards of at least 2 samples, which BatchNorm \
-         needs at any batch size: lower training.data_shards to 7 or fewer"
+        "the training set's 15 samples cannot be split into 8 data shards, because BatchNorm \
+         needs at least 2 samples per shard; lower training.data_shards to 7 or fewer"
     );
     assert_eq!(
         message(0, 16, 8),

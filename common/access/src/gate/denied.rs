@@ -21,7 +21,8 @@ pub enum AccessDenied {
     )]
     Missing,
     #[error(
-        "this cluster no longer accepts the cluster key or its tokens: use `convoy login` for a user, `convoy join` for a host"
+        "this cluster no longer accepts the cluster key or its tokens; log in with `convoy \
+         login`, or add a host with `convoy join`"
     )]
     KeyNotAccepted,
     #[error(transparent)]
@@ -45,7 +46,9 @@ pub enum AccessDenied {
     UnknownToken(TokenKind),
     #[error("the token expired {ago_s} s ago: {}", new_token_hint(*kind))]
     ExpiredToken { kind: TokenKind, ago_s: u64 },
-    #[error("this coordinator has not caught up and has no user list yet; try again")]
+    #[error(
+        "this coordinator has not caught up with the leader and has no user list yet; try again"
+    )]
     NotCaughtUp,
     #[error("user {0} was revoked: ask an admin for a new token")]
     RevokedUser(UserName),
@@ -60,7 +63,7 @@ pub enum AccessDenied {
     ExpiredCertificate { ago_s: u64 },
     #[error("the certificate is not valid yet: synchronize the clocks of the coordinators (NTP)")]
     CertificateNotYetValid,
-    #[error("{principal} may not do this: it needs {rule}")]
+    #[error("{principal} may not do this: the request needs {rule}")]
     Forbidden {
         principal: Box<Principal>,
         rule: Rule,

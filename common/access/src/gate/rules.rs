@@ -127,8 +127,8 @@ impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::User(role) | Self::UserOrNode(role) => write!(f, "the role {role}"),
-            Self::Node => write!(f, "the certificate of that node"),
-            Self::Worker => write!(f, "the token of a worker of that job"),
+            Self::Node => write!(f, "the certificate of the node concerned"),
+            Self::Worker => write!(f, "a worker token for the job concerned"),
             Self::Coordinator => write!(f, "the certificate of a coordinator"),
             Self::Joining => write!(f, "a join token from `convoy cluster token`"),
         }

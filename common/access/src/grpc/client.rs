@@ -179,7 +179,7 @@ fn verify_response<R: Default>(
         return response;
     }
     Status::unauthenticated(
-        "the server answered without a proof of the cluster key: it is running without --cluster-key, \
+        "the server did not prove that it has the cluster key; it is either running without --cluster-key, \
          or is not part of this cluster",
     )
     .into_http()

@@ -142,7 +142,7 @@ async fn client_rejects_a_server_without_the_key() {
     assert!(
         status
             .message()
-            .contains("without a proof of the cluster key"),
+            .contains("did not prove that it has the cluster key"),
         "{}",
         status.message()
     );

@@ -18,12 +18,13 @@ const PROOF_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeyProofError {
     #[error(
-        "the request has no proof of the cluster key: run the command with the --cluster-key FILE \
-         of this cluster"
+        "the request was not signed with the cluster key; pass this cluster's key with \
+         --cluster-key FILE"
     )]
     Missing,
     #[error(
-        "the proof of the cluster key is malformed: run the same version of Convoy on both ends"
+        "the request's cluster key signature is malformed; run the same version of Convoy on \
+         both ends"
     )]
     Malformed,
     #[error(

@@ -68,7 +68,7 @@ enum HandshakeError {
     #[error("{0}")]
     Untrusted(String),
     #[error(
-        "it does not speak TLS: it has not joined with a token yet, or is not part of this cluster"
+        "the server does not speak TLS; it either has not run `convoy join` yet or is not part of this cluster"
     )]
     Plaintext,
     #[error("the TLS handshake failed: {0}")]

@@ -89,7 +89,10 @@ impl Identity {
         lifetime_s: u64,
     ) -> Result<Self, CredentialsError> {
         let pem = pem_with_renewal_time(key, chain, lifetime_s);
-        let identity = Self::parse(&pem, Path::new("the certificate that was sent"))?;
+        let identity = Self::parse(
+            &pem,
+            Path::new("the certificate received from the coordinator"),
+        )?;
         files::write(folder, NODE_FILE, &pem)?;
         Ok(identity)
     }
@@ -241,12 +244,8 @@ impl Identity {
     /// in use.
     pub fn load_site_certificate(&self, chain: &Path, key: &Path) -> Result<(), CredentialsError> {
         let site = certified_key(&files::read(chain)?, &files::read(key)?);
-        let site = site.map_err(|reason| {
-            invalid(
-                chain,
-                format!("{reason} (with the key in {})", key.display()),
-            )
-        })?;
+        let site = site
+            .map_err(|reason| invalid(chain, format!("{reason} (key file: {})", key.display())))?;
         self.certificates
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -285,7 +284,7 @@ fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
         return Err("it holds no certificate in PEM format".to_owned());
     }
     let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes());
-    let key = key.map_err(|_| "there is no private key in PEM format without a passphrase")?;
+    let key = key.map_err(|_| "no unencrypted private key in PEM format was found")?;
     let certified = CertifiedKey::from_der(chain, key, &PROVIDER);
     certified.map(Arc::new).map_err(|error| {
         match matches!(error, rustls::Error::InconsistentKeys(_)) {

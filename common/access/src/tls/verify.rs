@@ -57,7 +57,7 @@ impl ServerVerifier {
             error,
             webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }
         ) {
-            return "its certificate is not valid at this time: check the clocks of both hosts"
+            return "its certificate has expired or is not valid yet; check the clocks of both hosts"
                 .to_owned();
         }
         format!(
@@ -71,8 +71,8 @@ impl ServerVerifier {
     fn explain_untrusted(&self, system_error: Option<Error>) -> String {
         let message = match self.trust.as_ref().map(TrustSource::fingerprint) {
             Some(Fingerprint(digest)) => format!(
-                "it belongs to another cluster (your credentials are for certificate authority \
-                 {}): check the address, or ask its admin for a token",
+                "it belongs to another cluster; check the address, or ask that cluster's admin \
+                 for a token. Your credentials are for certificate authority {}",
                 digest.short()
             ),
             None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),
@@ -80,7 +80,8 @@ impl ServerVerifier {
         match system_error {
             Some(error) => {
                 format!(
-                    "{message}. If it is a proxy: {error}; set SSL_CERT_FILE to trust other authorities"
+                    "{message}. If the server is a proxy, set SSL_CERT_FILE to its CA \
+                     certificate; the check against the system's CAs failed with: {error}"
                 )
             }
             None => message,

@@ -8,7 +8,7 @@ pub enum TransferError {
     /// Trying again may help.
     #[error("{0}")]
     Unreachable(String),
-    #[error("it is busy serving other nodes")]
+    #[error("the node is busy serving other nodes")]
     Busy,
     /// The node's store is too small.
     #[error("{0}")]
@@ -37,7 +37,10 @@ impl From<Status> for TransferError {
         } else if code == Code::ResourceExhausted {
             Self::NoSpace(message)
         } else if code == Code::Unimplemented {
-            Self::Rejected("its agent is too old to receive files: upgrade it".to_owned())
+            Self::Rejected(
+                "the node's agent is too old to receive files; upgrade Convoy on that node"
+                    .to_owned(),
+            )
         } else if [
             Code::FailedPrecondition,
             Code::InvalidArgument,

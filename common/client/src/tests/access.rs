@@ -36,8 +36,8 @@ async fn authenticated_redirect_is_followed() {
 async fn wrong_or_missing_key_on_either_side_fails_immediately() {
     let cases = [
         (Some(1), Some(2), "does not match this cluster's"),
-        (Some(1), None, "request has no proof of the cluster key"),
-        (None, Some(1), "answered without a proof of the cluster key"),
+        (Some(1), None, "was not signed with the cluster key"),
+        (None, Some(1), "did not prove that it has the cluster key"),
     ];
     for (server_key, client_key, expected) in cases {
         let fake = FakeCoordinator::start(Behavior::Leader, server_key.map(key)).await;

@@ -264,7 +264,8 @@ fn check_coordinator_fault(
         }
     }
     if fault.action == Action::Partition && fault.links != Links::All {
-        let reason = "only applies to nodes: a partitioned coordinator always loses all links";
+        let reason =
+            "only applies to nodes, because a partitioned coordinator always loses all links";
         return Some(Finding::key(fault_path.key("links"), reason));
     }
     let has_one_coordinator = scenario.cluster.is_some_and(|size| size.coordinators == 1);
@@ -281,6 +282,8 @@ pub(super) fn sha256(text: &str, (): &()) -> garde::Result {
     let is_digest = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match is_digest {
         true => Ok(()),
-        false => Err(garde::Error::new("a SHA-256 has 64 hexadecimal digits")),
+        false => Err(garde::Error::new(
+            "must be a SHA-256 hash of 64 hexadecimal digits",
+        )),
     }
 }

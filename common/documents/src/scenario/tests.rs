@@ -152,7 +152,7 @@ fn unsupported_faults_are_rejected_at_parse_time() {
         "action = \"kill\"\nrank = 1",
         &leader("action = \"partition\"\nfor_s = 1\nlinks = \"workers\""),
         &[
-            "15:1 fault[0].links: only applies to nodes: a partitioned coordinator always loses all links",
+            "15:1 fault[0].links: only applies to nodes, because a partitioned coordinator always loses all links",
         ],
     );
     check(

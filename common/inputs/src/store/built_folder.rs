@@ -126,7 +126,7 @@ impl FolderBuild {
         folder_tree::remove(&temporary)
             .map_err(|source| FileError::new("delete", &temporary, source))?;
         let bytes = folder_tree::used_bytes(&folder)
-            .ok_or(InputError::Malformed("its folders are nested too deeply"))?;
+            .ok_or(InputError::Malformed("folders are nested too deeply"))?;
         // Record the folder as a dummy object, so that it counts against the store's limit. No real
         // object has this digest.
         let digest = self.claim.id();
@@ -143,7 +143,7 @@ impl Drop for FolderBuild {
             && !self.claim.is_built()
             && let Err(error) = self.claim.remove_built_folder()
         {
-            tracing::warn!(%error, "cannot delete an unfinished build");
+            tracing::warn!(%error, "cannot delete a partly installed Python environment");
         }
     }
 }
