@@ -117,8 +117,7 @@ impl ChaosRun {
         let driver = self.driver.insert(connect(scenario, arguments).await?);
         driver.wait_for_nodes(scenario).await?;
         driver.clear_faults().await?;
-        let folder =
-            current_dir().context("the current directory no longer exists; cd to one that does")?;
+        let folder = current_dir().context("the current directory was deleted; cd elsewhere")?;
         let style = OutputStyle {
             plain: arguments.plain,
             verbose: true,

@@ -284,7 +284,9 @@ fn check_epoch<T>(
         .err()
         .map(|status| format!(" ({})", status.message()));
     let message = format!(
-        "this node has already joined a recovered cluster (cluster epoch {local_epoch}), but this coordinator is still at cluster epoch {remote_epoch}{}. To move the node to another cluster, stop the agent and remove coordinators-NODE.json from the agent's work_dir",
+        "this node has already joined a recovered cluster (cluster epoch {local_epoch}), but this \
+         coordinator is still at cluster epoch {remote_epoch}{}. To move the node to another \
+         cluster, stop the agent and remove coordinators-NODE.json from the agent's work_dir",
         detail.unwrap_or_default()
     );
     match response {
