@@ -14,7 +14,7 @@ use crate::text::{ELLIPSIS, truncate_text};
 use crate::version::ClusterVersion;
 
 /// The hint for workers of a script whose results differ although their descriptions are equal.
-pub const SCRIPT_HINT: &str = "the script's results may depend on its process, as on the time, its own random generator or the order of files: `convoy validate` checks that";
+pub const SCRIPT_HINT: &str = "the script may be nondeterministic, for example if it depends on the time, its own random generator or the order of files; run `convoy validate` to check";
 
 /// Identifies the hardware and software that determine the exact bits of a worker's results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -54,7 +54,7 @@ pub enum Rejection {
     Range(InvalidRange),
     #[error("the job requires {labels} labels, but a node can have at most {MAX_LABELS}")]
     TooManyRequirements { labels: usize },
-    #[error("job {job} changed before it could be resized: its size is {size}")]
+    #[error("job {job} was not resized because it changed in the meantime; its size is {size}")]
     StaleResize { job: JobId, size: u32 },
     #[error("request {given} from client {client_id} is older than its latest request ({newest})")]
     StaleSequence {
@@ -70,7 +70,7 @@ pub enum Rejection {
     JobNotOver { job: JobId, phase: PhaseName },
     #[error("job {job} was removed: submit its spec again to train it from the start")]
     JobRemoved { job: JobId },
-    #[error("a command runs with a fixed number of workers, and can't be resized; {PORTING_HINT}")]
+    #[error("a plain command has a fixed number of workers and can't be resized; {PORTING_HINT}")]
     CommandNotResizable,
     #[error("job {job} can't be paused, because it was not submitted with --resumable")]
     CommandNotResumable { job: JobId },
@@ -103,7 +103,9 @@ pub enum Rejection {
     )]
     TooManyAnnotations { job: JobId, annotations: usize },
 
-    #[error("this feature needs cluster version {needed} (current version: {committed})")]
+    #[error(
+        "this feature needs cluster version {needed} (current version: {committed}); upgrade all coordinators first"
+    )]
     ClusterVersionNeeded {
         needed: ClusterVersion,
         committed: ClusterVersion,
@@ -146,7 +148,7 @@ pub enum Rejection {
         max: u32,
     },
     #[error(
-        "agent incarnation {given} of node {node} was replaced by {current}: two agents use this node id, or an old agent reconnected"
+        "another agent has taken over node {node}; either two agents use this node id, or an old agent reconnected (old agent: {given}, new agent: {current})"
     )]
     AgentReplaced {
         node: NodeId,
@@ -160,7 +162,7 @@ pub enum Rejection {
     #[serde(rename = "NodeIsHeard")]
     NodeIsAlive { node: NodeId },
     #[error(
-        "node {node} is lost, but still has {workers} to evict: try again in a few seconds", workers = count_workers(*workers)
+        "node {node} is lost, but the coordinator is still removing {workers} from it; try again in a few seconds", workers = count_workers(*workers)
     )]
     NodeHasWorkers { node: NodeId, workers: usize },
     #[error(
@@ -204,7 +206,7 @@ pub enum Rejection {
     #[error("slot {slot} of node {node} is listed twice")]
     SlotNamedTwice { node: NodeId, slot: SlotIndex },
 
-    #[error("{given} is stale: the current incarnation of that worker is {current}")]
+    #[error("{given} is not the worker's current process, which is incarnation {current}")]
     StaleIncarnation {
         given: WorkerRef,
         current: Incarnation,
@@ -222,31 +224,31 @@ pub enum Rejection {
         current: NodeId,
     },
 
-    #[error("generation {given} of job {job} is not the current one, {current}")]
+    #[error("job {job} is in generation {current}, but the request is for generation {given}")]
     StaleGeneration {
         job: JobId,
         given: Generation,
         current: Generation,
     },
-    #[error("generation {generation} of job {job} was formed by attempt {formed}, not {given}")]
+    #[error("generation {generation} of job {job}: expected setup attempt {formed}, got {given}")]
     WrongAttempt {
         job: JobId,
         generation: Generation,
         given: Attempt,
         formed: Attempt,
     },
-    #[error("{worker} is not a member of generation {generation}")]
+    #[error("{worker} is not part of generation {generation}")]
     NotAMember {
         worker: WorkerRef,
         generation: Generation,
     },
-    #[error("attempt {given} of job {job} is not newer than attempt {newest}")]
+    #[error("attempt {given} to group the workers of job {job} is outdated (latest: {newest})")]
     StaleAttempt {
         job: JobId,
         given: Attempt,
         newest: Attempt,
     },
-    #[error("generation {planned} of job {job} is already committed and has not started yet")]
+    #[error("job {job} already has a next generation ({planned}) that is waiting to start")]
     PlannedAlready { job: JobId, planned: Generation },
     #[error("wrong number of workers for job {job}: expected {wanted}, got {given}")]
     WrongMemberCount {
@@ -254,16 +256,16 @@ pub enum Rejection {
         given: usize,
         wanted: u32,
     },
-    #[error("{worker} is at index {index} with rank {rank}: members must be ordered by rank")]
+    #[error("workers must be ordered by rank, but {worker} has rank {rank} at index {index}")]
     RanksOutOfOrder {
         worker: WorkerRef,
         #[serde(rename = "place")]
         index: usize,
         rank: Rank,
     },
-    #[error("{worker} is listed as a member twice")]
+    #[error("{worker} is listed twice in one generation")]
     MemberNamedTwice { worker: WorkerRef },
-    #[error("data shard {shard} of {data_shards} must have exactly one owner (got {owners})")]
+    #[error("data shard {shard} of {data_shards} is assigned to {owners} workers instead of one")]
     ShardsDoNotTile {
         shard: ShardIndex,
         data_shards: u32,
@@ -283,7 +285,9 @@ pub enum Rejection {
         given: DatasetFingerprint,
         pinned: DatasetFingerprint,
     },
-    #[error("numerics self-test mismatch in job {job}: expected checksum {pinned}, got {given}")]
+    #[error(
+        "the new workers of job {job} compute different results from its earlier workers (self-test checksum: expected {pinned}, got {given})"
+    )]
     NumericsDiffer {
         job: JobId,
         given: Digest,
@@ -316,10 +320,10 @@ pub enum Rejection {
         given: u64,
         recorded: u64,
     },
-    #[error("the checkpoint of step {step} is the newest of job {job}, which is always kept")]
+    #[error("cannot delete the checkpoint of step {step}: it is the newest one of job {job}")]
     NewestCheckpoint { job: JobId, step: StepIndex },
     #[error(
-        "workers disagree on the epoch that ended after step {step}: one reported {} samples with checksum {:016x}, another {} with {:016x}", given.samples,
+        "workers disagree on which samples were used in the epoch that ended after step {step}: one reported {} samples with checksum {:016x}, another {} with {:016x}", given.samples,
         given.hash_sum, recorded.samples, recorded.hash_sum
     )]
     EpochDiffers {
@@ -338,7 +342,7 @@ pub enum Rejection {
         end: Option<StepIndex>,
     },
     #[error(
-        "the checkpoint after step {step} must have one slice per rank, but rank {rank} has {slices} (total slices: {given}, workers in generation {generation}: {members})"
+        "the checkpoint after step {step} must have one file per rank, but rank {rank} has {slices} (total files: {given}, workers in generation {generation}: {members})"
     )]
     SlicesIncomplete {
         step: StepIndex,
@@ -349,7 +353,7 @@ pub enum Rejection {
         slices: usize,
     },
     #[error(
-        "ranks {first} and {other} differ in the SHA-256 of the weights after step {step}: {first_digest} and {other_digest}"
+        "ranks {first} and {other} have different weights after step {step} (SHA-256 {first_digest} and {other_digest})"
     )]
     WeightsDiffer {
         step: StepIndex,
@@ -359,7 +363,7 @@ pub enum Rejection {
         other_digest: Digest,
     },
     #[error(
-        "a checkpoint after step {step} needs identical copies on at least two nodes, which these nodes don't have: {}",
+        "a checkpoint after step {step} needs identical copies on at least two nodes, but the reported copies differ or are too few (nodes: {})",
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     CopiesDiffer { step: StepIndex, nodes: Vec<NodeId> },
@@ -371,7 +375,7 @@ pub enum Rejection {
         given: Digest,
         committed: Digest,
     },
-    #[error("there is no checkpoint of generation {generation} after step {step}; step of the newest checkpoint: {}", step_or_none(*.newest))]
+    #[error("generation {generation} has no checkpoint for step {step} (step of the newest checkpoint: {})", step_or_none(*.newest))]
     UnknownCheckpoint {
         generation: Generation,
         step: StepIndex,
@@ -384,9 +388,7 @@ pub enum Rejection {
         given: StepIndex,
         last: Option<StepIndex>,
     },
-    #[error(
-        "job {job} can't finish: the manifest of the checkpoint after step {step} is not written"
-    )]
+    #[error("job {job} can't finish: the checkpoint after step {step} has no manifest yet")]
     ManifestMissing { job: JobId, step: StepIndex },
     #[error("job {job} can't finish with the evaluation after step {}: its last one is after step {}", step_or_none(*.given), step_or_none(*.last))]
     NotTheLastEvaluation {

@@ -70,7 +70,7 @@ pub fn limit_failure(job: &Job) -> Option<String> {
         };
         let (node, description) = (&worker.node, &exit_report.description);
         (exit_report.cause() == ExitCause::OverLimit)
-            .then(|| format!("worker {id} on node {node} was ended: {description}"))
+            .then(|| format!("worker {id} on node {node} was stopped: {description}"))
     })
 }
 

@@ -62,7 +62,7 @@ fn node_can_be_removed_once_its_agent_is_lost_and_its_workers_are_evicted() {
     };
     assert_eq!(
         workers(2).to_string(),
-        "node a is lost, but still has 2 workers to evict: try again in a few seconds"
+        "node a is lost, but the coordinator is still removing 2 workers from it; try again in a few seconds"
     );
     scenario.assert_rejected(remove(), &workers(2));
     evict(&mut scenario, 0);
