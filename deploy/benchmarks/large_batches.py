@@ -68,5 +68,5 @@ def optimizer(model: nn.Module, steps: int) -> torch.optim.Optimizer:
 def after_step(model: nn.Module, progress: Any) -> None:
     if progress.step == STEPS - 1:
         for name, seconds in [("fetch", fetches), ("between two steps", gaps)]:
-            print(f"{name}: {1_000 * statistics.median(seconds):.2f} ms in the median")
+            print(f"{name}: {1_000 * statistics.median(seconds):.2f} ms (median)")
     step_ends.append(time.perf_counter())

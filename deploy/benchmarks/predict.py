@@ -69,7 +69,7 @@ def main() -> None:
     for name in names:
         ratios = [ours / theirs for ours, theirs in zip(rates["Convoy"], rates[name], strict=True)]
         print(f"{name}: {statistics.median(rates[name]):.0f} images/s; Convoy's rate is {statistics.median(ratios):.2f} "
-              f"[{min(ratios):.2f} - {max(ratios):.2f}] of it")
+              f"[{min(ratios):.2f} - {max(ratios):.2f}] times this rate")
 
 
 if __name__ == "__main__":

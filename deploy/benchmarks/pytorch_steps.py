@@ -52,7 +52,7 @@ def step(network: nn.Module, optimizer: torch.optim.Optimizer, micro_batches: in
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=["ResNet-18", "frozen ResNet-18", "U-Net"])
-    parser.add_argument("micro_batches", type=int, nargs="+", help="one step is counted for each number")
+    parser.add_argument("micro_batches", type=int, nargs="+", help="numbers of micro-batches per step; one step is measured for each")
     arguments = parser.parse_args()
     torch.manual_seed(0)
     network, optimizer = build(arguments.case)

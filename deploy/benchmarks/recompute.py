@@ -128,7 +128,7 @@ def compare(name: str, rounds: int, folder: Path) -> None:
         times = [without[0] / with_it[0] for without, with_it in zip(results[side, False], results[side, True], strict=True)]
         print(f"{side}: activations {plain:.0f} -> {twice:.0f} MB ({twice / plain:.2f}) above {base[side]:.0f} MB; "
               f"time {statistics.median(times):.2f} [{min(times):.2f} - {max(times):.2f}]")
-    print("different weights among Convoy's runs:", len(set((large / "weights").read_text().split())))
+    print("number of distinct final weights among Convoy's runs:", len(set((large / "weights").read_text().split())))
     for recompute in (False, True):
         print(setting(recompute), measured(["convoy", "validate", "job.toml", setting(recompute)], large)[0].splitlines()[-1])
 

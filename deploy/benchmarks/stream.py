@@ -123,7 +123,7 @@ def compare(arguments: argparse.Namespace) -> None:
     best_peer = max((rates[name] for name in names if not name.startswith("Convoy")), key=statistics.median)
     for name, measured in rates.items():
         ratios = sorted(rate / peer for rate, peer in zip(measured, best_peer, strict=True))
-        print(f"{name}: {statistics.median(measured):.0f} images/s, {statistics.median(ratios):.2f} [{ratios[0]:.2f}-{ratios[-1]:.2f}] of the best peer")
+        print(f"{name}: {statistics.median(measured):.0f} images/s, {statistics.median(ratios):.2f} [{ratios[0]:.2f}-{ratios[-1]:.2f}] x the best rival")
 
 
 def main() -> None:

@@ -163,7 +163,7 @@ def faults() -> None:
     submit = f"submit job.toml --workers 3 --set data.cache_mb={cache_mb} --set elastic.step_timeout_s=20"
     with running_cluster(3) as cluster:
         weights = cluster.finish(cluster.convoy(submit))["weights_sha256"]
-        print(f"first job, with its index: fetched {cluster.relay.response_bytes / data_bytes:.3f} times the {data_bytes:,} bytes")
+        print(f"first job, including indexing: fetched {cluster.relay.response_bytes / data_bytes:.3f} times the dataset's {data_bytes:,} bytes")
         cluster.relay.response_bytes = 0
         name = cluster.convoy(submit)
         cluster.wait_for_step(name, 100)
@@ -177,7 +177,7 @@ def faults() -> None:
         print(f"with faults: fetched {cluster.relay.response_bytes / data_bytes:.3f} times; largest cache {cluster.peak_cache_bytes:,} bytes of {cache_mb} MB")
         assert 0 < cluster.peak_cache_bytes <= cache_mb * 1_000_000
         assert cluster.finish(cluster.convoy("submit job.toml --workers 1"))["weights_sha256"] == weights
-    print("all jobs passed their audits, with the weights of one undisturbed worker")
+    print("all jobs passed their audits, and their weights match a one-worker run without failures")
 
 
 def first_epoch() -> None:
@@ -211,7 +211,7 @@ def disks() -> None:
         audit = json.loads(cluster.convoy(f"audit {name} -o json"))
     restored = [generation["start"] for generation in audit["ledger"]["generations"] if generation["restored"]]
     assert restored and 0 < restored[0] < audit["steps_per_epoch"], f"the job did not continue in mid-epoch: {restored}"
-    print(f"continued after step {restored[0]} of {audit['steps_per_epoch']}, and ended with the weights of one undisturbed worker")
+    print(f"continued after step {restored[0]} of {audit['steps_per_epoch']}, and the final weights match a one-worker run without failures")
 
 
 def start() -> None:
@@ -224,7 +224,7 @@ def start() -> None:
             worker, agent = (
                 Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0] for pid in (job["workers"][0]["pid"], cluster.processes[1].pid)
             )
-            print(f"{shards}: step {job['progress']['step']} after {seconds:.1f} s; peak KiB of the worker {worker}, of the agent {agent}")
+            print(f"{shards}: step {job['progress']['step']} after {seconds:.1f} s; peak memory: worker {worker} KiB, agent {agent} KiB")
 
 
 def accuracy() -> None:

@@ -135,7 +135,7 @@ def start(arguments: argparse.Namespace) -> None:
             job = cluster.wait_for_step(name, 200)
             worker, agent = peak_mb(job["workers"][0]["pid"]), peak_mb(cluster.processes[1].pid)
             samples = shards * SHARD_SAMPLES
-            print(f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak of the worker {worker:.0f} MB, of the agent {agent:.0f} MB")
+            print(f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak memory: worker {worker:.0f} MB, agent {agent:.0f} MB")
 
 
 def main() -> None:
@@ -147,7 +147,7 @@ def main() -> None:
     command.set_defaults(run=upload)
     command = commands.add_parser("start")
     command.add_argument("folders", nargs="*")
-    command.add_argument("--full-index", action="store_true", help="leave out data.lazy_index, which `convoy new` sets for such data")
+    command.add_argument("--full-index", action="store_true", help="index the whole dataset before training, instead of setting data.lazy_index")
     command.set_defaults(run=start)
     arguments = parser.parse_args()
     arguments.run(arguments)

@@ -122,7 +122,7 @@ def rank_with_cleanlab(data: Path, labels: Integers, epochs: int, folds: int, se
 
 def print_shares(name: str, ranked: Integers, swapped: Integers) -> None:
     for count in (TOP, len(swapped)):
-        print(f"{name}: {np.isin(ranked[:count], swapped).mean():.1%} of the {len(ranked[:count]):,} most suspect are swapped", flush=True)
+        print(f"{name}: {np.isin(ranked[:count], swapped).mean():.1%} of the {len(ranked[:count]):,} most suspicious samples have a swapped label", flush=True)
 
 
 def main() -> None:

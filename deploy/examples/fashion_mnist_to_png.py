@@ -43,7 +43,7 @@ def write_split(source: Path, prefix: str, max_images: int, destination: Path) -
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("source", type=Path, help="the folder with the four .gz files")
-    parser.add_argument("destination", type=Path, help="gets the folders train and test")
+    parser.add_argument("destination", type=Path, help="the folder in which to create train/ and test/")
     arguments = parser.parse_args()
     write_split(arguments.source, "train", 5_000, arguments.destination / "train")
     write_split(arguments.source, "t10k", 1_000, arguments.destination / "test")

@@ -12,7 +12,7 @@ class UnsupportedOperation(Exception):
 
 
 def build_sdist(sdist_directory: str, config_settings: object = None) -> str:
-    raise UnsupportedOperation("Convoy's source is its repository: build a wheel")
+    raise UnsupportedOperation("Convoy has no source distribution (sdist); build a wheel from its repository instead")
 
 
 def build_wheel(wheel_directory: str, config_settings: object = None, metadata_directory: object = None) -> str:
@@ -22,7 +22,7 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
     environment["PATH"] = os.pathsep.join([str(folders[0]), os.environ.get("PATH", os.defpath), str(folders[1])])
     for program, cure in (("cargo", "install Rust from https://rustup.rs"), ("cc", "apt-get install g++")):
         if not shutil.which(program, path=environment["PATH"]):
-            sys.exit(f"error: building Convoy needs {program}: {cure}; or install a wheel, which needs no compiler")
+            sys.exit(f"error: building Convoy needs {program}, which was not found. Either install it ({cure}) or use a prebuilt wheel of Convoy")
     with tempfile.TemporaryDirectory() as folder:
         if subprocess.call(["cargo", "xtask", "dist", "--wheel-only", "--system-compiler", "--out", folder, "--for-python", sys.executable], env=environment):
             sys.exit("error: `cargo xtask dist` failed; the lines above say why")

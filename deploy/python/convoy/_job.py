@@ -31,7 +31,7 @@ def checked(options: Sequence[str], *location_flags: str) -> Sequence[str]:
         raise TypeError(f"options must be a list of flags, such as [{options!r}]")
     for option in options:
         if option.partition("=")[0] in location_flags:
-            raise ValueError(f"options can't have {option}: use the cluster= or work_dir= argument instead, or set CONVOY_CLUSTER_KEY")
+            raise ValueError(f"options can't include {option}; use the cluster= or work_dir= argument instead, or set CONVOY_CLUSTER_KEY")
     return options
 
 
@@ -114,7 +114,7 @@ class Job:
         `best` or `step` selects another checkpoint. `force` overwrites an existing file.
         """
         if self.status.get("command"):
-            raise ConvoyError(f"job {self.id} is a command and has no model: use download_files()")
+            raise ConvoyError(f"job {self.id} runs a plain command, so it has no model; use download_files() to get its output files")
         path = Path(path).expanduser()
         file = path / f"{self.id}.safetensors" if path.is_dir() else path
         output(self._arguments("fetch", out=file, best=best, step=step, force=force))

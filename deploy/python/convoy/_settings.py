@@ -21,7 +21,7 @@ def _toml(key: str, value: object) -> str:
         return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     if isinstance(value, int):
         if not -(2**63) <= value < 2**63:
-            raise ValueError(f"{key}: {value} does not fit the signed 64-bit integers of a spec")
+            raise ValueError(f"{key}: {value} is out of range; integers in a job spec must fit in 64 bits (signed)")
         return json.dumps(value)
     if isinstance(value, float):
         return repr(value)

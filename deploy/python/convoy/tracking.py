@@ -105,7 +105,7 @@ class Mlflow:
         import mlflow
 
         if not os.environ.get("MLFLOW_TRACKING_URI"):
-            raise ValueError("set MLFLOW_TRACKING_URI to your server's address, such as http://localhost:5000")
+            raise ValueError("MLFLOW_TRACKING_URI is not set; set it to your server's address, such as http://localhost:5000")
         self.entities, self.client = mlflow.entities, mlflow.MlflowClient()
         self.model_attempts = 0
         # The keys and steps of the run's images; None until the server has been asked.
@@ -124,7 +124,7 @@ class Mlflow:
         self.run, self.timestamp = run.info.run_id, job["submitted_ms"]
         if not runs and len(client.search_runs([experiment], query)) > 1:
             client.delete_run(self.run)
-            raise RetryError("an exporter on another host has just created the run")
+            raise RetryError("`convoy track` on another host has just created an MLflow run for this job")
         self.images = None
         self.existing_keys = set(run.data.metrics)
         self.lacks_model = self.MODEL_ERROR_TAG in run.data.tags
@@ -166,7 +166,7 @@ class Mlflow:
             self.client.delete_tag(self.run, self.MODEL_ERROR_TAG)
         self.client.set_terminated(self.run, {"finished": "FINISHED", "failed": "FAILED", "cancelled": "KILLED"}.get(state, "SCHEDULED"))
         if problem:
-            raise ExportError(f"the run has ended without its model: {problem}")
+            raise ExportError(f"the job's metrics were sent to MLflow, but its model could not be uploaded: {problem}")
 
     def upload_model(self, model: str) -> str | None:
         """Returns None on success, or why the upload failed for good. Raises if another attempt may succeed."""
@@ -174,7 +174,7 @@ class Mlflow:
         try:
             self.client.log_artifact(self.run, model)
         except ImportError as error:
-            return f"{error}; the artifact store needs it, so install its package for {sys.executable}"
+            return f"{error}. MLflow's artifact store needs this module; install it with `{sys.executable} -m pip install PACKAGE`"
         except Exception as error:
             if self.is_transient(error) and self.model_attempts < MAX_UPLOAD_ATTEMPTS:
                 raise
@@ -212,7 +212,7 @@ class Mlflow:
 class Wandb:
     # This file marks the folder of an offline run that holds a complete, finished job.
     COMPLETE = "convoy-finished"
-    OPEN_HINT = "check the login and the project; W&B never accepts the id of a deleted run again, so add --new-run 2"
+    OPEN_HINT = "check your W&B login and project. If you deleted this job's W&B run, add --new-run 2, because W&B can't reuse a run id"
 
     def __init__(self) -> None:
         import wandb
@@ -306,7 +306,7 @@ def lock(name: str) -> socket.socket:
     try:
         holder.bind(f"\0convoy-track-{name}")
     except OSError as error:
-        raise RetryError("another exporter on this host is sending the job") from error
+        raise RetryError("another `convoy track` process on this host is already exporting this job") from error
     return holder
 
 
@@ -334,7 +334,7 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                 has_opened = True
                 if "state" in message:
                     tracker.close(message["state"], message["model"])
-                    return print(f"job {job['job']} is sent: {message['state']}", file=sys.stderr)
+                    return print(f"job {job['job']} was exported (state: {message['state']})", file=sys.stderr)
                 if "image" in message:
                     images.send(message["image"])
                     break
@@ -349,11 +349,11 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                         raise
                     failures += 1
                 if not has_opened and failures >= MAX_ATTEMPTS_BEFORE_SUCCESS:
-                    raise ExportError(f"the run can't be opened ({failures} attempts): {describe(error)}; {tracker.OPEN_HINT}") from error
+                    raise ExportError(f"cannot open a run on the tracking server after {failures} tries: {describe(error)}; {tracker.OPEN_HINT}") from error
                 if last_step is not None:
                     rejections += 1
                 if rejections >= MAX_REJECTIONS:
-                    cure = "fix what the server's log names, and run `convoy track` again"
+                    cure = "look for the cause in the server's log, then run `convoy track` again"
                     raise ExportError(f"the server has rejected the same request {rejections} times: {describe(error)}; {cure}") from error
                 print(f"warning: trying again in {delay} s: {describe(error)}", file=sys.stderr)
                 time.sleep(delay)
@@ -381,7 +381,7 @@ def main(name: str) -> None:
     except ExportError as error:
         sys.exit(str(error))
     except ImportError as error:
-        sys.exit(f"{error}: run `{sys.executable} -m pip install {name}`, or name another Python in CONVOY_PYTHON")
+        sys.exit(f"{error}; run `{sys.executable} -m pip install {name}`, or set CONVOY_PYTHON to a Python that has the package")
     except Exception as error:  # noqa: BLE001 - a traceback could show a password.
         sys.exit(f"{type(error).__name__}: {describe(error)}")
 

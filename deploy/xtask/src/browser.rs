@@ -13,9 +13,9 @@ const FOLDER: &str = "tests/browser";
 
 /// Installs Chromium, Node.js and the npm packages that the tests need.
 pub(crate) fn ensure(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let description = "for the tests of the dashboard";
+    let description = "needed by the dashboard tests";
     steps.run("Chromium", description, system_packages::ensure_chromium)?;
-    let description = "playwright-core and axe-core, into tests/browser";
+    let description = "installing playwright-core and axe-core into tests/browser";
     node::install(workspace, FOLDER, description, steps)
 }
 

@@ -168,7 +168,7 @@ fn build_programs(
     if !arguments.system_compiler {
         steps.run(
             "toolchain",
-            "GCC for manylinux, into .tools; 650 MB",
+            "installing GCC for manylinux into .tools (650 MB)",
             || {
                 manylinux::use_toolchain(&workspace.tools().join("manylinux"), &mut build)
                     .context("cannot install the toolchain; --system-compiler builds without it")
@@ -208,7 +208,7 @@ fn pack_image(
         torch: &torch,
         uv: &python::uv_program(workspace),
     };
-    steps.run("image", "the programs with libtorch", || {
+    steps.run("image", "packing Convoy's binaries and libtorch", || {
         let archive = image.pack(out)?;
         let megabytes = fs::metadata(&archive)?.len() / 1_000_000;
         eprint_line(format_args!(

@@ -88,7 +88,7 @@ fn seconds_per_target(budget: Duration, targets: usize, cores: usize) -> u32 {
 
 /// Returns the names of all targets.
 fn build(workspace: &Workspace, steps: &mut Steps) -> Result<Vec<String>> {
-    steps.run("fuzzer", "the targets with libFuzzer", || {
+    steps.run("fuzzer", "building the fuzz targets with libFuzzer", || {
         commands::run(&mut build_command(workspace), "building the fuzzer")?;
         Ok(StepOutcome::Done)
     })?;

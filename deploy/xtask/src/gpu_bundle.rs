@@ -35,7 +35,7 @@ pub(crate) fn run(
     build.args(["--workspace", "--lib", "--bins", "--test", "gpu"]);
     steps.run(
         "build",
-        "the programs, optimised, and the tests for GPUs",
+        "compiling optimised binaries and the GPU tests",
         || commands::run(&mut build, "the build").map(|()| StepOutcome::Done),
     )?;
     // Run the build again (a no-op): only cargo's JSON messages give the test executable's path.

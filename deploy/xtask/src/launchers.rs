@@ -40,27 +40,29 @@ const KUBERNETES_TOOLS: [&str; 5] = [
 pub(crate) fn require_root(name: &str) -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
-        "the step {name} needs root, for its namespaces and daemons"
+        "the step {name} needs root, because it creates namespaces and starts daemons"
     );
     Ok(())
 }
 
 pub(crate) fn test_slurm(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    steps.run("packages of Slurm", "its daemons and munge", || {
+    steps.run("Slurm packages", "Slurm's daemons and munge", || {
         system_packages::ensure_by_files(&SLURM_PACKAGES)
     })?;
     let mut test = test_script_command(workspace, "tests/launchers/test_slurm.py");
     python::enable_torchvision(workspace, &mut test);
-    steps.run("Slurm", "lost nodes and requeues on three nodes", || {
-        commands::run(&mut test, "the tests on Slurm").map(|()| StepOutcome::Done)
-    })
+    steps.run(
+        "Slurm",
+        "testing node loss and requeueing on three nodes",
+        || commands::run(&mut test, "the tests on Slurm").map(|()| StepOutcome::Done),
+    )
 }
 
 pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut test = test_script_command(workspace, "tests/launchers/test_kubernetes.py");
     let tools = workspace.tools().join("kubernetes");
     steps.run(
-        "packages of Kubernetes",
+        "Kubernetes packages",
         "containerd, the control plane and Helm: 1 GB",
         || {
             system_packages::ensure_by_files(&KUBERNETES_PACKAGES)?;
@@ -87,7 +89,7 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
     test.env("CONVOY_PORTABLE_PYTHON", &portable_python);
     steps.run(
         "Kubernetes",
-        "the image, the Helm chart and the Job, with real pods",
+        "testing the image, the Helm chart and the Job with real pods",
         || {
             let image = Image {
                 variant: Variant::Cpu,
@@ -112,7 +114,7 @@ pub(crate) fn test_packages(workspace: &Workspace, folder: &Path, steps: &mut St
     );
     steps.run(
         "installations",
-        "the wheel, the .deb and pip's own build",
+        "testing the wheel, the .deb and a pip build from source",
         || commands::run(&mut test, "the tests of the packages").map(|()| StepOutcome::Done),
     )
 }

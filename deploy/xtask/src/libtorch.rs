@@ -79,7 +79,7 @@ pub(crate) fn plan(workspace: &Workspace, custom_libtorch: Option<&Path>) -> Res
         let installation = external::inspect(&target)?;
         let display_path = workspace.display_path(&link);
         let note = format!(
-            "{} of {}; remove {display_path} to go back to the pinned one",
+            "{} from {}; remove {display_path} to go back to the default libtorch",
             installation.version,
             installation.folder.display()
         );

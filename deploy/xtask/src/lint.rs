@@ -42,7 +42,7 @@ pub(crate) fn check_scripts(workspace: &Workspace, steps: &mut Steps) -> Result<
 
 pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut fmt = workspace.cargo(&["fmt", "--all", "--", "--check"]);
-    steps.run("format", "rustfmt, as `cargo fmt` does it", || {
+    steps.run("format", "checking formatting with `cargo fmt`", || {
         commands::run(&mut fmt, "the format check (`cargo fmt --all` fixes it)")
             .map(|()| StepOutcome::Done)
     })
@@ -52,7 +52,7 @@ pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<(
 fn clippy(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut clippy = workspace.cargo(&["clippy", "--locked", "--profile", TEST_PROFILE]);
     clippy.args(["--workspace", "--all-targets", "--", "--deny", "warnings"]);
-    steps.run("clippy", "no warning anywhere", || {
+    steps.run("clippy", "checking the workspace for warnings", || {
         commands::run(&mut clippy, "clippy").map(|()| StepOutcome::Done)
     })
 }
@@ -73,7 +73,7 @@ fn check_dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     );
     steps.run(
         "dependencies",
-        "licences, bans and sources by deny.toml",
+        "checking licences, bans and sources against deny.toml",
         || commands::run(&mut deny, "cargo-deny").map(|()| StepOutcome::Done),
     )
 }
@@ -83,7 +83,7 @@ pub(crate) fn check_advisories(workspace: &Workspace, steps: &mut Steps) -> Resu
     let folder = python::CARGO_DENY.ensure(workspace, steps)?;
     steps.run(
         "advisories",
-        "known vulnerabilities of dependencies",
+        "checking dependencies for known vulnerabilities",
         || {
             if let Err(error) = commands::capture(
                 &mut cargo_deny(workspace, &folder, FETCH_ADVISORIES),

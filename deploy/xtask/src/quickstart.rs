@@ -59,7 +59,7 @@ pub(crate) fn build_all(
 fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
     steps.run(
         "build",
-        "the programs, into target/release; takes some minutes the first time",
+        "compiling into target/release; takes a few minutes the first time",
         || commands::run(build, "the build").map(|()| StepOutcome::Done),
     )
 }
@@ -102,7 +102,9 @@ fn check_exit_status(status: ExitStatus, command_line: &str) -> Result<StepOutco
             "the training was interrupted ({status_text}); to resume it:\n  {command_line} --resume"
         )
     } else {
-        format!("the training failed ({status_text}); to repeat only this:\n  {command_line}")
+        format!(
+            "the training failed ({status_text}); to rerun only the training:\n  {command_line}"
+        )
     };
     Err(ChildExitError { reason, code }.into())
 }

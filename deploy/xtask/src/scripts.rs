@@ -27,7 +27,7 @@ const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict --pretty false 
 
 pub(crate) fn ensure_linters(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     python::LINTERS.ensure(workspace, steps)?;
-    let description = "ESLint and TypeScript, into tests/lint";
+    let description = "installing ESLint and TypeScript into tests/lint";
     node::install(workspace, NPM_FOLDER, description, steps)
 }
 
@@ -56,10 +56,10 @@ impl Linter {
 
     fn name_and_description(self) -> (&'static str, &'static str) {
         match self {
-            Self::Ruff => ("ruff", "Python, tests too"),
-            Self::Mypy => ("mypy", "types of Python sources"),
-            Self::Eslint => ("ESLint", "JavaScript, tests too"),
-            Self::Tsc => ("tsc", "types of JavaScript sources"),
+            Self::Ruff => ("ruff", "linting Python, including tests"),
+            Self::Mypy => ("mypy", "type-checking Python sources"),
+            Self::Eslint => ("ESLint", "linting JavaScript, including tests"),
+            Self::Tsc => ("tsc", "type-checking JavaScript sources"),
         }
     }
 
@@ -207,7 +207,7 @@ fn findings(linter: &mut Command) -> Result<String> {
     let printed = String::from_utf8_lossy(&printed);
     ensure!(
         !printed.trim().is_empty(),
-        "this failed without output ({}):\n  {}",
+        "the linter failed without output ({}):\n  {}",
         commands::describe_status(output.status),
         commands::command_line(linter)
     );

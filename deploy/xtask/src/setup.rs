@@ -56,7 +56,7 @@ pub(crate) fn install_compilers(steps: &mut Steps) -> Result<()> {
 }
 
 pub(crate) fn install_pip(steps: &mut Steps) -> Result<()> {
-    let description = "which installs the tools of checks and tests";
+    let description = "needed to install the lint and test tools";
     steps.run("pip", description, system_packages::ensure_pip)
 }
 
@@ -71,10 +71,9 @@ fn prepare(
     let plan = libtorch::plan(workspace, custom_libtorch)?;
     let (pip, description) = match &plan {
         LibtorchPlan::Use { .. } => (false, "using the existing installation".to_owned()),
-        LibtorchPlan::Fetch(reason) => (
-            true,
-            format!("{reason}, so 544 MB are downloaded into .libtorch"),
-        ),
+        LibtorchPlan::Fetch(reason) => {
+            (true, format!("{reason}; downloading 544 MB into .libtorch"))
+        }
     };
     steps.run("system packages", "C++ compiler, Python", || {
         system_packages::ensure(&PythonRequirements { pip, python })

@@ -65,7 +65,7 @@ impl Workspace {
         let folder = |key: &str| -> Result<PathBuf> {
             let text = metadata[key].as_str();
             Ok(text
-                .with_context(|| format!("cargo metadata names no {key}"))?
+                .with_context(|| format!("the output of `cargo metadata` has no {key}"))?
                 .into())
         };
         let packages = metadata["packages"].as_array().into_iter().flatten();
@@ -77,7 +77,8 @@ impl Workspace {
             })
         });
         Ok(Self {
-            packages: Option::from_iter(packages).context("cargo metadata names no manifest")?,
+            packages: Option::from_iter(packages)
+                .context("`cargo metadata` listed a package without a name or manifest path")?,
             root: folder("workspace_root")?,
             target: folder("target_directory")?,
             cargo,

@@ -141,7 +141,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("recipe", choices=RECIPES)
     parser.add_argument("data", type=Path)
-    parser.add_argument("--rounds", type=int, default=7, help="each has its own seed; default: 7")
+    parser.add_argument("--rounds", type=int, default=7, help="number of rounds, each with its own seed (default: 7)")
     arguments = parser.parse_args()
     recipe = RECIPES[arguments.recipe]
     torch.set_num_threads(1)

@@ -52,7 +52,7 @@ pub(super) fn pack(workspace: &Workspace, programs: &Path, tree: &Path, out: &Pa
         .args([tree, out]);
     commands::capture(&mut build, "packing the .deb")
         .map(drop)
-        .context("--wheel-only leaves the .deb out")
+        .context("cannot build the .deb (pass --wheel-only to skip it)")
 }
 
 /// Returns the example configuration, with its paths changed to those of the systemd unit.

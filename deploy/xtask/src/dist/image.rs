@@ -177,7 +177,7 @@ fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>
         .iter()
         .find(|path| path.ends_with("libc.so.6"))
         .cloned();
-    let libc = libc.context("the programs load no libc.so.6")?;
+    let libc = libc.context("ldd did not list libc.so.6 for Convoy's binaries")?;
     resolved.extend(EXTRA_LIBRARIES.map(|part| libc.with_file_name(part)));
     Ok(resolved)
 }

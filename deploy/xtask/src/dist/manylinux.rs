@@ -63,7 +63,8 @@ pub(super) fn check(program: &Path) -> Result<()> {
 
 /// The minor version of the oldest glibc 2 whose distributions run all `programs`.
 pub(super) fn oldest_glibc(programs: &[PathBuf]) -> Result<u32> {
-    required_glibc(&symbol_versions(programs)?).context("the programs name no version of glibc")
+    required_glibc(&symbol_versions(programs)?)
+        .context("cannot determine which glibc version the binaries need")
 }
 
 fn symbol_versions(programs: &[PathBuf]) -> Result<String> {

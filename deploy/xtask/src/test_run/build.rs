@@ -85,17 +85,21 @@ pub(super) fn build(
     let mut programs = Vec::new();
     for mut cargo in build_commands(workspace, scopes) {
         cargo.arg("--message-format=json-render-diagnostics");
-        steps.run("build", "programs and tests, with clippy", || {
-            let output = cargo.stderr(Stdio::inherit()).output();
-            let output =
-                output.with_context(|| commands::spawn_error_message(&cargo, "the build"))?;
-            let status = commands::describe_status(output.status);
-            anyhow::ensure!(output.status.success(), "the build failed ({status})");
-            let messages = String::from_utf8_lossy(&output.stdout);
-            let parse = |line| TestProgram::from_message(workspace, line);
-            programs.extend(messages.lines().filter_map(parse));
-            Ok(StepOutcome::Done)
-        })?;
+        steps.run(
+            "build",
+            "compiling binaries and tests, with clippy checks",
+            || {
+                let output = cargo.stderr(Stdio::inherit()).output();
+                let output =
+                    output.with_context(|| commands::spawn_error_message(&cargo, "the build"))?;
+                let status = commands::describe_status(output.status);
+                anyhow::ensure!(output.status.success(), "the build failed ({status})");
+                let messages = String::from_utf8_lossy(&output.stdout);
+                let parse = |line| TestProgram::from_message(workspace, line);
+                programs.extend(messages.lines().filter_map(parse));
+                Ok(StepOutcome::Done)
+            },
+        )?;
     }
     programs.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(programs)

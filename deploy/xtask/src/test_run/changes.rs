@@ -75,8 +75,9 @@ pub(super) fn touched_steps(
     commit: &str,
     candidates: &[LongStep],
 ) -> Result<Vec<LongStep>> {
-    let paths = changed_paths(workspace, commit)
-        .with_context(|| format!("cannot list the changes since {commit:?}; name a commit"))?;
+    let paths = changed_paths(workspace, commit).with_context(|| {
+        format!("cannot list the changes since {commit:?} (--since needs a commit)")
+    })?;
     let mut touched = Vec::new();
     for step in candidates {
         if let Some(path) = paths.iter().find(|path| steps_of(path).contains(step)) {
@@ -87,7 +88,7 @@ pub(super) fn touched_steps(
     if touched.is_empty() {
         let names = Vec::from_iter(candidates.iter().map(|step| step.name()));
         eprint_line(format_args!(
-            "nothing to run: the changes since {commit} touch none of {}",
+            "nothing to run: the changes since {commit} affect none of these steps: {}",
             names.join(", ")
         ));
     }
@@ -156,6 +157,6 @@ mod tests {
         fs::write(tree.path().join("Cargo.lock"), "").unwrap();
         assert_eq!(touched("HEAD").unwrap(), LongStep::value_variants());
         let error = touched("nothing").unwrap_err().to_string();
-        assert!(error.contains("name a commit"), "{error}");
+        assert!(error.contains("--since needs a commit"), "{error}");
     }
 }

@@ -132,7 +132,7 @@ fn test_dist(run: &TestRun<'_>, steps: &mut Steps) -> Result<()> {
 
 /// Runs the quickstart in a separate process, since it takes over the handling of Ctrl-C.
 fn test_quickstart(run: &TestRun<'_>) -> Result<()> {
-    let mut xtask = Command::new(env::current_exe().context("cannot find this program")?);
+    let mut xtask = Command::new(env::current_exe().context("cannot find xtask's own executable")?);
     xtask.arg("quickstart");
     if let Some(libtorch) = run.custom_libtorch {
         xtask.arg("--libtorch").arg(libtorch);

@@ -56,7 +56,7 @@ fn run_selection(
 ) -> Result<()> {
     let description = match (selection.scopes.as_slice(), &selection.filter) {
         ([Scope::Suite(suite)], None) => suite.description(),
-        _ => "the tests of that name",
+        _ => "the tests that match this name",
     };
     steps.run_tests(&selection.name, description, |tests| {
         let mut results = Vec::new();
@@ -142,7 +142,7 @@ fn describe_failure(
         names.push(selection.name.clone());
     }
     let names = names.join(" ");
-    anyhow!("{error:#}; to repeat only this:\n  cargo xtask test {names}")
+    anyhow!("{error:#}; to rerun only what failed:\n  cargo xtask test {names}")
 }
 
 /// The name by which `cargo xtask test` selects `test`.

@@ -181,8 +181,7 @@ impl Selection {
         if scopes.is_empty() {
             let suites = Vec::from_iter(Suite::value_variants().iter().map(|suite| suite.name()));
             bail!(
-                "no suite, crate or test is called {name:?}; the suites are {}, and a crate is \
-                 named by its package or its folder",
+                "no suite, crate or test is called {name:?}; the suites are {}. To select a crate, give its package name or its folder",
                 suites.join(", ")
             );
         }

@@ -89,13 +89,13 @@ impl Suite {
 
     pub(super) fn description(self) -> &'static str {
         match self {
-            Self::Tidy => "the rules of the source tree",
+            Self::Tidy => "checking the source tree's conventions",
             Self::UnitTests => "the tests of each crate",
-            Self::Compat => "the interfaces and stored files of released commits",
-            Self::Simulation => "coordinators and jobs under simulated faults, by seeds",
+            Self::Compat => "compatibility with the interfaces and files of past releases",
+            Self::Simulation => "coordinators and jobs under simulated random faults",
             Self::Processes => "clusters of real processes",
-            Self::Gpu => "jobs on a stand-in for GPUs",
-            Self::Dashboard => "in Chromium, against mock coordinators",
+            Self::Gpu => "jobs on simulated GPUs",
+            Self::Dashboard => "browser tests in Chromium, against mock coordinators",
         }
     }
 
