@@ -309,7 +309,10 @@ impl Agent {
             }
             LinkEvent::Directive(directive) => self.handle_directive(directive).await,
             LinkEvent::Lost { reason } => {
-                tracing::warn!(reason, "session lost, trying again");
+                tracing::warn!(
+                    reason,
+                    "lost the connection to the coordinator; reconnecting"
+                );
                 self.reporter = None;
                 self.drain.session_lost(Instant::now());
                 self.leader_lost_at.get_or_insert_with(Instant::now);

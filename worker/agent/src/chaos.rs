@@ -52,7 +52,9 @@ pub(crate) enum ChaosError {
     Forbidden,
     #[error(transparent)]
     Invalid(#[from] InvalidFault),
-    #[error("{MAX_ACTIVE_FAULTS} faults are already active: clear them first")]
+    #[error(
+        "{MAX_ACTIVE_FAULTS} injected faults are already active on this node, which is the limit; clear them first"
+    )]
     TooMany,
     #[error(transparent)]
     Process(#[from] ProcessError),

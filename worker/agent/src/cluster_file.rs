@@ -55,7 +55,7 @@ impl ClusterFile {
         let path = work_dir.join(format!("coordinators-{node}.json"));
         let record = read(&path).with_context(|| {
             let path = path.display();
-            format!("cannot read {path} (make sure that no replaced coordinator can start again, then delete this file)")
+            format!("cannot read the saved coordinator addresses in {path}. Make sure that no old, replaced coordinator can start again, then delete this file. Cause")
         })?;
         if let Some(record) = record {
             endpoints.raise_epoch(record.epoch);

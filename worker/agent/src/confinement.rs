@@ -42,19 +42,23 @@ pub(crate) enum ConfinementError {
     #[error(transparent)]
     Spec(#[from] MemberSpecError),
     #[error(
-        "members may not read {0:?} on this node, because it is outside the agent's member_folders: send the files with `convoy submit --upload`, or ask an admin to add their folder"
+        "non-admin users may not read {0:?} on this node, because it is outside the agent's member_folders. Send the files with `convoy submit --upload`, or ask an admin to add their folder"
     )]
     Read(PathBuf),
     #[error(
-        "members may not read {0:?} with this node's credentials and network: send the files with `convoy submit --upload`, or ask an admin to add the address to the agent's member_folders"
+        "non-admin users may not read {0:?} with this node's credentials and network access. \
+         Send the files with `convoy submit --upload`, or ask an admin to add the address to the \
+         agent's member_folders"
     )]
     Address(String),
     #[error(
-        "members may not keep checkpoints in {0:?} on this node: ask an admin to add the address to the agent's member_buckets"
+        "non-admin users may not keep checkpoints in {0:?} on this node; ask an admin to add the \
+         address to the agent's member_buckets"
     )]
     Bucket(String),
     #[error(
-        "members may not upload the file list of a streamed dataset: remove `inputs` from the spec"
+        "non-admin users may not upload the file list of a streamed dataset; remove `inputs` \
+         from the spec"
     )]
     UploadedStream,
     #[error(
@@ -62,7 +66,10 @@ pub(crate) enum ConfinementError {
     )]
     Credential(PathBuf),
     #[error(
-        "{key} = {path:?}: members may not write there on this node. The folder is not in the agent's member_folders, or belongs to the agent or another job. Use a relative folder such as \"checkpoints\", or ask an admin to add the folder to member_folders"
+        "{key} = {path:?}: non-admin users may not write there on this node. The folder is \
+         either outside the agent's member_folders, or belongs to the agent or another job. Use \
+         a relative folder such as \"checkpoints\", or ask an admin to add the folder to \
+         member_folders"
     )]
     Write { key: &'static str, path: PathBuf },
 }

@@ -140,7 +140,8 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
                 false => claim.claim().map(Some),
             })?;
         let location = location.context(
-            "the job has no folder on this node, and no node that has the checkpoint can be reached",
+            "the checkpoint is not on this node, and no node that has the checkpoint can be \
+             reached",
         )?;
         if !location.is_intact().await {
             let copied = download::download(context, &location, sources).await;

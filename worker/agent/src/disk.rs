@@ -74,7 +74,8 @@ pub(crate) fn check_free_space(folder: &Path, bytes: u64) -> anyhow::Result<()> 
     let needed = bytes.saturating_add(reserve);
     ensure!(
         disk.f_bavail.saturating_mul(disk.f_frsize) >= needed,
-        "the disk of {} is full, with less than {} MB free: delete files, for example with `convoy prune --older-than 7d`",
+        "the disk of {} is full, with less than {} MB free; delete files, for example with \
+         `convoy prune --older-than 7d`",
         folder.display(),
         needed.div_ceil(1_000_000)
     );

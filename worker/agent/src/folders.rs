@@ -107,7 +107,7 @@ impl Folders {
                 default_root.join(job.as_str()),
                 checkpoints.join(job.as_str()),
             );
-            tracing::warn!(taken = %taken.display(), own = %own.display(), "another job has this id; checkpoints go to a separate folder");
+            tracing::warn!(taken = %taken.display(), own = %own.display(), "the default checkpoint folder belongs to another job with the same id; using a separate folder");
         }
         let work_root = self.logs_claim(&self.work_dir, job, owner).claim()?;
         let work = work_root.join(job.as_str());

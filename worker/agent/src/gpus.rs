@@ -107,7 +107,9 @@ impl Gpus {
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {
             ensure!(
                 slots <= count,
-                "{slots} slots need one GPU each, but this node has {count}: omit `slots` to use all GPUs, or give `convoy run` fewer --workers, --spares or training.gpus_per_worker"
+                "{slots} GPUs are needed (one per slot), but this node has {count}. With `convoy \
+                 run`, lower --workers, --spares or training.gpus_per_worker; in an agent's \
+                 configuration, omit `slots` to use all GPUs"
             );
             // Sort unusable GPUs last, so that they are the first to be dropped.
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
@@ -303,8 +305,8 @@ fn warn_if_order_is_ambiguous(visible: Option<&str>, order: Option<&str>) {
     let mut names = visible.into_iter().flat_map(|visible| visible.split(','));
     if names.any(|name| name.trim().parse::<u32>().is_ok()) && order != Some(DEVICE_ORDER.1) {
         tracing::warn!(
-            "{VISIBLE_DEVICES} names GPUs by number, and Convoy numbers them as nvidia-smi does; \
-             other CUDA programs may use another order unless {}={} is set",
+            "{VISIBLE_DEVICES} selects GPUs by index, which Convoy reads in nvidia-smi's order; \
+             other CUDA programs may pick different GPUs unless {}={} is set",
             DEVICE_ORDER.0,
             DEVICE_ORDER.1
         );
@@ -318,7 +320,7 @@ fn driver_error(error: NvmlError) -> anyhow::Error {
             "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); omit --gpus to train on CPUs"
         );
     }
-    anyhow!(error).context("no GPU can be used: the NVIDIA driver does not answer")
+    anyhow!(error).context("no GPU can be used: the NVIDIA driver is not responding")
 }
 
 #[cfg(test)]

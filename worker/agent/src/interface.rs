@@ -39,7 +39,9 @@ pub(crate) fn interface_name(address: IpAddr) -> Option<String> {
 /// This host does not have the address on which workers are to listen.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "workers can't listen on {address}: {source}; this host has {known}. Run `convoy join` on the host again with --advertise set to one of these addresses, or set `listen` or `interface` in the agent's configuration"
+    "workers can't listen on {address}: {source}. This host has {known}. Run `convoy join` on \
+     the host again with --advertise set to one of these addresses, or set `listen` or \
+     `interface` in the agent's configuration"
 )]
 pub(crate) struct ListenError {
     address: IpAddr,

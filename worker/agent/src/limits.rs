@@ -64,7 +64,9 @@ pub(crate) enum Violation {
     )]
     Processes { limit: u64 },
     #[error(
-        "it was filling the disk of {}: its files and logs grew by {grown_mb} MB, and {free_mb} MB were left; write less, keep fewer checkpoints (checkpoints.keep_last), or free up disk space",
+        "it was filling the disk of {}. Its files and logs grew by {grown_mb} MB, leaving only \
+         {free_mb} MB free; write less, keep fewer checkpoints (checkpoints.keep_last), or free \
+         up disk space",
         folder.display()
     )]
     Disk {

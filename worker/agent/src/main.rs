@@ -146,7 +146,7 @@ fn shutdown_signals(
     let on_signal = move |request: ShutdownRequest| {
         let signal = request.signal;
         if !request.applies_to_child_of(parent) {
-            tracing::info!(%signal, "leaving the signal to the parent process");
+            tracing::info!(%signal, "ignoring a signal that the agent's parent process will handle");
         } else if parent.is_some() || debouncer.is_new(&request) {
             // The receiver is gone if the agent has already shut down.
             let _ = sender.send(signal);

@@ -40,7 +40,7 @@ pub(crate) struct Installation<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{reason}; its output is in {}", log.display())]
+#[error("{reason}; uv's output is in {}", log.display())]
 pub(crate) struct UvFailure {
     reason: String,
     log: PathBuf,

@@ -41,7 +41,7 @@ pub(crate) enum CheckFailure {
     Log { path: PathBuf, source: io::Error },
     #[error("{0}; use --worker-binary to choose another worker binary")]
     Spawn(#[from] SpawnError),
-    #[error("{program} {CHECK_FLAG} did not respond within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
+    #[error("{program} {CHECK_FLAG} did not respond within {} s; its output is in {log}. If libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
     TimedOut { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
@@ -246,7 +246,9 @@ fn missing_library(library: &str, program: &Path) -> String {
 /// The message for libraries that loaded but lack the symbol in `detail`.
 fn version_mismatch(detail: &str, program: &Path) -> String {
     format!(
-        "{} was built for libtorch {LIBTORCH_VERSION} but the installed libraries lack {detail}: run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch {LIBTORCH_VERSION}",
+        "{} was built for libtorch {LIBTORCH_VERSION}, but the installed libraries lack \
+         {detail}; run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch \
+         {LIBTORCH_VERSION}",
         program.display()
     )
 }

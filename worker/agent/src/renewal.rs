@@ -44,14 +44,14 @@ pub(crate) async fn keep_renewed(
         match request_certificate(folder.clone(), &endpoints, is_behind).await {
             Ok(new_identity) => {
                 identity.renew(&new_identity);
-                tracing::info!("renewed the certificate");
+                tracing::info!("renewed this node's TLS certificate");
                 wait = CHECK_PERIOD;
             }
             Err(error) => {
                 wait = MAX_RETRY_PERIOD.min(2 * wait);
                 tracing::warn!(
                     ?wait,
-                    "the certificate was not renewed and the agent will retry: {error:#}"
+                    "cannot renew this node's TLS certificate (will retry): {error:#}"
                 );
             }
         }

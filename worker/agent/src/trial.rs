@@ -15,7 +15,8 @@ enum TrialError {
     #[error(transparent)]
     Check(#[from] CheckFailure),
     #[error(
-        "{worker}; scripts can't run either, because the agent's `python` failed the PyTorch check: {python}"
+        "{worker}. Python scripts can't run either, because the agent's `python` failed the \
+         PyTorch check: {python}"
     )]
     Both {
         worker: String,

@@ -64,7 +64,7 @@ impl CheckpointBucket {
     pub fn for_spec(spec: &JobSpec) -> anyhow::Result<Self> {
         let address = spec.checkpoints.bucket.as_ref();
         Self::open(
-            address.context("checkpoints.folder is not in a bucket")?,
+            address.context("checkpoints.folder is not a bucket URL (s3:// or gs://)")?,
             &spec.env,
         )
     }
@@ -168,7 +168,7 @@ impl CheckpointBucket {
         let name = format!("{folder}/{RECORD_PREFIX}{term:020}-{counter:020}");
         if listed.records.iter().any(|other| other.name >= name) {
             bail!(
-                "cannot update {folder}: a newer coordinator leader or a recovered cluster has taken over this folder"
+                "cannot update {folder}: a newly elected coordinator or a recovered cluster has taken over this folder"
             );
         }
         // A job resumes only from checkpoints that its record lists. So write the record only if
@@ -245,7 +245,7 @@ impl CheckpointBucket {
         let address = self.address_of(folder);
         let listed = self.folder(folder)?;
         match listed.continued {
-            Some(_) => files.notes.push(format!("the job's files were kept in the bucket because another job continues from them. After that job has uploaded the checkpoints it inherited, run `convoy rm {address} --unfinished`")),
+            Some(_) => files.notes.push(format!("the job's files were kept in the bucket because another job resumed from them. Once that job has uploaded its own copies of the checkpoints, delete the files with `convoy rm {address} --unfinished`")),
             None => files.groups = self.remove(&listed, keep, dry_run)?,
         }
         Ok(files)

@@ -59,7 +59,8 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         return Err("it is an untrained model: use a checkpoint instead".to_owned());
     }
     let json = metadata.get(MODEL_KEY).ok_or(
-        "it does not record its classes and image size: use a checkpoint written by this version of Convoy from a job with square images",
+        "it does not record its classes and image size. Use a checkpoint written by this version \
+         of Convoy, from a job with square images",
     )?;
     let parse_error = |error| format!("its model description is invalid: {error}");
     let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {

@@ -16,7 +16,8 @@ pub enum CheckpointError {
     File(#[from] FileError),
     /// A tensor's data length doesn't match its type and shape.
     #[error(
-        "tensor {name:?} of type {dtype:?} and shape {shape:?} takes {expected} bytes but was given {actual}"
+        "tensor {name:?} of type {dtype:?} and shape {shape:?} needs {expected} bytes, but its \
+         data has {actual}"
     )]
     TensorSize {
         name: String,
@@ -51,7 +52,7 @@ pub enum CheckpointError {
         attempted_bytes: u64,
     },
     /// A different manifest already exists, from this attempt or a newer one.
-    #[error("cannot overwrite the checkpoint manifest {}: it already exists with different content, written by the current workers or their replacements", path.display())]
+    #[error("cannot overwrite the checkpoint manifest {}: it already exists with different content, written by the job's current workers or their replacements", path.display())]
     ManifestConflict { path: PathBuf },
     /// The manifest is malformed.
     #[error("{} is not a valid checkpoint manifest: {reason}", path.display())]
@@ -64,14 +65,14 @@ pub enum CheckpointError {
         supported: u32,
     },
     /// A slice listed in the manifest is missing.
-    #[error("checkpoint slice {} is missing; the manifest says it has {bytes} bytes", path.display())]
+    #[error("checkpoint file {} is missing; the manifest says it has {bytes} bytes", path.display())]
     SliceMissing {
         path: PathBuf,
         /// The size recorded in the manifest.
         bytes: u64,
     },
     /// A slice's path is not a regular file.
-    #[error("checkpoint slice {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
+    #[error("checkpoint file {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
     SliceNotAFile {
         path: PathBuf,
         file_type: &'static str,
@@ -79,31 +80,31 @@ pub enum CheckpointError {
         bytes: u64,
     },
     /// The slice is intact, but its metadata identifies a different slice than the manifest does.
-    #[error("checkpoint slice {} belongs to {found}; the manifest says it belongs to {expected}", path.display())]
+    #[error("checkpoint file {} belongs to {found}; the manifest says it belongs to {expected}", path.display())]
     SliceIdentity {
         path: PathBuf,
         found: String,
         expected: String,
     },
     /// A slice's size differs from the manifest.
-    #[error("checkpoint slice {} has {found} bytes; the manifest says {expected}", path.display())]
+    #[error("checkpoint file {} has {found} bytes; the manifest says {expected}", path.display())]
     SliceSize {
         path: PathBuf,
         found: u64,
         expected: u64,
     },
     /// A slice's digest differs from the manifest.
-    #[error("checksum mismatch: slice {} has BLAKE3 {found}; the manifest says {expected}. The file was modified, or the disk is failing", path.display())]
+    #[error("checksum mismatch: checkpoint file {} has BLAKE3 {found}; the manifest says {expected}. The file was modified, or the disk is failing", path.display())]
     SliceDigest {
         path: PathBuf,
         found: Digest,
         expected: Digest,
     },
     /// A slice is not a valid safetensors file.
-    #[error("checkpoint slice {} is not readable as safetensors: {reason}", path.display())]
+    #[error("checkpoint file {} is not readable as safetensors: {reason}", path.display())]
     SliceFormat { path: PathBuf, reason: String },
     /// A weights file is truncated or not valid safetensors.
-    #[error("{} is not readable as safetensors: {reason}", path.display())]
+    #[error("{} is not a usable safetensors file: {reason}", path.display())]
     WeightsFormat { path: PathBuf, reason: String },
     /// The digest of the weights in the slices differs from the manifest.
     #[error("checksum mismatch: the weights in {} have SHA-256 {found}; the manifest says {expected}", folder.display())]

@@ -43,7 +43,7 @@ pub fn find_manifest(path: &Path) -> Result<PathBuf, CheckpointError> {
         return if path.exists() {
             Ok(path.to_path_buf())
         } else {
-            let message = "there is no such file or folder; name a checkpoint's folder, its manifest, or a job's folder";
+            let message = "there is no such file or folder; give the path of a checkpoint folder, its manifest.json, or a job folder";
             let missing = io::Error::new(io::ErrorKind::NotFound, message);
             Err(FileError::new("find checkpoint", path, missing).into())
         };

@@ -79,26 +79,28 @@ impl Manifest {
     /// Validates the slice list. Does not check the format version.
     pub fn check(&self) -> Result<(), String> {
         if self.slices.is_empty() {
-            return Err("it lists no slices".to_owned());
+            return Err("it lists no checkpoint files".to_owned());
         }
         let bytes = self.slices.iter().map(|slice| slice.bytes);
         let bytes = bytes.fold(0u64, u64::saturating_add);
         if bytes > MAX_CHECKPOINT_BYTES {
             return Err(format!(
-                "its slices total {bytes} bytes, which exceeds the limit of {MAX_CHECKPOINT_BYTES}"
+                "the files that it lists total {bytes} bytes, which exceeds the limit of \
+                 {MAX_CHECKPOINT_BYTES}"
             ));
         }
         for (index, slice) in self.slices.iter().enumerate() {
             if slice.rank.0 as usize != index {
                 return Err(format!(
-                    "slices must be sorted by rank, but slice {index} has rank {}",
+                    "the `slices` list must be sorted by rank, but entry {index} has rank {}",
                     slice.rank
                 ));
             }
             // A name with a path separator could escape the folder.
             if Path::new(&slice.file).file_name() != Some(slice.file.as_ref()) {
                 return Err(format!(
-                    "slice {index} has the file name {:?}; it must be a name without folders",
+                    "entry {index} of `slices` has the file name {:?}, which must be a name \
+                     without folders",
                     slice.file
                 ));
             }

@@ -47,8 +47,8 @@ impl Spool {
                     ?folder,
                     bytes = len,
                     %error,
-                    "cannot use a temporary file, so keeping a copy of the state in memory: set \
-                     TMPDIR to a folder on a disk"
+                    "cannot use a temporary file, so a copy of the training state is kept in \
+                     RAM; set TMPDIR to a folder on a disk"
                 ),
             }
         }
@@ -64,7 +64,7 @@ impl Spool {
         let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
         // On a tmpfs, both mappings would count toward the worker's memory.
         if rustix::fs::fstatfs(&file)?.f_type == TMPFS_MAGIC {
-            return Err(io::Error::other("it is a tmpfs"));
+            return Err(io::Error::other("the folder is on a tmpfs, which uses RAM"));
         }
         // Preallocate, or a full disk would kill the process when it writes to a page.
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len as u64)?;

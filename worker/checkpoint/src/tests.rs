@@ -254,7 +254,7 @@ fn corrupt_byte_is_detected_and_nothing_is_exported() {
     assert_eq!(
         error.to_string(),
         format!(
-            "checksum mismatch: slice {} has BLAKE3 {}; the manifest says {}. The file was modified, or the disk is failing",
+            "checksum mismatch: checkpoint file {} has BLAKE3 {}; the manifest says {}. The file was modified, or the disk is failing",
             path.display(),
             blake3::hash(&bytes).to_hex(),
             manifest.slices[1].blake3
@@ -276,7 +276,7 @@ fn missing_and_truncated_slices_are_reported_with_their_lengths() {
     assert_eq!(
         verify(&folder, &manifest).unwrap_err().to_string(),
         format!(
-            "checkpoint slice {} has 100 bytes; the manifest says {}",
+            "checkpoint file {} has 100 bytes; the manifest says {}",
             path.display(),
             slice.bytes
         )
@@ -285,7 +285,7 @@ fn missing_and_truncated_slices_are_reported_with_their_lengths() {
     assert_eq!(
         verify(&folder, &manifest).unwrap_err().to_string(),
         format!(
-            "checkpoint slice {} is missing; the manifest says it has {} bytes",
+            "checkpoint file {} is missing; the manifest says it has {} bytes",
             path.display(),
             slice.bytes
         )
@@ -353,7 +353,7 @@ fn manifest_is_replaced_only_by_a_newer_one() {
     assert_eq!(
         error.to_string(),
         format!(
-            "cannot overwrite the checkpoint manifest {}/manifest.json: it already exists with different content, written by the current workers or their replacements",
+            "cannot overwrite the checkpoint manifest {}/manifest.json: it already exists with different content, written by the job's current workers or their replacements",
             folder.display()
         )
     );
@@ -381,15 +381,15 @@ fn invalid_manifests_are_rejected_with_the_reason() {
     );
     check(
         &|json| json["slices"][1]["file"] = "../../passwords".into(),
-        " is not a valid checkpoint manifest: slice 1 has the file name \"../../passwords\"; it must be a name without folders",
+        " is not a valid checkpoint manifest: entry 1 of `slices` has the file name \"../../passwords\", which must be a name without folders",
     );
     check(
         &|json| json["slices"][1]["rank"] = 0.into(),
-        " is not a valid checkpoint manifest: slices must be sorted by rank, but slice 1 has rank 0",
+        " is not a valid checkpoint manifest: the `slices` list must be sorted by rank, but entry 1 has rank 0",
     );
     check(
         &|json| json["slices"] = serde_json::json!([]),
-        " is not a valid checkpoint manifest: it lists no slices",
+        " is not a valid checkpoint manifest: it lists no checkpoint files",
     );
     fs::write(&path, "{}").unwrap();
     let error = read_manifest(&path).unwrap_err().to_string();
@@ -404,7 +404,7 @@ fn error_for_a_missing_path_lists_the_accepted_paths() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("/nowhere: there is no such file or folder; name a"),
+        error.contains("/nowhere: there is no such file or folder; give the path of a"),
         "{error}"
     );
 }
@@ -464,7 +464,7 @@ fn tensor_of_the_wrong_size_is_rejected_before_anything_is_written() {
     let error = write_slice(root.path(), &identity(0, 1), &[tensor], &BTreeMap::new()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "tensor \"model.a\" of type F32 and shape [2, 3] takes 24 bytes but was given 20"
+        "tensor \"model.a\" of type F32 and shape [2, 3] needs 24 bytes, but its data has 20"
     );
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }

@@ -80,7 +80,7 @@ impl WeightsFile {
         let bytes = metadata.len();
         if bytes > MAX_MODEL_BYTES {
             return Err(invalid(format!(
-                "its {bytes} bytes exceed the limit of {MAX_MODEL_BYTES}"
+                "it has {bytes} bytes, more than the limit of {MAX_MODEL_BYTES}"
             )));
         }
         let mut file = File::open(path).map_err(read_error)?;
@@ -210,7 +210,8 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
         .any(|magic| prefix.starts_with(magic))
     {
         return Err(
-            "it was written by torch.save; write its state_dict() with safetensors.torch.save_file"
+            "it was written by torch.save; save the model's state_dict() with \
+             safetensors.torch.save_file"
                 .to_owned(),
         );
     }

@@ -159,7 +159,7 @@ impl<'a> Cleaner<'a> {
         if !owns && !job.folder.entries()?.is_empty() {
             self.note_skipped(
                 &job.folder,
-                "the folder has no owner file, so it may belong to another job",
+                "the folder has no owner file to identify its job, so it may belong to another job",
             );
         }
         Ok(owns)
@@ -252,7 +252,7 @@ impl<'a> Cleaner<'a> {
         let path = folder.path.canonicalize().ok();
         let has_outputs = path.is_some() && path == self.output_folder;
         if has_outputs && !self.plan.deletes_outputs {
-            reason.push_str("; use `convoy rm --files` to delete output files too, while the job is still listed");
+            reason.push_str("; to delete output files too, use `convoy rm --files`, which works only until the job is removed");
         } else if has_outputs && self.dry_run {
             return;
         }

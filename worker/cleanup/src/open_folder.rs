@@ -148,7 +148,8 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
             }
             if path.as_os_str().len() > MAX_PATH_BYTES {
                 return Err(io::Error::other(format!(
-                    "the job's folder has a path of over {MAX_PATH_BYTES} bytes: shorten it"
+                    "the job's folder contains a path longer than {MAX_PATH_BYTES} bytes; \
+                     shorten that path"
                 )));
             }
             self.pending.push(path);

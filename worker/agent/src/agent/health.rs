@@ -89,7 +89,10 @@ impl Agent {
     }
 
     pub(super) async fn clear_faults(&mut self) {
-        tracing::info!(fault = self.fault(), "an admin has returned this node");
+        tracing::info!(
+            fault = self.fault(),
+            "an admin has returned this node to service"
+        );
         self.context.gpus.clear_faults();
         if matches!(self.node_health.health_check, HealthCheck::Failed(_)) {
             self.start_health_checks();
@@ -160,9 +163,9 @@ impl Agent {
         match &withheld {
             Some(withheld) => {
                 let (slots, reason) = (withheld.slots, &withheld.reason);
-                tracing::warn!(slots, reason, "slots can't be used");
+                tracing::warn!(slots, reason, "worker slots on this node are unavailable");
             }
-            None => tracing::info!("all slots can be used"),
+            None => tracing::info!("all worker slots on this node are usable"),
         }
         let message = wire::withheld(withheld.as_ref());
         self.hello

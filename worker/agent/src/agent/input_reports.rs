@@ -48,7 +48,9 @@ impl Agent {
     pub(super) fn handle_input_orders(&self, orders: v1::InputOrders) {
         match wire::parse_orders(orders) {
             Ok(orders) => self.input_state.inputs.apply_orders(orders),
-            Err(error) => tracing::error!(%error, "ignoring malformed input orders"),
+            Err(error) => {
+                tracing::error!(%error, "ignoring a malformed message from the coordinator about jobs' input files")
+            }
         }
     }
 

@@ -20,7 +20,7 @@ impl Agent {
             if command.is_some_and(|command| command.may_restart())
                 && self.stop_senders.remove(&assignment.worker).is_some()
             {
-                tracing::warn!(worker = %assignment.worker, "stopping: no leader for {LEASE:?}, so this job may be restarted on another node");
+                tracing::warn!(worker = %assignment.worker, "stopping this worker: the lead coordinator has been unreachable for {LEASE:?}, and may restart the job on another node");
             }
         }
     }

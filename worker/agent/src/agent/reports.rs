@@ -100,7 +100,10 @@ impl Agent {
             let report = wire::fault_report(request, result);
             let sent = reporter.map(|reporter| reporter.try_send(report));
             if !matches!(sent, Some(Ok(true))) {
-                tracing::warn!(request, "cannot report the result of a fault");
+                tracing::warn!(
+                    request,
+                    "cannot tell the coordinator whether a chaos test's fault was injected"
+                );
             }
         };
         match chaos {
@@ -131,7 +134,7 @@ impl Agent {
         match timeout(REPORT_TIMEOUT, reporter.send(report)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "not reported"),
-            Err(_) => tracing::warn!("the coordinator is not reading reports"),
+            Err(_) => tracing::warn!("timed out sending a status report to the coordinator"),
         }
     }
 

@@ -80,9 +80,13 @@ pub(super) struct Slowdown {
 pub(crate) enum InvalidFault {
     #[error(transparent)]
     Malformed(#[from] MalformedMessage),
-    #[error("the node's agent does not know this fault: use the same version of Convoy everywhere")]
+    #[error(
+        "the node's agent does not know this fault type; use the same version of Convoy everywhere"
+    )]
     Unknown,
-    #[error("a network fault must specify its peers and its effect")]
+    #[error(
+        "a network fault must specify which connections it affects, and whether to cut or slow them"
+    )]
     NoLinks,
     #[error("the delay must be at most {MAX_FAULT_MS} ms (got {delay_ms})")]
     Delay { delay_ms: u64 },

@@ -157,7 +157,7 @@ impl Relay {
                 Err(error) => last_error = error,
             }
         }
-        tracing::error!(address = %self.listen_ip, ports = ?self.ports, error = %last_error, "a worker can't be reached: the relay cannot bind a port for it");
+        tracing::error!(address = %self.listen_ip, ports = ?self.ports, error = %last_error, "the network relay for chaos tests cannot bind a port for a worker, so other nodes can't reach that worker");
         Err(last_error)
     }
 
@@ -215,7 +215,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
             Err(error) => {
-                tracing::warn!(%error, "the relay cannot accept a connection");
+                tracing::warn!(%error, "the network relay for chaos tests cannot accept a connection");
                 sleep(ACCEPT_BACKOFF).await;
             }
         }

@@ -21,7 +21,7 @@ impl MasterPort {
     /// ports from the low end.
     pub(super) fn reserve(range: Option<RangeInclusive<u16>>) -> anyhow::Result<Self> {
         let Some(range) = range else {
-            return Self::bind(0).context("cannot reserve a port");
+            return Self::bind(0).context("cannot reserve a port for MASTER_PORT");
         };
         let free = range.clone().rev().find_map(|port| Self::bind(port).ok());
         free.with_context(|| {

@@ -66,7 +66,7 @@ fn try_sync(
         let upload = |local| bucket.upload(&folder, &manifest, local, &order.record, cancellation);
         match local.as_deref().map(upload) {
             Some(Err(_)) if cancellation.is_cancelled() => {
-                tracing::info!(%job, step = manifest.step.0, "cancelled an upload for a more urgent one");
+                tracing::info!(%job, step = manifest.step.0, "cancelled a checkpoint upload to make way for a more urgent one");
             }
             // This is only logged. The leader sees that the step is still missing from the bucket,
             // and tries other copies.

@@ -103,7 +103,7 @@ impl RemoteFolder {
             let is_within_limits = files.len() < MAX_ENTRIES && file.path.len() <= MAX_PATH_BYTES;
             ensure!(
                 is_within_limits,
-                "the job's file list exceeds the size limit"
+                "the job has too many files to copy, or a file path that is too long"
             );
             files.push(file);
         }

@@ -61,7 +61,7 @@ impl CheckpointServer {
         gate.access().check_listen(address.ip())?;
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| {
-            format!("cannot listen on {address} for nodes that copy checkpoints; set `copy_port` to use another port")
+            format!("cannot listen on {address} to serve checkpoints to other nodes (set `copy_port` to use another port)")
         })?;
         let acceptor = Acceptor::new(gate.access(), Protocols::Http1And2)?;
         Ok(Self {

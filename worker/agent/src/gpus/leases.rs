@@ -106,7 +106,8 @@ pub(crate) enum GpuLeaseError {
         faults: String,
     },
     #[error(
-        "a process can use only one slice of a GPU (MIG): remove training.gpus_per_worker, or require nodes with whole GPUs"
+        "this node's GPUs are MIG instances, and a worker can use only one of them; remove \
+         training.gpus_per_worker, or run the job on nodes with whole GPUs"
     )]
     MigSlices,
 }

@@ -173,7 +173,11 @@ impl Monitor {
             };
             match HardwareFault::from_xid(xid) {
                 Some(fault) => self.record(gpu, fault),
-                None => tracing::info!(gpu = gpu.uuid, xid, "an Xid that is no hardware fault"),
+                None => tracing::info!(
+                    gpu = gpu.uuid,
+                    xid,
+                    "ignoring an NVIDIA Xid error that does not indicate a hardware fault"
+                ),
             }
         }
     }

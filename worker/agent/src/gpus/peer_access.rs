@@ -14,7 +14,7 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::owner::OwnerToken;
 use tokio::sync::watch;
 
-const RESTART_REASON: &str = "another job is about to start on the node, so this worker must give up its access to the other GPUs";
+const RESTART_REASON: &str = "another job is about to start on the node, so this sandboxed worker must restart without access to the node's other GPUs";
 
 #[derive(Debug)]
 pub(crate) struct PeerAccess {

@@ -148,7 +148,7 @@ impl<'a> Fetch<'a> {
     ) -> Result<Result<FetchedInput, MissingInput>, InputError> {
         let (Some(Listing { files, .. }), Some(missing)) = (&self.listing, missing) else {
             return Ok(Err(MissingInput {
-                description: format!("its file list {}", self.claim.id().short()),
+                description: format!("missing file list {}", self.claim.id().short()),
                 is_in_place: false,
                 source_error,
             }));

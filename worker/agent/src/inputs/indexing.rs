@@ -160,7 +160,10 @@ impl Inputs {
         } else if request.stored_only {
             ScanTask::Find
         } else {
-            tracing::info!(shard = shard.name, "scans for another node");
+            tracing::info!(
+                shard = shard.name,
+                "indexing a dataset shard for another node"
+            );
             ScanTask::Scan
         };
         let scans = ScanStore::open(self.store(), &address)?;

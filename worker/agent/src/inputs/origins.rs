@@ -60,7 +60,8 @@ impl Inputs {
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
             InputKind::Network if spec.command.is_some() => Err(anyhow::anyhow!(
-                "a command's folder must be uploaded: use `convoy submit`"
+                "the folder with the command's code was not uploaded; submit the job with \
+                 `convoy submit`"
             )),
             InputKind::Network if spec.python.is_some() => inputs
                 .pin_code(&spec, trust, &progress)
@@ -236,7 +237,7 @@ impl Inputs {
             WeightsSource::Hub(address) => {
                 let (pinned, path) =
                     convoy_hub::pin_and_download(&convoy_hub::for_job(spec), &address, progress)?;
-                tracing::info!(%pinned, "the weights are pinned to a commit");
+                tracing::info!(%pinned, "using this commit of the weights from the Hugging Face Hub");
                 Ok(self.store().import(
                     &path,
                     &PathBuf::from(pinned.to_string()),

@@ -86,14 +86,17 @@ impl Inputs {
                     .first()
                     .context("internal error: the copy request has no source node")?;
                 let copied = copy_job_files(&self.context, &job, source, &order).await?;
-                tracing::info!(%job, from = %node, outputs = copied.output_folder, "has the job's files");
+                tracing::info!(%job, from = %node, outputs = copied.output_folder, "copied the job's files from another node");
                 Ok(Some(copied))
             }
             RepairSubject::Input(id) => {
                 // Dropping this cancels the copy when the repair is aborted.
                 let staging = StagingTask::default();
                 self.copy(id, &repair.sources, &staging.progress).await?;
-                tracing::info!(input = id.short(), "stored a copy of an input");
+                tracing::info!(
+                    input = id.short(),
+                    "stored a backup copy of a job's input files"
+                );
                 Ok(None)
             }
             RepairSubject::Network { job, sha256 } => {

@@ -380,7 +380,7 @@ fn caller_trust<M>(request: &Request<M>) -> Trust {
 }
 
 fn member_denied() -> Status {
-    Status::permission_denied("members may not read a node's input store: ask an admin")
+    Status::permission_denied("only admins may read a node's cached input files")
 }
 
 fn progress_update(progress: &Progress) -> Option<v1::InputWork> {

@@ -99,7 +99,9 @@ impl Inputs {
             if spec.has_code()
                 && let Err(reason) = &self.context.sandboxes
             {
-                bail!("a member's script needs a sandbox, and this node has none: {reason}");
+                bail!(
+                    "a non-admin user's script needs a sandbox, and this node has none ({reason})"
+                );
             }
             let (context, job) = (Arc::clone(&self.context), job.clone());
             let spec = self.resolved_spec(spec);
@@ -133,7 +135,11 @@ impl Stager<'_> {
                 self.inputs.check_member_files(files, progress).await?;
                 if let (InputKind::Network, Err(reason)) = (kind, &self.inputs.context.sandboxes) {
                     let checked = check_operators(single_file(&fetched).await?).await;
-                    checked.with_context(|| format!("this node has no sandbox ({reason})"))?;
+                    checked.with_context(|| {
+                        format!(
+                            "model.file can't be used on this node, which has no sandbox ({reason})"
+                        )
+                    })?;
                 }
             }
             match kind {
@@ -315,7 +321,7 @@ impl Stager<'_> {
             if has_origin && !missing.is_in_place && !has_tried_origin {
                 has_tried_origin = true;
                 if let Err(error) = self.read_origin_again(kind, id).await {
-                    tracing::warn!(job = %self.job, %kind, "cannot read the input from its origin: {error:#}");
+                    tracing::warn!(job = %self.job, %kind, "cannot read the job's input files from their original location: {error:#}");
                 }
                 continue;
             }
@@ -377,11 +383,12 @@ fn missing_input_error(
 ) -> anyhow::Error {
     match is_in_place {
         true => anyhow!(
-            "the {noun} changed after the job started ({description}), and no other node has the original files; restore them and resume the job, or start a new one"
+            "the {noun} changed after the job started ({description}). No other node has the \
+             original files; restore them and resume the job, or start a new job"
         ),
         false => anyhow!(
-            "no node has the {noun} of the job any more ({description}); submit the same files again from \
-             the same folder, which also lets this job resume"
+            "no node has the {noun} of the job any more ({description}). To restore the files, \
+             submit them again from the same folder; this job can then resume"
         ),
     }
 }

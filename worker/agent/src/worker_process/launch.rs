@@ -55,7 +55,8 @@ pub(super) enum LaunchError {
     #[error("cannot install the job's packages: {}", error_chain(.0))]
     Packages(anyhow::Error),
     #[error(
-        "the environment {0:?} has no Python on this node: an admin must correct [environments] in the agent's configuration"
+        "no Python was found for the environment {0:?} on this node; an admin must correct \
+         [environments] in the agent's configuration"
     )]
     NoEnvironment(String),
     #[error("the worker was stopped during startup")]

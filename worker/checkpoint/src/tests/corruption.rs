@@ -31,7 +31,7 @@ fn every_flipped_bit_of_a_slice_is_detected() {
         fs::write(&path, &bytes).unwrap();
         let found = blake3::hash(&bytes).to_hex();
         let expected = format!(
-            "checksum mismatch: slice {} has BLAKE3 {found}; the manifest says {}. The file was modified, or the disk is failing",
+            "checksum mismatch: checkpoint file {} has BLAKE3 {found}; the manifest says {}. The file was modified, or the disk is failing",
             path.display(),
             slice.blake3
         );
@@ -79,7 +79,7 @@ fn swapped_slices_are_detected() {
     fs::write(&second, bytes).unwrap();
     let message = expect_error(&folder, &manifest).to_string();
     assert!(
-        message.starts_with(&format!("checkpoint slice {} has ", first.display())),
+        message.starts_with(&format!("checkpoint file {} has ", first.display())),
         "{message}"
     );
 }
@@ -96,7 +96,7 @@ fn slice_with_trailing_bytes_is_detected() {
     assert_eq!(
         expect_error(&folder, &manifest).to_string(),
         format!(
-            "checkpoint slice {} has {} bytes; the manifest says {}",
+            "checkpoint file {} has {} bytes; the manifest says {}",
             path.display(),
             slice.bytes + 1,
             slice.bytes
@@ -116,7 +116,7 @@ fn slice_must_be_a_regular_file() {
         assert_eq!(
             expect_error(&folder, &manifest).to_string(),
             format!(
-                "checkpoint slice {} is {file_kind}; the manifest says it is a file of {} bytes",
+                "checkpoint file {} is {file_kind}; the manifest says it is a file of {} bytes",
                 path.display(),
                 slice.bytes
             )
@@ -158,7 +158,7 @@ fn slice_of_another_attempt_is_rejected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "checkpoint slice {} belongs to {}; the manifest says it belongs to {}",
+            "checkpoint file {} belongs to {}; the manifest says it belongs to {}",
             folder.join(&manifest.slices[0].file).display(),
             identity_text("1.4"),
             identity_text("1.5")

@@ -153,7 +153,7 @@ fn nothing_outside_the_folder_is_deleted() {
     manifest.slices[0].file = "../outside".to_owned();
     let message = delete(root.path(), &manifest).unwrap_err().to_string();
     assert!(
-        message.contains("it must be a name without folders"),
+        message.contains("which must be a name without folders"),
         "{message}"
     );
     assert!(outside.exists());

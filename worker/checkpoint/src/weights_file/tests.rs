@@ -27,7 +27,7 @@ fn open(bytes: &[u8]) -> (TempDir, Result<WeightsFile, CheckpointError>) {
 fn assert_rejected(bytes: &[u8], reason: &str) {
     let (folder, result) = open(bytes);
     let expected = format!(
-        "{} is not readable as safetensors: {reason}",
+        "{} is not a usable safetensors file: {reason}",
         folder.path().join("w.safetensors").display()
     );
     assert_eq!(result.unwrap_err().to_string(), expected);
@@ -99,7 +99,7 @@ fn oversized_header_is_rejected_before_allocation() {
 fn torch_save_file_gets_a_conversion_hint() {
     assert_rejected(
         b"PK\x03\x04 and so on",
-        "it was written by torch.save; write its state_dict() with safetensors.torch.save_file",
+        "it was written by torch.save; save the model's state_dict() with safetensors.torch.save_file",
     );
 }
 
@@ -107,7 +107,7 @@ fn torch_save_file_gets_a_conversion_hint() {
 fn other_file_formats_are_identified_in_the_error() {
     assert_rejected(
         b"\x80\x02\x8a\x0al\xfc\x9cF\xf9 j\xa8P\x19.",
-        "it was written by torch.save; write its state_dict() with safetensors.torch.save_file",
+        "it was written by torch.save; save the model's state_dict() with safetensors.torch.save_file",
     );
     assert_rejected(
         b"\x1f\x8b\x08\0\0\0\0\0\0\x03",
@@ -148,7 +148,10 @@ fn inconsistent_headers_are_rejected() {
     ] {
         let (_folder, result) = open(&with_header(header, 4));
         let error = result.unwrap_err().to_string();
-        assert!(error.contains("is not readable as safetensors"), "{error}");
+        assert!(
+            error.contains("is not a usable safetensors file"),
+            "{error}"
+        );
     }
 }
 

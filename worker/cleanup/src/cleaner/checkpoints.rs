@@ -71,7 +71,8 @@ impl Cleaner<'_> {
         if steps.len() < total {
             self.note_skipped(
                 &job.folder,
-                "the folder has no owner file, so its checkpoints may belong to another job",
+                "the folder has no owner file to identify its job, so its checkpoints may belong \
+                 to another job",
             );
         }
         let is_finished = steps.iter().any(StepFolder::is_final);

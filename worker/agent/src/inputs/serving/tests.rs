@@ -170,7 +170,7 @@ async fn confined_job_is_staged_only_with_open_data_and_always_pinned() {
     closed["inputs"] = json!({"data": digest(&id).unwrap()});
     let by_digest = node.stage(&closed, true).await.unwrap_err();
     for error in [by_path, by_digest] {
-        assert!(error.contains("members may not read"), "{error}");
+        assert!(error.contains("non-admin users may not read"), "{error}");
     }
 }
 
