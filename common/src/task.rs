@@ -282,7 +282,7 @@ impl Task {
         let count = self.fields().count().max(self.predictions.len());
         if count > MAX_FIELDS {
             return Err(format!(
-                "it has {count} inputs and targets; the limit is {MAX_FIELDS}"
+                "the model has {count} inputs and targets; the limit is {MAX_FIELDS}"
             ));
         }
         let distinct_names = BTreeSet::from_iter(&self.class_names).len();
@@ -297,7 +297,8 @@ impl Task {
         }
         if !(1..=MAX_CHANNELS).contains(&self.images[0]) {
             return Err(format!(
-                "it takes {} channels; 1 to {MAX_CHANNELS} are supported",
+                "the model takes images with {} channels, but only 1 to {MAX_CHANNELS} are \
+                 supported",
                 self.images[0]
             ));
         }
@@ -325,7 +326,7 @@ impl Task {
             .find(|prediction| !self.matches_target(prediction))
         {
             Some(Prediction { name, values }) => Err(format!(
-                "its prediction {name:?} (size {values}) does not match any target"
+                "the model's prediction {name:?} (size {values}) does not match any target"
             )),
             None => Ok(()),
         }

@@ -91,7 +91,7 @@ impl TrainedModel {
         let ImageInput { pixels, masks, .. } = &self.images;
         let model = self.model_spec(Path::new("model.safetensors"));
         if self.task.is_some() && self.network.is_none_or(|name| name == ModelName::SmallCnn) {
-            return Err("it sets a task, which requires a ResNet model".to_owned());
+            return Err("model.task is set, but the model is not a ResNet".to_owned());
         }
         let result = pixels
             .validate()

@@ -7,7 +7,7 @@ use crate::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the job spec is too long for {workers} workers ({bytes} bytes as JSON). One copy per worker \
-     must fit in a message of {MAX_MESSAGE_BYTES} bytes; {}shorten it: check env and \
+     must fit in a message of {MAX_MESSAGE_BYTES} bytes; {}shorten the spec by trimming env or \
      training.class_weights", self.fewer_workers_hint()
 )]
 pub struct SpecTooLong {
@@ -60,8 +60,8 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "the job spec is too long for 4 workers (1048576 bytes as JSON). One copy per worker \
-             must fit in a message of 4194304 bytes; start at most 3 workers, or shorten it: \
-             check env and training.class_weights"
+             must fit in a message of 4194304 bytes; start at most 3 workers, or shorten the \
+             spec by trimming env or training.class_weights"
         );
     }
 
@@ -70,7 +70,7 @@ mod tests {
         let error = check_message_size(&"x".repeat(4 << 20), 1).unwrap_err();
         assert_eq!(error.max_workers(), 0);
         assert!(
-            error.to_string().contains("bytes; shorten it"),
+            error.to_string().contains("bytes; shorten the spec"),
             "no number of workers would do: {error}"
         );
     }

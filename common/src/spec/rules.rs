@@ -25,7 +25,7 @@ const RESERVED: [(&str, &str); 3] = [
     ("MKL_NUM_THREADS", "set training.threads_per_worker instead"),
     (
         "OMP_WAIT_POLICY",
-        "Convoy always uses the passive wait policy, because workers share a machine",
+        "remove it: Convoy always sets it to passive, because workers share a machine's cores",
     ),
 ];
 
@@ -149,7 +149,9 @@ fn check_stem(spec: &JobSpec) -> Option<Finding> {
 fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
     let reason = match spec.model.freeze {
         Freeze::None => "has no effect, because no layers are frozen",
-        Freeze::FirstStage => "has no effect, because the first stage is never unfrozen",
+        Freeze::FirstStage => {
+            "has no effect, because layers frozen by \"first_stage\" are never unfrozen"
+        }
         Freeze::Backbone => return None,
     };
     spec.model.freeze_epochs.map(|_| {
@@ -214,8 +216,8 @@ fn check_enough_shards(spec: &JobSpec) -> Option<Finding> {
     let (workers, shards) = (spec.elastic.max_workers, spec.data_shards());
     (workers > shards).then(|| {
         let reason = format!(
-            "more workers than data shards: up to {workers} workers cannot share {shards} data \
-             shards (training.data_shards), since each worker needs at least one"
+            "more workers than data shards: the job allows {workers} workers, but \
+             training.data_shards is {shards}. Each worker needs at least one shard"
         );
         Finding::value(path("elastic.max_workers"), reason)
             .or_at(path("training.data_shards"))
@@ -236,11 +238,11 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
     }
     let source = match spec.training.data_shards {
         Some(_) => "training.data_shards",
-        None => "elastic.max_workers, as training.data_shards is not set",
+        None => "elastic.max_workers, because training.data_shards is not set",
     };
     let reason = format!(
-        "{batch} samples cannot be split into {shards} data shards ({source}) of at least \
-         {MIN_SHARD_SAMPLES} samples, which BatchNorm needs"
+        "{batch} samples cannot be split into {shards} data shards, because BatchNorm needs at \
+         least {MIN_SHARD_SAMPLES} samples per shard. The number of shards comes from {source}"
     );
     let note = match batch / MIN_SHARD_SAMPLES {
         0 => format!("raise training.global_batch to {min_batch} or more"),

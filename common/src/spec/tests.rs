@@ -316,8 +316,8 @@ fn worker_bounds_are_in_order() {
 
 #[test]
 fn more_workers_than_shards_are_rejected() {
-    let reason = "more workers than data shards: up to 8 workers cannot share 4 data shards \
-                  (training.data_shards), since each worker needs at least one";
+    let reason = "more workers than data shards: the job allows 8 workers, but \
+                  training.data_shards is 4. Each worker needs at least one shard";
     check(
         &replaced("max_workers = 4", "max_workers = 8"),
         &[&format!("35:15 elastic.max_workers: {reason}")],
@@ -348,7 +348,7 @@ fn batch_too_small_for_the_shards_is_rejected_with_a_hint() {
     let errors = parse(&replaced("global_batch = 128", "global_batch = 7")).unwrap_err();
     let problem = &errors.problems()[0];
     assert_eq!(problem.path, "training.global_batch");
-    let reason = "7 samples cannot be split into 4 data shards (training.data_shards) of at least 2 samples, which BatchNorm needs";
+    let reason = "7 samples cannot be split into 4 data shards, because BatchNorm needs at least 2 samples per shard. The number of shards comes from training.data_shards";
     assert_eq!(problem.reason, reason);
     let note = "raise training.global_batch to 8 or more, or set training.data_shards and elastic.max_workers to 3 or fewer";
     assert_eq!(problem.note.as_deref(), Some(note));

@@ -21,18 +21,18 @@ pub enum WorkerCountError {
     /// Some worker would own no shard.
     #[error(
         "more workers than data shards: {workers} workers cannot share {data_shards} data \
-         shards, since each worker needs at least one; use at most {data_shards} workers or \
+         shards, since each worker needs at least one. Use at most {data_shards} workers, or \
          raise training.data_shards and elastic.max_workers"
     )]
     MoreThanShards { workers: u32, data_shards: u32 },
     /// Below `elastic.min_workers`.
     #[error(
-        "too few workers: {workers}, but the job needs at least elastic.min_workers = {min_workers}"
+        "too few workers: {workers} requested, but the job has elastic.min_workers = {min_workers}"
     )]
     TooFew { workers: u32, min_workers: u32 },
     /// Above `elastic.max_workers`.
     #[error(
-        "too many workers: {workers}, but the job uses at most elastic.max_workers = {max_workers}"
+        "too many workers: {workers} requested, but the job has elastic.max_workers = {max_workers}"
     )]
     TooMany { workers: u32, max_workers: u32 },
 }

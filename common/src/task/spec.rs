@@ -6,7 +6,7 @@ use crate::spec::{Balance, DataFiles, JobSpec, OnBroken};
 
 /// A spec key that the network's task does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{key} can't be used with the inputs and targets of this model: {reason}; remove the key")]
+#[error("{key} can't be used with this model, because {reason}; remove the key")]
 pub struct MisplacedKey {
     key: &'static str,
     reason: &'static str,
@@ -52,7 +52,7 @@ impl Task {
             (
                 augment.mixup > 0.0 || augment.cutmix > 0.0,
                 "data.augment.mixup or cutmix",
-                "its targets can't be mixed",
+                "its targets can't be mixed across samples",
             ),
             (
                 training.balance_classes == Balance::Sampling && !has_target(FieldKind::Class),

@@ -290,11 +290,11 @@ fn missing_best_note(
     }
     let reason = match step > newest && !state.has_ended() {
         true => "has no checkpoint yet",
-        false => "was not kept; checkpoints.keep_best = 1 with every_epochs = 1 would keep it",
+        false => "was not kept; next time, set checkpoints.keep_best = 1 and every_epochs = 1",
     };
     let results = best.test_text(1);
     Some(format!(
-        "the best model, after step {step} (test {results}), {reason}"
+        "the best model is from step {step} (test {results}), but it {reason}"
     ))
 }
 
@@ -436,7 +436,9 @@ mod tests {
         );
         assert_eq!((job(10).test_accuracy, job(10).best_not_kept), (None, None));
         let note = job(20).best_not_kept.unwrap();
-        assert!(note.contains("step 10 (test map 0.2940), was not kept; checkpoints.keep_best"));
+        assert!(note.contains(
+            "step 10 (test map 0.2940), but it was not kept; next time, set checkpoints.keep_best"
+        ));
         assert!(job(5).best_not_kept.unwrap().ends_with("no checkpoint yet"));
     }
 }

@@ -184,7 +184,7 @@ impl Bucket {
             token = page.next;
         }
         Err(invalid_listing(format!(
-            "its listing has more than {MAX_PAGES} pages; choose a folder with fewer files"
+            "the folder's listing has more than {MAX_PAGES} pages; choose a folder with fewer files"
         )))
     }
 
@@ -228,7 +228,7 @@ impl Bucket {
             tracing::warn!(
                 bucket = self.name,
                 ?key,
-                "skipping an object in the bucket, because its key escapes its folder"
+                "skipping an object in the bucket, because its key is not a path inside the folder"
             );
             return;
         };
@@ -237,7 +237,7 @@ impl Bucket {
             tracing::warn!(
                 bucket = self.name,
                 ?name,
-                "skipping one of two keys with the same path"
+                "skipping an object in the bucket, because another key maps to the same path"
             );
             if !is_regular {
                 return;
@@ -349,8 +349,8 @@ impl Bucket {
         }
         if answer == CLOCK_ERROR {
             return AttemptError::TemporaryDenial(format!(
-                "the server returned {answer}; this machine's clock differs from the server's: \
-                 synchronize it (NTP)"
+                "the server returned {answer}, because this machine's clock differs from the \
+                 server's; synchronize the clock with NTP"
             ));
         }
         let reason = format!("the server returned {answer}; {hint}");

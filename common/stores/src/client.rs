@@ -139,7 +139,7 @@ impl Client {
     fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> AttemptError {
         let mut reason = one_line(&error.to_string());
         if agent.config().proxy().is_some() {
-            reason += " (through a proxy, which must allow CONNECT to this port; list the host in no_proxy to bypass it)";
+            reason += ". The request went through a proxy, which must allow CONNECT to this port; to bypass the proxy, list the host in no_proxy";
         }
         permanent_failure(error).unwrap_or_else(|| {
             match self.got_response.load(Ordering::Relaxed) {
@@ -234,9 +234,9 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
         // Match on the text, because rustls has no variant for this webpki error.
         let hint = match error.to_string().contains("CaUsedAsEndEntity") {
             true => {
-                "the server's certificate is marked as a CA certificate, so no bundle can make it \
-                 valid: reissue it with `-addext basicConstraints=critical,CA:FALSE` and a \
-                 subjectAltName, and specify that certificate"
+                "the server's certificate is marked as a CA certificate, which is not allowed \
+                 for a server. Reissue it with a subjectAltName and openssl's `-addext \
+                 basicConstraints=critical,CA:FALSE`, then specify the new certificate"
             }
             false => "specify the server's CA certificate",
         };

@@ -31,7 +31,7 @@ pub enum StoreError {
         is_temporary: bool,
     },
     /// Every attempt failed with a transient error.
-    #[error("{address} can't be reached ({attempts} attempts): {reason}")]
+    #[error("{address} can't be reached after {attempts} attempts: {reason}")]
     Unreachable {
         address: String,
         attempts: usize,

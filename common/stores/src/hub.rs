@@ -78,14 +78,19 @@ impl HubToken {
         let is_gated = header_text(headers, "x-error-code") == Some("GatedRepo");
         match (&self.token, is_gated) {
             (None, true) => {
-                "the repository is gated: accept its terms on its page, and set HF_TOKEN".to_owned()
+                "the repository is gated; accept its terms on huggingface.co, and set HF_TOKEN"
+                    .to_owned()
             }
-            (None, false) => "check the name, or set HF_TOKEN".to_owned(),
+            (None, false) => {
+                "check the repository's name, or set HF_TOKEN if it is private".to_owned()
+            }
             (Some((_, source)), true) => format!(
-                "the repository is gated: accept its terms on its page with the account of the token in {source}, and let that token read gated repositories"
+                "the repository is gated. Accept its terms on huggingface.co with the account \
+                 that owns the token in {source}, and allow that token to read gated repositories"
             ),
             (Some((_, source)), false) => format!(
-                "check the name, and that the token in {source} is valid and may read the repository"
+                "check the repository's name, and that the token in {source} is valid and has \
+                 read access"
             ),
         }
     }

@@ -224,5 +224,10 @@ pub fn is_notice(cloud: SpotCloud, machine: &str, body: &str) -> Result<bool, St
         }),
         SpotCloud::Gcp => body.to_lowercase().parse().ok(),
     };
-    parsed.ok_or_else(|| format!("the response is not from {cloud}: {:?}", one_line(body)))
+    parsed.ok_or_else(|| {
+        format!(
+            "the response is not in the format of the {cloud} metadata service: {:?}",
+            one_line(body)
+        )
+    })
 }

@@ -188,17 +188,17 @@ pub(crate) fn append_range(
     let start = head.start.ok_or_else(too_short)?;
     let invalid = |reason: &str| {
         AttemptError::InvalidResponse(format!(
-            "{reason}; store it elsewhere, or set data.stream = false"
+            "{reason}; move the data to another server, or set data.stream = false"
         ))
     };
     if head.is_transcoded {
         return Err(invalid(
-            "it has Content-Encoding: gzip, so it can't be read in parts",
+            "the file is served with Content-Encoding: gzip, so it can't be read in parts",
         ));
     }
     if file.version.is_some() && head.versions.is_empty() {
         return Err(invalid(
-            "the response has no ETag or Last-Modified, so a change would go unnoticed",
+            "the response has no ETag or Last-Modified, so a change to the file would go unnoticed",
         ));
     }
     if !(from.saturating_sub(MAX_SKIPPED_BYTES)..=from).contains(&start) {

@@ -107,7 +107,7 @@ impl WebClient {
             return self.hub.access_denied_hint(response.headers());
         }
         let hint = match (original_url.query(), basic_authorization(original_url)) {
-            (Some(_), _) => "if the address is presigned, it may have expired: sign it again",
+            (Some(_), _) => "if this is a presigned URL, it may have expired, so create a new one",
             (None, Some(_)) => "check the user and the password in the address",
             (None, None) => {
                 "check the address; a private file needs a presigned URL, or an s3:// or gs:// \

@@ -204,7 +204,7 @@ pub fn parse_position(position: Option<&v1::Position>) -> Result<Position, Malfo
 /// If the phase is unknown.
 pub fn parse_phase(phase: i32) -> Result<Phase, MalformedMessage> {
     let unknown = || MalformedMessage {
-        description: format!("position of unknown phase {phase}"),
+        description: format!("a worker's position has the unknown phase {phase}"),
     };
     match v1::Phase::try_from(phase).map_err(|_| unknown())? {
         v1::Phase::Unspecified => Err(unknown()),

@@ -110,7 +110,7 @@ fn conflicting_image_keys_are_reported() {
     check(
         &format!("{IMAGES}\nresize = 200"),
         &[
-            "8:10 data.resize: images of 200 pixels are too small for a centre crop of 224 (data.image_size)",
+            "8:10 data.resize: images resized to 200 pixels are too small for the centre crop, since data.image_size is 224",
         ],
     );
     let cifar = read(&format!("{CIFAR10}\naugment = {{ grayscale = 0.1 }}"));

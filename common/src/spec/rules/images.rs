@@ -32,7 +32,7 @@ pub(super) fn check_streaming(spec: &JobSpec) -> Option<Finding> {
         .find(|location| !is_remote(location))
     {
         let reason = format!("only remote data can be streamed, but {local:?} is a local path");
-        let cure = "upload it to a bucket, or remove data.stream: files on a shared disk are read in place";
+        let cure = "upload the data to a bucket, or remove data.stream to read the files directly";
         return Some(Finding::value(path("data.stream"), reason).note(cure));
     }
     (spec.training.balance_classes == Balance::Sampling).then(|| {
@@ -81,7 +81,8 @@ fn check_crop_size(images: &ImagesSpec) -> Option<Finding> {
     let (resize, size) = (images.resize(), images.image_size());
     (resize < size).then(|| {
         let reason = format!(
-            "images of {resize} pixels are too small for a centre crop of {size} (data.image_size)"
+            "images resized to {resize} pixels are too small for the centre crop, since \
+             data.image_size is {size}"
         );
         Finding::value(path("data.resize"), reason)
             .or_at(path("data.image_size"))

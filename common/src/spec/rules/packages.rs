@@ -10,7 +10,7 @@ pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
             path("packages"),
             "only applies to jobs with [python] or [command]",
         );
-        return Some(finding.note("remove the table: other jobs need no Python"));
+        return Some(finding.note("remove [packages], since this job doesn't use Python"));
     }
     if packages.environment.is_some() {
         let has_other_keys = packages.file.is_some()

@@ -7,9 +7,8 @@ use crate::document::Finding;
 use crate::spec::{JobSpec, Precision, ScriptForm, is_default};
 
 const IN_MODEL: &str = "remove it: the script's model() builds the model";
-const IN_LOSS: &str = "remove it, and do this in the script's loss()";
-const IN_OPTIMIZER: &str = "remove it: the script's optimizer() returns the optimizer and its \
-     scheduler, and takes arguments from python.parameters; to clip gradients, set python.clip_norm";
+const IN_LOSS: &str = "remove it, and implement this feature in the script's loss()";
+const IN_OPTIMIZER: &str = "remove it: the script's optimizer() creates the optimizer and scheduler. Use python.parameters to pass it arguments, and python.clip_norm to clip gradients";
 const IN_MEMORY_FORMAT: &str = "remove it, and call .to(memory_format=...) in the script's model()";
 
 /// Keys that a spec file must not set at all, each with a hint. Even their default values would
@@ -123,7 +122,7 @@ fn training_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
 fn data_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
     let needs_data = "remove it, or add a [data] table: it only applies to Convoy's data loader";
     // Removing the key is not enough if a preset sets it.
-    let on_batches = "set it to 0, and apply it to the batch in the script's loss()";
+    let on_batches = "set it to 0, and apply this augmentation to the batch in the script's loss()";
     let has_cache = spec.training.image_cache_mb.is_some();
     match &spec.data {
         Some(data) => vec![

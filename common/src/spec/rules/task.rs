@@ -18,7 +18,7 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
         () if model.task == TaskName::Classification => return None,
         () if model.file.is_some() => (
             "only applies to built-in models",
-            "remove the key: a custom model declares its targets",
+            "remove the key: a custom model defines its own task",
         ),
         () if model.name == Some(ModelName::SmallCnn) => (
             "needs a ResNet",

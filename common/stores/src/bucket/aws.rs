@@ -132,8 +132,9 @@ impl Aws {
                 profiles: Profiles::load(&self.environment)?,
                 sts_region: &self.configured_region,
             };
-            let hint =
-                |reason| format!("{reason} (a public bucket needs only {SKIP_SIGNATURE}=true)");
+            let hint = |reason| {
+                format!("{reason}. If the bucket is public, set {SKIP_SIGNATURE}=true instead")
+            };
             credential_chain.resolve().map_err(hint)
         };
         let Some(credential) = self.credentials.get(credential_chain)? else {
@@ -158,7 +159,8 @@ impl Aws {
         match self.credentials.source() {
             Some(source) if !is_read => format!("the credentials of {source} must be valid and allow s3:PutObject and s3:DeleteObject"),
             Some(source) => format!(
-                "the credentials of {source} must be valid and allow s3:GetObject and s3:ListBucket; for a public bucket set {SKIP_SIGNATURE}=true"
+                "the credentials of {source} must be valid and allow s3:GetObject and \
+                 s3:ListBucket. If the bucket is public, set {SKIP_SIGNATURE}=true"
             ),
             None if self.environment.is_enabled(SKIP_SIGNATURE) => {
                 format!("the bucket is not public: unset {SKIP_SIGNATURE}")

@@ -112,7 +112,10 @@ impl CredentialChain<'_> {
             return query_provider(&provider, self.context, &source);
         }
         if get("login_session").is_some() && key_id.is_none() {
-            return Err(format!("{source} uses `aws login`; {}", export_hint(name)));
+            return Err(format!(
+                "{source} uses `aws login`, which Convoy doesn't support; {}",
+                export_hint(name)
+            ));
         }
         static_keys(
             key_id,
@@ -137,7 +140,7 @@ impl CredentialChain<'_> {
         }
         if get("mfa_serial").is_some() {
             return Err(format!(
-                "{source} asks for an MFA code; {}",
+                "{source} asks for an MFA code, which Convoy can't prompt for; {}",
                 export_hint(name)
             ));
         }

@@ -39,7 +39,8 @@ pub(super) struct Google {
 
 pub(super) fn billing_project_error() -> AttemptError {
     AttemptError::Settings(format!(
-        "a billing project is required: log in, and set {BILLING_PROJECT} to the project's id"
+        "a billing project is required for this bucket; log in to Google Cloud, and set \
+         {BILLING_PROJECT} to the id of the project to bill"
     ))
 }
 
@@ -68,7 +69,9 @@ impl Google {
         if self.environment.is_enabled(SKIP_SIGNATURE) {
             return Ok(request);
         }
-        let hint = |reason| format!("{reason} (a public bucket needs only {SKIP_SIGNATURE}=true)");
+        let hint = |reason| {
+            format!("{reason}. If the bucket is public, set {SKIP_SIGNATURE}=true instead")
+        };
         match self
             .credentials
             .get(|| self.find_credentials().map_err(hint))?
@@ -132,7 +135,8 @@ impl Google {
             return hint;
         }
         format!(
-            "{hint}; because {BILLING_PROJECT} is set, the credentials also need the permission serviceusage.services.use in that project"
+            "{hint}. Because {BILLING_PROJECT} is set, the credentials also need the permission \
+             serviceusage.services.use in that project"
         )
     }
 
@@ -140,7 +144,8 @@ impl Google {
         match self.credentials.source() {
             Some(source) if !is_read => format!("the credentials of {source} must be valid and allow storage.objects.create and storage.objects.delete"),
             Some(source) => format!(
-                "the credentials of {source} must be valid and allow storage.objects.get and storage.objects.list; for a public bucket set {SKIP_SIGNATURE}=true"
+                "the credentials of {source} must be valid and allow storage.objects.get and \
+                 storage.objects.list. If the bucket is public, set {SKIP_SIGNATURE}=true"
             ),
             None if self.environment.is_enabled(SKIP_SIGNATURE) => {
                 format!("the bucket is not public: unset {SKIP_SIGNATURE}")

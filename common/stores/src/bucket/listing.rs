@@ -62,7 +62,7 @@ impl Page {
         let Document::ListBucketResult(listing) =
             quick_xml::de::from_reader(xml).map_err(|error| {
                 let error = one_line(&error.to_string());
-                format!("the response is not a listing ({error}); check the endpoint")
+                format!("the server's response is not a listing of a bucket ({error}); check the endpoint URL")
             })?;
         let next = listing
             .next_continuation_token

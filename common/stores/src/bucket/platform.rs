@@ -111,7 +111,7 @@ pub(super) fn read_limited(source: impl Read) -> io::Result<Vec<u8>> {
     match source.take(MAX_BYTES + 1).read_to_end(&mut bytes)? as u64 {
         0..=MAX_BYTES => Ok(bytes),
         _ => Err(io::Error::other(format!(
-            "it has more than {MAX_BYTES} bytes"
+            "the content is larger than {MAX_BYTES} bytes"
         ))),
     }
 }

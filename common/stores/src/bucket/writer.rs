@@ -141,7 +141,10 @@ impl BucketWriter {
         let started = self.send(WriteRequest::new(&Method::POST, name, "?uploads=", &[]))?;
         let started: StartedUpload = quick_xml::de::from_reader(started.body().as_slice())
             .map_err(|_| {
-                let reason = format!("the response ({}) has no upload id", started.status());
+                let reason = format!(
+                    "the server returned {} without an id for the multipart upload",
+                    started.status()
+                );
                 self.error(name, AttemptError::NotStored(reason))
             })?;
         let upload = format!("?uploadId={}", url_encode(&started.upload_id));
@@ -241,7 +244,7 @@ impl BucketWriter {
                 ))),
                 // The store may still be joining the parts, or its listings may lag.
                 None if was_accepted => Err(AttemptError::transient(
-                    "the write was accepted, but the bucket has no such object in its listings",
+                    "the upload was accepted, but the bucket has no such object in its listing",
                 )),
                 None => Err(AttemptError::NotStored(format!(
                     "the server returned {answer}, but the bucket has no such object"

@@ -151,8 +151,9 @@ impl TreePage {
     /// # Errors
     /// If `body` is not a listing.
     pub fn parse(prefix: &str, headers: &HeaderMap, body: &[u8]) -> Result<Self, String> {
-        let entries: Vec<TreeEntry> = serde_json::from_slice(body)
-            .map_err(|error| one_line(&format!("its listing is invalid: {error}")))?;
+        let entries: Vec<TreeEntry> = serde_json::from_slice(body).map_err(|error| {
+            one_line(&format!("the dataset's file listing is invalid: {error}"))
+        })?;
         let files = entries.into_iter().filter(|entry| entry.r#type == "file");
         let files = files.filter_map(|entry| {
             Some(RemoteFile {

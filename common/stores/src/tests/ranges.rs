@@ -122,7 +122,7 @@ fn server_that_never_answered_is_tried_until_the_caller_gives_up() {
     let server = Server::with_transport("http", |_| Box::new(std::io::empty()), |_| unreachable!());
     let on_retry = |_: &str| DELAYS.with_borrow(Vec::len) < 20;
     let result = open(&server.address, &[]).read_range(&pinned(10), 0..2, &on_retry);
-    assert_contains(&result.unwrap_err(), "can't be reached (20 attempts)");
+    assert_contains(&result.unwrap_err(), "can't be reached after 20 attempts");
 }
 
 #[test]

@@ -187,7 +187,7 @@ fn only_transient_failures_are_retried_up_to_a_limit() {
         (
             503,
             MAX_ATTEMPTS,
-            "can't be reached (9 attempts): the server returned 503",
+            "can't be reached after 9 attempts: the server returned 503",
         ),
         (404, 1, "photos/a.tar: there is no such file"),
         (403, 1, "access is denied"),
@@ -342,7 +342,7 @@ fn hub_denial_reports_whether_a_token_was_sent() {
     };
     assert_contains(
         &denial(("HF_TOKEN", "")),
-        "gated: accept its terms on its page, and set HF_TOKEN",
+        "gated; accept its terms on huggingface.co, and set HF_TOKEN",
     );
     assert_contains(
         &denial(("HF_TOKEN_PATH", "~/elsewhere")),
