@@ -78,7 +78,7 @@ impl ReplicaConfig {
     pub(crate) fn check(&self) -> Result<(), ReplicaError> {
         let limits = &self.limits;
         let problem = if self.id.0 == 0 {
-            "a replica's id must be a positive number".to_owned()
+            "a coordinator's id must be a positive number".to_owned()
         } else if self.heartbeat_ticks == 0 {
             "heartbeat_ticks must be at least 1".to_owned()
         } else if self.election_ticks <= self.heartbeat_ticks {

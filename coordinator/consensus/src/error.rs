@@ -17,17 +17,18 @@ pub enum ReplicaError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The folder holds a replica already.
-    #[error("cannot create a replica: this folder already holds replica {id}")]
+    #[error("cannot create a new coordinator: the data folder already holds coordinator {id}")]
     AlreadyCreated { id: ReplicaId },
     /// The folder holds no replica, or one whose creation was interrupted.
     #[error(
-        "this folder holds no replica. If it used to hold replica {id}, that data is lost: add \
-         the coordinator again under a new id"
+        "the data folder holds no Raft log. If coordinator {id} used it before, its data is lost; \
+         add the coordinator again under a new id"
     )]
     NotCreated { id: ReplicaId },
     /// The folder belongs to another replica or cluster.
     #[error(
-        "this folder belongs to replica {} of cluster {:016x}, but the configuration specifies replica {} of cluster {:016x}",
+        "the data folder belongs to coordinator {} of cluster {:016x}, but the configuration \
+         specifies coordinator {} of cluster {:016x}",
         found.replica, found.cluster, configured.replica, configured.cluster
     )]
     IdentityMismatch {
@@ -38,15 +39,15 @@ pub enum ReplicaError {
     },
     /// The folder has a log but no storage id file.
     #[error(
-        "this folder holds a log up to entry {last_index}, but {file} is missing: restore the \
-         file, or replace this replica with a new one"
+        "the data folder holds a Raft log up to entry {last_index}, but {file} is missing; \
+         restore the file, or replace this coordinator with a new one"
     )]
     StorageIdsMissing { file: &'static str, last_index: u64 },
     /// The storage id file is corrupt.
-    #[error("{file} is damaged: {reason}; restore it, or replace this replica with a new one")]
+    #[error("{file} is damaged: {reason}; restore it, or replace this coordinator with a new one")]
     StorageIdsCorrupt { file: &'static str, reason: String },
     /// A replica that bootstraps a cluster is missing from the initial voters.
-    #[error("replica {id} is not among the voters of the new cluster: {voters:?}")]
+    #[error("coordinator {id} is not among the voters of the new cluster: {voters:?}")]
     NotAmongVoters { id: ReplicaId, voters: Vec<u64> },
     /// raft-rs rejected the recovered state.
     #[error("raft-rs cannot start from the stored state: {0}")]
@@ -61,9 +62,9 @@ pub enum FatalError {
     Journal(#[from] JournalError),
     /// The disk lost entries that this replica had acknowledged.
     #[error(
-        "replica {leader} reports that this replica acknowledged entry {acknowledged}, but the \
-         local log ends at entry {last_index}: the disk lost synced writes. Empty the data \
-         folder and rejoin under a new id"
+        "coordinator {leader} reports that this coordinator acknowledged entry {acknowledged}, but \
+         the local Raft log ends at entry {last_index}. This means that the disk lost synced \
+         writes. Empty the data folder and rejoin under a new id"
     )]
     LostWrites {
         leader: ReplicaId,
@@ -73,9 +74,9 @@ pub enum FatalError {
     /// A peer knows this replica's id with a different storage id, so its disk was wiped or
     /// replaced.
     #[error(
-        "replica {own_id} has a new data folder: its storage id is {own:016x}, but \
-         replica {by} expects {known:016x}. A replica whose disk was lost must rejoin under a new \
-         id"
+        "coordinator {own_id} has a new data folder: its storage id is {own:016x}, but \
+         coordinator {by} expects {known:016x}. A coordinator whose disk was lost must rejoin \
+         under a new id"
     )]
     ReplicaIdReused {
         /// The peer that reported the mismatch.
@@ -88,11 +89,12 @@ pub enum FatalError {
     },
     /// A committed entry can't be read.
     #[error(
-        "committed entry {index} cannot be read: {reason}; a newer release may have written it"
+        "committed entry {index} of the Raft log cannot be read: {reason}; a newer release may \
+         have written it"
     )]
     MalformedEntry { index: u64, reason: String },
     /// The replica has already stopped.
-    #[error("this replica has stopped after an earlier failure")]
+    #[error("this coordinator has stopped after an earlier failure")]
     Stopped,
 }
 
@@ -105,15 +107,15 @@ pub enum MessageError {
     )]
     ClusterMismatch { received: u64, own: u64 },
     /// The message is addressed to another replica.
-    #[error("received a message for replica {to}, but this is replica {own}")]
+    #[error("received a message for coordinator {to}, but this is coordinator {own}")]
     Misdirected { to: ReplicaId, own: ReplicaId },
     /// The sender has this replica's id.
-    #[error("duplicate replica id: received a message from another replica with id {own}")]
+    #[error("duplicate coordinator id: received a message from another coordinator with id {own}")]
     OwnId { own: ReplicaId },
     /// The sender's storage id has changed.
     #[error(
-        "the data folder of replica {from} was replaced: got storage id {received:016x}, expected \
-         {known:016x}. A replica whose disk was lost must rejoin under a new id"
+        "the data folder of coordinator {from} was replaced: got storage id {received:016x}, \
+         expected {known:016x}. A coordinator whose disk was lost must rejoin under a new id"
     )]
     StorageIdMismatch {
         from: ReplicaId,
@@ -123,21 +125,21 @@ pub enum MessageError {
         received: u64,
     },
     /// A response came from a replica that is not a member.
-    #[error("received a response from replica {from}, which does not belong to this cluster")]
+    #[error("received a response from coordinator {from}, which does not belong to this cluster")]
     UnknownSender { from: ReplicaId },
     /// A vote was requested, but this replica's log is empty. That happens only to a voter that
     /// lost its disk.
-    #[error("cannot vote for replica {from}, because this replica's log is empty")]
+    #[error("cannot vote for coordinator {from}, because this coordinator's Raft log is empty")]
     EmptyLog { from: ReplicaId },
     /// The message has data to store, and the disk is nearly full. Votes and a new leader's empty
     /// entry are still accepted.
-    #[error("a message from replica {from} was rejected: {reason}")]
+    #[error("a message from coordinator {from} was rejected: {reason}")]
     DiskFull { from: ReplicaId, reason: String },
     /// The message violates the protocol.
-    #[error("a message from replica {from} is malformed: {reason}")]
+    #[error("a message from coordinator {from} is malformed: {reason}")]
     Malformed { from: ReplicaId, reason: String },
     /// This replica has stopped.
-    #[error("this replica has stopped after an earlier failure")]
+    #[error("this coordinator has stopped after an earlier failure")]
     Stopped,
 }
 
@@ -153,7 +155,10 @@ pub enum ProposalError {
     },
     /// Leadership was lost while the proposal was in flight. It may have been committed, or may
     /// still be.
-    #[error("leadership was lost while the request was in flight: it may or may not be applied")]
+    #[error(
+        "the coordinator lost leadership while handling the request, so the request may or may \
+         not take effect"
+    )]
     OutcomeUnknown,
     /// The command exceeds the entry size limit.
     #[error("the request is too large: {bytes} bytes (the limit is {limit_bytes})")]
@@ -170,7 +175,7 @@ pub enum ProposalError {
     #[error("{reason}")]
     DiskFull { reason: String },
     /// A leadership transfer is in progress.
-    #[error("leadership is being handed over to replica {to}")]
+    #[error("leadership is being handed over to coordinator {to}")]
     Transferring { to: ReplicaId },
     /// The read was not confirmed in time.
     #[error(
@@ -182,13 +187,13 @@ pub enum ProposalError {
     #[error("the newly elected leader is not ready yet; try again")]
     LeaderNotReady,
     /// Another membership change is in progress.
-    #[error("another membership change is in progress")]
+    #[error("another membership change is in progress among the coordinators")]
     ChangeInProgress,
     /// The change is invalid for the current membership.
     #[error("{reason}")]
     InvalidChange { reason: String },
     /// The learner is too far behind to be promoted.
-    #[error("replica {replica} has only {matched} of {last_index} log entries{}; promote it when it has caught up", inactive_note(*is_active))]
+    #[error("coordinator {replica} has only {matched} of {last_index} log entries{}; promote it when it has caught up", inactive_note(*is_active))]
     NotCaughtUp {
         replica: ReplicaId,
         /// The last index replicated to the learner.
@@ -199,17 +204,17 @@ pub enum ProposalError {
         is_active: bool,
     },
     /// The change would remove the leader.
-    #[error("replica {leader} is the leader: transfer leadership before removing it")]
+    #[error("coordinator {leader} is the leader; transfer leadership before removing it")]
     RemovesLeader { leader: ReplicaId },
     /// This replica has stopped.
-    #[error("this replica has stopped after an earlier failure")]
+    #[error("this coordinator has stopped after an earlier failure")]
     Stopped,
 }
 
 fn not_leader_message(leader: Option<ReplicaId>) -> String {
     leader.map_or_else(
         || "no leader is known at the moment".to_owned(),
-        |leader| format!("replica {leader} is the leader"),
+        |leader| format!("coordinator {leader} is the leader"),
     )
 }
 

@@ -124,17 +124,20 @@ impl MembershipChange {
             && !members.learners.contains(&id)
         {
             return invalid(format!(
-                "replica {id} is not a learner (learners: {:?}): a new replica must be added as a learner first",
+                "coordinator {id} is not a learner (learners: {:?}); add it as a non-voting \
+                 learner before promoting it",
                 raw_ids(&members.learners)
             ));
         }
         match self {
-            Self::AddLearner(id) if id.0 == 0 => invalid("0 is not a valid replica id".to_owned()),
+            Self::AddLearner(id) if id.0 == 0 => {
+                invalid("0 is not a valid coordinator id".to_owned())
+            }
             Self::AddLearner(id) if members.contains(id) => {
-                invalid(format!("replica {id} belongs to the cluster already"))
+                invalid(format!("coordinator {id} belongs to the cluster already"))
             }
             Self::Remove(id) | Self::Replace { remove: id, .. } if !members.contains(id) => {
-                invalid(format!("replica {id} does not belong to the cluster"))
+                invalid(format!("coordinator {id} does not belong to the cluster"))
             }
             Self::Remove(id) | Self::Replace { remove: id, .. } if id == leader => {
                 Err(ProposalError::RemovesLeader { leader })

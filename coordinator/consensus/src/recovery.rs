@@ -24,7 +24,7 @@ pub enum SurvivorError {
     #[error("the folder contains no Raft log")]
     Empty,
     /// An entry has a valid checksum but can't be decoded.
-    #[error("entry {index} of its log is malformed: {source}")]
+    #[error("entry {index} of the Raft log is malformed: {source}")]
     Malformed {
         index: u64,
         source: prost::DecodeError,

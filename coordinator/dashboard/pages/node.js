@@ -69,7 +69,7 @@ export function nodePage({ id, signal, refresh, go }) {
         h('p', { class: 'lead reason' }, node.reason),
         refused && problem(refused),
         h('div', { class: 'columns' },
-          panel({ name: 'Load', id: 'load' }, node.load ? load(node) : empty('Unknown: its agent is not connected.')),
+          panel({ name: 'Load', id: 'load' }, node.load ? load(node) : empty('Unknown, because the agent on this node is not connected.')),
           panel({ name: 'About', id: 'about' }, about(node))),
         devicesPanel(node),
         slotsPanel(node),
@@ -104,7 +104,7 @@ function about(node) {
 
 function devicesPanel({ load: known }) {
   const devices = known?.devices ?? [];
-  if (devices.length === 0) return panel({ name: 'Accelerators', id: 'devices' }, empty(known ? 'No accelerators, or no driver for them.' : 'Unknown: its agent is not connected.'));
+  if (devices.length === 0) return panel({ name: 'Accelerators', id: 'devices' }, empty(known ? 'No accelerators, or no driver for them.' : 'Unknown, because the agent on this node is not connected.'));
   const columns = [
     { name: 'Device', class: 'cell-main is-number', cell: ({ index, name }) => [`${index} `, h('span', { class: 'soft' }, name)] },
     { name: 'Utilization', cell: ({ utilization }) => use(utilization) },

@@ -85,7 +85,7 @@ function jobs({ jobs: all, next }) {
   const position = (/** @type {Job} */ job) => job.scheduling?.position ?? Number.MAX_SAFE_INTEGER;
   const rows = all.toSorted((one, other) => position(one) - position(other));
   const columns = [jobRow.job, ...jobRow.ownerColumns(rows), ...JOB_COLUMNS, jobRow.reason];
-  const beside = next === null ? null : `The ${PAGE} oldest; convoy ps lists all`;
+  const beside = next === null ? null : `Showing the ${PAGE} oldest; convoy ps lists them all`;
   const identity = (/** @type {Job} */ { job }) => job;
   return panel({ name: 'Waiting jobs', id: 'waiting', beside },
     rows.length === 0 ? empty('No jobs are waiting.') : table({ caption: 'Waiting jobs, in queue order', rows, identity, columns }));

@@ -36,7 +36,7 @@ function make(first) {
   field.className = 'chart-field';
   field.tabIndex = 0;
   field.setAttribute('role', 'group');
-  field.setAttribute('aria-label', `${props.name}: arrow keys read values`);
+  field.setAttribute('aria-label', `${props.name}: use the arrow keys to read values`);
   element.append(heading, field);
 
   let plot = null;

@@ -174,7 +174,8 @@ impl<D: Disk> Journal<D> {
             end.index == min_index && min_index > 0 && log_term != Some(end.term);
         if end.index < min_index || conflicts_with_committed {
             let reason = format!(
-                "it cannot begin after entry {} of term {}, because entries up to {min_index} are committed",
+                "the log cannot restart after entry {} of term {}, because entries up to \
+                 {min_index} are committed",
                 end.index, end.term
             );
             return Err(JournalError::misuse("the log", reason));

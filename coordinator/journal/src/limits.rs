@@ -94,7 +94,7 @@ impl fmt::Display for JournalSpace {
         if self.reserve_bytes < self.reserve_target_bytes {
             write!(
                 out,
-                "; the emergency reserve of {} bytes has {} bytes left",
+                "; the {} bytes reserved for emergencies are down to {}",
                 self.reserve_target_bytes, self.reserve_bytes
             )?;
         }

@@ -60,7 +60,8 @@ impl Accounts for Api {
         if self.gate.access().is_allocation() && matches!(change, AccountChange::RevokeNode { .. })
         {
             return Err(Status::failed_precondition(
-                "the nodes of a `convoy run` can't be revoked: use `convoy drain`",
+                "the nodes of a cluster started by `convoy run` can't be revoked; use `convoy \
+                 drain` instead",
             ));
         }
         self.await_first_version().await?;
@@ -161,7 +162,10 @@ impl Accounts for Api {
                     "the cluster's certificate authority is being rotated: finish the rotation with `convoy cluster rotate-authority`, then join with a new token",
                 ));
             }
-            tracing::info!(?from, "gave the authority to a joining coordinator");
+            tracing::info!(
+                ?from,
+                "sent the certificate authority's key to a joining coordinator"
+            );
             Credentials::Authority(self.signer()?.to_pem().to_string())
         } else {
             let node = convert::node_id(request.node_id)?;

@@ -92,7 +92,7 @@ impl<D: Disk> Replica<D> {
         }
         if to == self.config.id || !self.members.is_voter(to) {
             let reason = format!(
-                "cannot transfer leadership to replica {to}: the target must be a voter other than the current leader"
+                "cannot transfer leadership to coordinator {to}: the target must be a voter other than the current leader"
             );
             return Err(ProposalError::InvalidChange { reason });
         }

@@ -67,7 +67,7 @@ impl<D: Disk> Replica<D> {
             return Err(MessageError::OwnId { own });
         }
         if from.0 == 0 {
-            let reason = "its sender is 0, which is not a valid replica id".to_owned();
+            let reason = "its sender is 0, which is not a valid coordinator id".to_owned();
             return Err(MessageError::Malformed { from, reason });
         }
         match self.storage_ids.get(from.0) {
@@ -108,7 +108,7 @@ impl<D: Disk> Replica<D> {
             Ok(()) => Ok(()),
             Err(error) if storage_ids::is_full(&error) => Err(MessageError::DiskFull {
                 from: ReplicaId(replica),
-                reason: format!("its storage id cannot be saved: {error}"),
+                reason: format!("the sender's storage id cannot be saved: {error}"),
             }),
             Err(error) => {
                 self.pending_fatal =
@@ -128,7 +128,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
         if has_leader_entries {
-            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "a peer rejects this coordinator, because it has recorded a different data folder for this coordinator's id");
+            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "a peer rejects this coordinator, because this coordinator's id was previously used with a different data folder");
             return;
         }
         self.pending_fatal = Some(FatalError::ReplicaIdReused {

@@ -134,7 +134,7 @@ impl<D: Disk> Replica<D> {
                 .get(config.id.0)
                 .ok_or_else(|| ReplicaError::StorageIdsCorrupt {
                     file: storage_ids::FILE,
-                    reason: format!("it has no entry for replica {}", config.id),
+                    reason: format!("it has no entry for coordinator {}", config.id),
                 })?;
         let start = ReplicaStartup {
             restore: recovered.snapshot.clone(),

@@ -201,16 +201,16 @@ fn folder_is_created_once_and_belongs_to_one_replica() {
     };
     check(
         TestReplica::open(shared(), config(1, 1, limits())).err(),
-        "this folder holds no replica",
+        "the data folder holds no Raft log",
     );
     drop(TestReplica::create(shared(), config(1, 1, limits()), &ids(3)).unwrap());
     check(
         TestReplica::create(shared(), config(1, 2, limits()), &ids(3)).err(),
-        "already holds replica 1",
+        "already holds coordinator 1",
     );
     check(
         TestReplica::open(shared(), config(2, 3, limits())).err(),
-        "belongs to replica 1 of cluster 000000000000004d, but the configuration specifies replica 2",
+        "belongs to coordinator 1 of cluster 000000000000004d, but the configuration specifies coordinator 2",
     );
 }
 

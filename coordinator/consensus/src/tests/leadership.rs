@@ -414,6 +414,6 @@ fn invalid_configuration_error_names_the_values() {
     check(too_large, "max_entry_bytes (100000)");
     check(
         |config| config.id = ReplicaId(4),
-        "replica 4 is not among the voters",
+        "coordinator 4 is not among the voters",
     );
 }

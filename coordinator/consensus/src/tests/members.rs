@@ -114,31 +114,31 @@ fn invalid_changes_are_rejected_with_the_reason() {
     };
     check(
         AddLearner(ReplicaId(2)),
-        "replica 2 belongs to the cluster already",
+        "coordinator 2 belongs to the cluster already",
     );
-    check(AddLearner(ReplicaId(0)), "0 is not a valid replica id");
+    check(AddLearner(ReplicaId(0)), "0 is not a valid coordinator id");
     check(
         Promote(ReplicaId(2)),
-        "replica 2 is not a learner (learners: [4])",
+        "coordinator 2 is not a learner (learners: [4])",
     );
     check(
         Promote(ReplicaId(9)),
-        "a new replica must be added as a learner first",
+        "add it as a non-voting learner before promoting it",
     );
     check(
         Remove(ReplicaId(9)),
-        "replica 9 does not belong to the cluster",
+        "coordinator 9 does not belong to the cluster",
     );
     check(
         Remove(ReplicaId(1)),
-        "replica 1 is the leader: transfer leadership",
+        "coordinator 1 is the leader; transfer leadership",
     );
     check(
         Replace {
             remove: ReplicaId(1),
             promote: ReplicaId(4),
         },
-        "replica 1 is the leader",
+        "coordinator 1 is the leader",
     );
 }
 

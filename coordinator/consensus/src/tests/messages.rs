@@ -133,13 +133,13 @@ fn invalid_envelope_is_rejected_with_a_specific_error() {
     );
     check(
         |message| message.to = 3,
-        "a message for replica 3, but this is replica 2",
+        "a message for coordinator 3, but this is coordinator 2",
     );
-    check(|message| message.from = 2, "another replica with id 2");
+    check(|message| message.from = 2, "another coordinator with id 2");
     check(|message| message.from = 0, "its sender is 0");
     check(
         |message| message.birth = 5,
-        "replica 1 was replaced: got storage id 0000000000000005",
+        "coordinator 1 was replaced: got storage id 0000000000000005",
     );
     check(|message| message.body = None, "body is missing");
 }

@@ -30,7 +30,7 @@ function costOfLoss({ saved_step: saved, needs_upload: needsUpload, steps, secon
   const start = `Losing all ${needsUpload ? 'machines' : 'workers'} now would cost`;
   if (steps === 0) return `${start} no steps.`;
   const time = seconds === null ? '' : ` (${duration(1_000 * seconds)})`;
-  return `${start} ${count(steps, 'step')}${time}, back to step ${number(saved)}.`;
+  return `${start} ${count(steps, 'step')}${time}: training would go back to step ${number(saved)}.`;
 }
 
 function mark(is, name) {

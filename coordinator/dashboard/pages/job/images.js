@@ -103,7 +103,7 @@ export function makeImages({ path, signal, changed }) {
         warnings.map((warning) => h('p', { key: warning, class: 'notice' }, warning)),
         h('div', { class: 'images' }, images.map((image) => figure(path, image))),
         hidden.length > 0 && h('p', { class: 'soft' },
-          `${count(hidden.length, 'more name')} not shown; `,
+          `The images for ${count(hidden.length, 'more name')} are not shown; `,
           h('code', null, 'convoy fetch --files'), ' downloads all images.'));
     },
   };

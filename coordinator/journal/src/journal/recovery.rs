@@ -142,7 +142,7 @@ fn plan_recovery(
     }
     let Some(meta) = scan.newest.as_ref().filter(|meta| covers_log_start(meta)) else {
         let newest_snapshot = scan.newest.as_ref().map_or_else(
-            || "there is none".to_owned(),
+            || "there is none at all".to_owned(),
             |meta| format!("the newest is {}", snapshots::name(meta.position())),
         );
         if start.index > 0 {

@@ -37,7 +37,7 @@ impl LogState {
         if self.identity != Some(header.identity) {
             return Err((
                 32,
-                "it belongs to a different replica than the previous segment",
+                "it belongs to a different coordinator than the previous segment",
             ));
         }
         if header.chain != chain {

@@ -225,5 +225,8 @@ fn too_many_members_are_refused() {
         ..meta(1)
     };
     let error = snapshots.writer(oversized).err().unwrap();
-    assert!(error.to_string().contains("too many members"), "{error}");
+    assert!(
+        error.to_string().contains("too many coordinators"),
+        "{error}"
+    );
 }

@@ -49,7 +49,10 @@ impl<D: Disk> SnapshotWriter<D> {
     ) -> Result<Self, JournalError> {
         let name = super::name(meta.position());
         let Some((header, seed)) = format::encode_header(meta) else {
-            return Err(JournalError::misuse(&name, "it has too many members"));
+            return Err(JournalError::misuse(
+                &name,
+                "the snapshot lists too many coordinators",
+            ));
         };
         let number = next_temp_id.fetch_add(1, Ordering::Relaxed);
         let temp_name = super::temp_name(meta.position(), number);
@@ -94,7 +97,7 @@ impl<D: Disk> SnapshotWriter<D> {
             .and_then(|()| self.disk.rename(&self.temp_name, &self.name))
             .inspect(|()| self.state = WriterState::Renamed)
             .and_then(|()| self.disk.sync_folder())
-            .map_err(|source| JournalError::fatal("put in place", &self.name, source))
+            .map_err(|source| JournalError::fatal("finish writing", &self.name, source))
     }
 
     /// Bytes of payload so far.

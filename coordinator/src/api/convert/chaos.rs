@@ -20,7 +20,9 @@ pub(in crate::api) fn node_fault(fault: Option<v1::NodeFault>) -> Result<WireFau
 }
 
 fn unknown_fault() -> Status {
-    Status::invalid_argument("the fault is missing or unknown to this version")
+    Status::invalid_argument(
+        "the fault to inject is missing from the request, or unknown to this version of Convoy",
+    )
 }
 
 pub(super) fn wire_fault(WireFault(bytes): &WireFault) -> v1::NodeFault {

@@ -78,7 +78,11 @@ pub(super) fn parse_copied(copied: v1::Copied) -> Result<CopyReport, Status> {
         },
         Some(Outcome::Deleted(_)) => CopyOutcome::Deleted,
         Some(Outcome::Failure(reason)) => CopyOutcome::Failed { reason },
-        None => return Err(Status::invalid_argument("the copy's outcome is missing")),
+        None => {
+            return Err(Status::invalid_argument(
+                "the outcome is missing from an agent's report of a checkpoint copy",
+            ));
+        }
     };
     Ok(CopyReport {
         job: job_id(&copied.job_id)?,

@@ -39,7 +39,7 @@ fn missing(field: &str) -> Status {
 }
 
 fn unknown_report() -> Status {
-    missing("report that this version knows")
+    missing("report of a type that this version of Convoy recognizes")
 }
 
 pub(in crate::api) fn job_id(text: &str) -> Result<JobId, Status> {
