@@ -41,7 +41,8 @@ pub enum BackupError {
     NotABackup,
     /// A newer build wrote the file.
     #[error(
-        "the backup has format {found}, but this build reads up to format {FORMAT}: use a newer build"
+        "the backup has format {found}, but this build of Convoy only reads up to format \
+         {FORMAT}; use a newer build"
     )]
     UnsupportedFormat { found: u32 },
     #[error(

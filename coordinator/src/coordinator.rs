@@ -45,8 +45,8 @@ enum ShutdownMode {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "{address} is in use: stop the process that is using it, or choose another address \
-         (`listen` in the coordinator's configuration file, or --listen of `convoy run`)"
+        "{address} is in use; stop the process that is using it, or choose another address with \
+         `convoy run --listen` or `listen` in the coordinator's configuration file"
     )]
     AddressInUse { address: SocketAddr },
     /// The address would be open to unauthenticated peers.
@@ -54,8 +54,8 @@ pub enum StartError {
     Unprotected(#[from] ExposedListenerError),
     /// Listening failed for another reason.
     #[error(
-        "can't listen on {address}: {source}; choose another address (`listen` in the \
-         coordinator's configuration file, or --listen of `convoy run`)"
+        "can't listen on {address}: {source}; choose another address with `convoy run --listen` \
+         or `listen` in the coordinator's configuration file"
     )]
     Listen {
         address: SocketAddr,
@@ -114,7 +114,7 @@ impl Coordinator {
         let _ = self.shutdown.send(mode);
         let joined = tokio::task::spawn_blocking(move || self.thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
-            tracing::error!("the thread of the coordinator panicked");
+            tracing::error!("the coordinator's thread panicked");
         }
     }
 }

@@ -105,7 +105,8 @@ pub fn check_name(config: &CoordinatorConfig) -> anyhow::Result<()> {
     let (name, configured) = (name.trim(), &config.cluster);
     ensure!(
         name.is_empty() || name == configured,
-        "{} was recovered as a new cluster, but the configuration still names {configured:?}: set cluster = {name:?}",
+        "{} was recovered as a new cluster, but the configuration still has the old cluster name \
+         {configured:?}; set cluster = {name:?}",
         config.data_dir.display()
     );
     Ok(())
@@ -138,7 +139,8 @@ fn check_empty(target: &Path) -> anyhow::Result<()> {
     let files = data_files(target).with_context(|| format!("cannot read {folder}"))?;
     ensure!(
         files.is_empty(),
-        "data_dir {folder} is not empty, and recovery never overwrites data: move it aside, for example to {folder}.old. You can then pass that folder to --recover-from"
+        "data_dir {folder} is not empty, and recovery never overwrites data. Move the folder \
+         aside, for example to {folder}.old; you can then pass the moved folder to --recover-from"
     );
     Ok(())
 }
@@ -158,7 +160,8 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
     )?;
     ensure!(
         fingerprint_in(folder).is_none_or(|existing| existing == authority.fingerprint()),
-        "the credentials in {} don't match the backup (they belong to another cluster, or the certificate authority was rotated): move that folder aside",
+        "the credentials in {} don't match the backup; move that folder aside. They belong to \
+         another cluster, or the certificate authority was rotated",
         folder.display()
     );
     Ok(authority.write(folder)?)
@@ -174,7 +177,7 @@ fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster
     let survivor = SurvivorLog::read(Arc::clone(&disk), limits)?;
     ensure!(
         survivor.identity.cluster != EMBEDDED_CLUSTER,
-        "the folder belongs to `convoy run`: use `convoy run --resume` instead"
+        "the folder belongs to `convoy run`; use `convoy run --resume` instead"
     );
     replay(&survivor, disk, Cluster::default())
 }

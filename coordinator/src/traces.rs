@@ -44,7 +44,7 @@ impl Traces {
                 task: tokio::spawn(exporter.run(stopped)),
             }),
             Err(error) => {
-                tracing::error!(why = %error, collector, "no spans are sent: cannot set up the connection to the OpenTelemetry collector; check the OTEL_EXPORTER_OTLP_* variables");
+                tracing::error!(why = %error, collector, "cannot set up the connection to the OpenTelemetry collector, so no spans will be sent; check the OTEL_EXPORTER_OTLP_* variables");
                 None
             }
         }
@@ -54,7 +54,8 @@ impl Traces {
     pub(crate) fn start(collector: &str, _: u64, _: EventSource) -> Option<Self> {
         tracing::warn!(
             collector,
-            "no spans are sent to the OpenTelemetry collector: this build lacks the feature `otlp`"
+            "no spans will be sent to the OpenTelemetry collector, because Convoy was built \
+             without the `otlp` feature"
         );
         None
     }

@@ -91,7 +91,7 @@ impl Api {
             .call_leader(|reply| Event::client(LiveRequest::ReadFolder { query, reply }))
             .await?;
         v1::OutputsReply::decode(response.bytes.as_slice()).map_err(|error| {
-            Status::failed_precondition(format!("the reply of node {node} is malformed: {error}"))
+            Status::failed_precondition(format!("the reply from node {node} is malformed: {error}"))
         })
     }
 

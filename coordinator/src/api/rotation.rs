@@ -54,7 +54,7 @@ impl Api {
             None if !request.may_begin => return Ok(v1::RotateAuthorityReply::default()),
             Some((rotation, None)) if rotation.step != RotationStep::Trust => {
                 return Err(Status::failed_precondition(
-                    "the leader lacks the new key of the certificate authority: run `convoy \
+                    "the leader does not have the certificate authority's new key; run `convoy \
                      cluster transfer-leader` and try again",
                 ));
             }
@@ -106,16 +106,18 @@ impl Api {
             let own_keys = rotation.and_then(|rotation| keys.for_step(rotation));
             let keys = own_keys.filter(|own| own.fingerprint() == keys.fingerprint());
             let keys = keys.ok_or_else(|| {
-                Status::unavailable("not at the same stage of the rotation as the leader")
+                Status::unavailable("not yet at the same stage of the CA rotation as the leader")
             })?;
             if *installed_step != rotation {
                 api.certificates
                     .install(&identity, keys)
                     .await
                     .map_err(|error| {
-                        Status::failed_precondition(format!("can't store the new key: {error:#}"))
+                        Status::failed_precondition(format!(
+                            "can't store the new CA key: {error:#}"
+                        ))
                     })?;
-                tracing::info!(?rotation, "stored the keys of a rotation");
+                tracing::info!(?rotation, "stored the keys for the CA rotation");
                 *installed_step = rotation;
             }
             Ok(())
@@ -130,8 +132,8 @@ impl Api {
         match (access.identity(), access.key()) {
             (Some(identity), None) => Ok(identity),
             (Some(_), Some(_)) => Err(Status::failed_precondition(
-                "the cluster key is still in use: before rotating the certificate authority, \
-                 finish the move to certificates by removing `cluster_key` on all hosts",
+                "the certificate authority can't be rotated while the cluster key is still in \
+                 use; remove `cluster_key` on all hosts to finish the move to certificates",
             )),
             (None, _) => Err(Status::failed_precondition(
                 "the cluster has no certificate authority: create one with `convoy cluster init`",
@@ -256,14 +258,18 @@ fn is_lost(cluster: &Cluster, id: &NodeId) -> bool {
 }
 
 fn describe_unreachable(id: ReplicaId, reason: &str) -> String {
-    format!("{reason}; start it, or run `convoy cluster remove {id}` and join it again afterwards")
+    format!(
+        "{reason}; start this coordinator, or run `convoy cluster remove {id}` and add it back after the rotation"
+    )
 }
 
 fn describe_older_build(peer: &SessionPeer) -> String {
     match peer {
         SessionPeer::Node(id) => format!("node {id} runs an older build: upgrade it"),
         SessionPeer::Worker(worker) => {
-            format!("{worker} runs an older build: upgrade its node, and pause and resume its job")
+            format!(
+                "{worker} runs an older build: upgrade Convoy on the worker's node, then pause and resume the job"
+            )
         }
     }
 }

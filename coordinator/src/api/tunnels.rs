@@ -69,13 +69,16 @@ impl Tunnels for TunnelService {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| {
             Status::resource_exhausted(format!(
-                "too many open tunnels (the limit is {MAX_TUNNELS}): the coordinator is busy relaying other file transfers to nodes; try again later"
+                "the coordinator is already relaying {MAX_TUNNELS} file transfers to nodes, which is its limit; try again later"
             ))
         })?;
         let mut parts = request.into_inner();
         let first = timeout(OPEN_TIMEOUT, parts.message()).await;
-        let first =
-            first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node id"))??;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded(
+                "timed out waiting for the client to send the id of the node to connect to",
+            )
+        })??;
         let socket = self.connect(first.unwrap_or_default().node_id).await?;
         let (from_agent, to_agent) = socket.into_split();
         tokio::spawn(forward(parts, to_agent));

@@ -180,7 +180,9 @@ impl Components {
             return;
         }
         match self.replication.handle().transfer(None).await {
-            Err(reason) => tracing::info!(why = %reason, "leadership is not handed over"),
+            Err(reason) => {
+                tracing::info!(why = %reason, "could not transfer leadership before shutting down")
+            }
             Ok(to) => {
                 let mut directory = self.directory.clone();
                 match timeout(TRANSFER_TIMEOUT, directory.wait_for_other_leader()).await {

@@ -163,7 +163,7 @@ impl Coordinators {
             CoordinatorStep::RecordAddress { reply, .. }
             | CoordinatorStep::AddLearner { reply }
             | CoordinatorStep::Remove { reply, .. } => {
-                tracing::info!(why = %reason, "change of coordinators rejected");
+                tracing::info!(why = %reason, "rejected a request to add or remove a coordinator");
                 reply_if_awaited(reply, Err(LeaderError::from_log_error(reason, directory)));
             }
             CoordinatorStep::Promote { .. } => {
@@ -239,7 +239,10 @@ pub(super) fn on_command_applied(
     proposals: &mut Proposals,
 ) {
     let CoordinatorStep::RecordAddress { replica, reply } = step else {
-        return tracing::error!(?step, "a command completed an unexpected membership step");
+        return tracing::error!(
+            ?step,
+            "internal error: unexpected state while adding or removing a coordinator"
+        );
     };
     match expect_done(result) {
         Ok(()) => {

@@ -260,7 +260,7 @@ impl Copies {
         let Some(agent) = sessions.agent(node) else {
             return;
         };
-        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "ordering a copy or its deletion");
+        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "asking a node to create or delete a copy of a checkpoint");
         // A failed send needs no handling here: the session detects a slow or disconnected agent.
         if agent.outbound.send(directive).is_ok() {
             let subject = (target.job.clone(), target.key.step);

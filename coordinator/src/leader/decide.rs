@@ -126,7 +126,7 @@ impl<L: Log> Leader<L> {
         if agent.desired.as_ref() == Some(&desired) && is_unchanged {
             return;
         }
-        tracing::info!(%node, workers = desired.len(), departing = departing.len(), "sending the desired workers");
+        tracing::info!(%node, workers = desired.len(), departing = departing.len(), "sending a node the list of workers that it should run");
         let sent = agent.outbound.send(AgentDirective::Desired {
             workers: desired.clone(),
             departing: departing.clone(),

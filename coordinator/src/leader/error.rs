@@ -29,7 +29,7 @@ pub(crate) enum LeaderError {
     Replaced { peer: String },
     #[error(
         "node {node} already has an agent at {existing_address}, so the agent at {new_address} \
-         was rejected; give each agent a unique node_id (--name of `convoy join`)"
+         was rejected; give each agent a unique node_id, for example with `convoy join --name`"
     )]
     DuplicateAgent {
         node: NodeId,
@@ -43,7 +43,7 @@ pub(crate) enum LeaderError {
     #[error("{peer} was evicted while reconnecting: {reason}")]
     Evicted { peer: String, reason: String },
     #[error(
-        "this client already used the request's sequence number for a different command (outcome: {outcome:?}): send the request with a higher sequence number"
+        "this client already used the request's sequence number for a different command, whose outcome was {outcome:?}; resend the request with a higher sequence number"
     )]
     SequenceReused { outcome: Outcome },
     #[error("{0}")]
@@ -95,9 +95,9 @@ pub(crate) enum LeaderError {
     OutcomeUnknown { leader: Option<CoordinatorAddress> },
     #[error("{0}; try again")]
     RetryLater(String),
-    #[error("changes can't be committed right now: {reason}")]
+    #[error("the cluster's state can't be changed right now: {reason}")]
     DiskFull { reason: String },
-    #[error("the coordinators were not changed: {0}")]
+    #[error("the set of coordinators was not changed: {0}")]
     MembershipChange(String),
     #[error("the coordinator is shutting down")]
     ShuttingDown,

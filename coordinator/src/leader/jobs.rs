@@ -264,7 +264,7 @@ impl LiveJob {
     /// decision and commit, and the leader decides again. The same rejection twice is a bug, and is
     /// recorded as a fault to avoid an endless loop.
     pub(super) fn on_decision_rejected(&mut self, cx: &mut JobContext<'_>, rejection: &Rejection) {
-        tracing::warn!(job = %cx.job.id, refusal = %rejection, "the cluster state rejected an update to a job");
+        tracing::warn!(job = %cx.job.id, refusal = %rejection, "an update to a job was rejected because it conflicts with the cluster's current state");
         self.restart_forming();
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {

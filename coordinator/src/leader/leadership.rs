@@ -177,7 +177,7 @@ impl<L: Log> Leader<L> {
                 term = self.leadership.term(),
                 agents = self.sessions.agents().count(),
                 workers = self.sessions.workers().count(),
-                "leads no longer"
+                "this coordinator is no longer the leader"
             );
             self.sessions.end_term(self.clock.now());
         }

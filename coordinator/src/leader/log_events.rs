@@ -267,10 +267,10 @@ impl<L: Log> Leader<L> {
                 coordinators::on_command_applied(step, result, &mut self.proposals);
             }
             (Waiter::Nobody, Err(rejection)) if rejection.is_stale() => {
-                tracing::info!(refusal = %rejection, "stale command refused");
+                tracing::info!(refusal = %rejection, "ignored a stale update to the cluster state");
             }
             (Waiter::Nobody, Err(rejection)) => {
-                tracing::warn!(refusal = %rejection, "the cluster state rejected an internal update")
+                tracing::warn!(refusal = %rejection, "an internal update was rejected because it conflicts with the cluster's current state")
             }
             (Waiter::Nobody, Ok(_)) => {}
         }

@@ -40,9 +40,10 @@ impl<L: Log> Leader<L> {
         if attach.hello.epoch > Some(self.cluster.epoch()) {
             let peer = agent_name(&agent.node);
             let reason = format!(
-                "this cluster is obsolete: {peer} has already joined its recovered replacement"
+                "this cluster is obsolete: it was replaced by a recovered cluster, which {peer} \
+                 has already joined"
             );
-            tracing::warn!("{reason}: stop this coordinator");
+            tracing::warn!("{reason}; stop this coordinator");
             return attach.reply.send(Err(LeaderError::RetryLater(reason)));
         }
         let now = self.clock.now();
@@ -136,7 +137,7 @@ impl<L: Log> Leader<L> {
         | AgentReport::Exited { worker, token, .. } = &report
             && (!self.is_placed_on(worker, node) || self.belongs_to_other_job(worker, *token, node))
         {
-            return tracing::info!(%node, %worker, "ignored a report about a worker that has no slot here");
+            return tracing::info!(%node, %worker, "ignored a report about a worker that is not assigned to this node");
         }
         match report {
             AgentReport::Heartbeat { load, withheld } => {

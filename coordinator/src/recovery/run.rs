@@ -98,7 +98,9 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
     let is_locked_minority = locked.len() < logs.len();
     if !is_locked_minority && let Some(folder) = locked.first() {
         bail!(
-            "{} is locked, so another run is training this job: wait for it to finish, or stop it. After a crash, a file server may keep the lock for some minutes",
+            "{} is locked by another `convoy run` that is training this job; stop that run, or \
+             wait for it to finish. If it crashed, a network file system may keep the lock for a \
+             few minutes",
             folder.display()
         );
     }

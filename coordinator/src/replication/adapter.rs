@@ -171,7 +171,10 @@ impl<D: Disk> ReplicaAdapter<D> {
             Ok(meta) => meta,
             Err(error) => {
                 let reason = error.into_recoverable()?;
-                tracing::warn!(reason, "failed to write a snapshot; will retry");
+                tracing::warn!(
+                    reason,
+                    "failed to write a snapshot of the cluster state; will retry"
+                );
                 self.snapshot = SnapshotState::Backoff {
                     ticks: SNAPSHOT_RETRY_TICKS,
                 };

@@ -144,8 +144,8 @@ impl Driver {
             if elapsed >= SLOW_DISK_THRESHOLD {
                 tracing::warn!(
                     took = ?elapsed,
-                    "a write to `data_dir` was slow and delayed the cluster's decisions: the \
-                     disk is probably busy with other data"
+                    "a slow write to `data_dir` delayed updates to the cluster state; the disk \
+                     is probably busy with other I/O"
                 );
             }
         }

@@ -87,7 +87,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::Installed>, Status> {
         let Ok(_permit) = self.installing.try_acquire() else {
             return Err(Status::resource_exhausted(
-                "another snapshot is being received",
+                "this coordinator is already receiving another snapshot",
             ));
         };
         let mut pieces = call.into_inner();
@@ -111,7 +111,8 @@ impl RaftService {
     ) -> Result<(Option<StreamId>, Vec<v1::RaftMessage>), Status> {
         let timed_out = |_| {
             Status::deadline_exceeded(format!(
-                "handshake timed out: no introduction message was received within {INTRODUCTION_TIMEOUT:?}"
+                "handshake timed out: the other coordinator did not identify itself within \
+                 {INTRODUCTION_TIMEOUT:?}"
             ))
         };
         let first = timeout(INTRODUCTION_TIMEOUT, deliveries.message());
@@ -122,7 +123,7 @@ impl RaftService {
         }) = first
         else {
             return Err(malformed(
-                "protocol error: a stream must begin with an introduction",
+                "protocol error: a stream between coordinators must begin with a handshake message",
             ));
         };
         let replica = ReplicaId(introduction.replica);
@@ -157,7 +158,8 @@ impl RaftService {
                 None => return Ok(()),
                 Some(delivery) if delivery.introduction.is_some() => {
                     return Err(malformed(
-                        "protocol error: received a second introduction in one stream",
+                        "protocol error: received a second handshake message in one stream \
+                         between coordinators",
                     ));
                 }
                 Some(delivery) => messages = delivery.messages,
@@ -210,7 +212,9 @@ impl RaftService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "cluster name mismatch: two coordinators have different cluster names (name hashes: receiver {own_cluster:016x}, sender {peer_cluster:016x}); set the same `cluster` in both configurations, or correct the addresses in `peers`"
+            "cluster name mismatch between two coordinators; set the same `cluster` in both \
+             configurations, or correct the addresses in `peers` (name hashes: receiver \
+             {own_cluster:016x}, sender {peer_cluster:016x})"
         )))
     }
 
@@ -229,7 +233,7 @@ impl RaftService {
         if message.to != own_id {
             let to = message.to;
             return Err(malformed(&format!(
-                "received a snapshot for replica {to}, but this is replica {own_id}"
+                "received a snapshot for coordinator {to}, but this is coordinator {own_id}"
             )));
         }
         let Some(Body::InstallSnapshot(header)) = &message.body else {
@@ -279,7 +283,7 @@ impl RaftService {
                 }
                 Ok(Some(Piece::ContentBytes(sent))) => {
                     break Err(malformed(&format!(
-                        "received {received} of the snapshot's {sent} bytes"
+                        "received an incomplete snapshot: {received} of the snapshot's {sent} bytes"
                     )));
                 }
                 Ok(Some(Piece::Message(_))) => {

@@ -15,13 +15,13 @@ use super::request::DriverRequest;
 /// A snapshot that could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
-    #[error("the snapshot of entry {index} can't be used: {source}")]
+    #[error("the snapshot at Raft log entry {index} can't be used: {source}")]
     File { index: u64, source: JournalError },
-    #[error("the snapshot of entry {index} can't be used: {source}")]
+    #[error("the snapshot at Raft log entry {index} can't be used: {source}")]
     State { index: u64, source: CodecError },
-    #[error("the snapshot of entry {index} could not be written: {source}")]
+    #[error("the snapshot at Raft log entry {index} could not be written: {source}")]
     Content { index: u64, source: io::Error },
-    #[error("the snapshot of entry {index} is incomplete")]
+    #[error("the snapshot at Raft log entry {index} is incomplete")]
     Truncated { index: u64 },
     #[error("can't start a thread to write a snapshot: {0}")]
     NoThread(io::Error),

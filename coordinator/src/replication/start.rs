@@ -56,10 +56,7 @@ pub enum ReplicationError {
     AlreadyCreated { folder: PathBuf, id: ReplicaId },
     /// The folder is empty, but `--create-cluster` was not given.
     #[error(
-        "{} is empty. If this is the first start of a new cluster, start each of its coordinators \
-         once with --create-cluster. If coordinator {id} used this folder before, its data is \
-         lost and it needs a new id: run `convoy cluster replace {} NEW_ID ADDRESS`, then start \
-         it with the new id and `join = true`", folder.display(), id.0
+        "{} is empty. If this is the first start of a new cluster, start each of its coordinators once with --create-cluster. If coordinator {id} used this folder before, its data is lost and it needs a new id. Run `convoy cluster replace {} NEW_ID ADDRESS`, then start the coordinator with the new id and `join = true`", folder.display(), id.0
     )]
     Empty { folder: PathBuf, id: ReplicaId },
     /// The state can't be read.
@@ -132,7 +129,7 @@ impl ReplicaHandle {
 impl Replication {
     fn spawn(driver: Driver, requests: mpsc::Sender<DriverRequest>) -> Self {
         let fatal_error_handler = driver.failure.clone();
-        let driver = fatal_error_handler.supervise("replica of the log", driver.run());
+        let driver = fatal_error_handler.supervise("Raft task", driver.run());
         Self { requests, driver }
     }
 

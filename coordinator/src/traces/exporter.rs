@@ -159,7 +159,7 @@ impl Exporter {
             self.is_failing = result.is_err();
             if let Err(error) = result {
                 if !was_failing {
-                    tracing::warn!(why = %error, "failed to export spans to the collector");
+                    tracing::warn!(why = %error, "failed to export spans to the OpenTelemetry collector");
                 }
                 // Move this batch to the back, in case it caused the failure.
                 self.pending.rotate_left(batch);

@@ -83,7 +83,7 @@ pub(super) fn read_files(config: &WebhookConfig) -> anyhow::Result<(String, Opti
     let url = read_line(&config.url_file).context("cannot read its url_file")?;
     ensure!(
         url.starts_with("https://") || url.starts_with("http://"),
-        "its url_file must have one line, which begins with https:// or http://"
+        "its url_file must contain a single URL that begins with https:// or http://"
     );
     let Some(secret_file) = &config.secret_file else {
         return Ok((url, None));

@@ -81,11 +81,11 @@ impl RawBody {
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         if self.media_type != "application/json" {
             let media_type = &self.media_type;
-            let detail = format!("the body must be application/json, not {media_type:?}");
+            let detail = format!("the request body must be application/json, not {media_type:?}");
             return Err(ApiError::unsupported_media_type(detail));
         }
         serde_json::from_slice(&self.bytes)
-            .map_err(|error| ApiError::invalid(format!("the body is invalid: {error}")))
+            .map_err(|error| ApiError::invalid(format!("the request body is invalid: {error}")))
     }
 }
 

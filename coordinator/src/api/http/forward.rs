@@ -54,7 +54,7 @@ async fn forward_once(
             Ok(Err(error)) => format!("could not be reached: {error}"),
             Err(_) => "did not answer".to_owned(),
         },
-        () = forwarder.wait_until_replaced(leader) => "was replaced during the request".to_owned(),
+        () = forwarder.wait_until_replaced(leader) => "stepped down during the request".to_owned(),
     };
     ApiError::no_leader(format!("the leader at {address} {failure}")).into_response()
 }

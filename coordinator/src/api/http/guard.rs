@@ -58,7 +58,7 @@ impl AccessGuard {
     async fn admit(&self, request: &mut Parts) -> Result<Principal, ApiError> {
         if !request.method.is_safe() && is_cross_origin(&request.headers) {
             return Err(ApiError::forbidden(
-                "requests from another site are not allowed to make changes",
+                "cross-origin requests from another site are not allowed to make changes",
             ));
         }
         self.check_host(&request.headers)?;
@@ -108,7 +108,7 @@ impl AccessGuard {
     pub(super) async fn sign_in(&self, token: &str, request: &Parts) -> Result<String, ApiError> {
         if !self.gate.requires_credentials() {
             return Err(ApiError::invalid(
-                "this cluster has no key and needs no token",
+                "there is no need to sign in: this cluster has no key and needs no token",
             ));
         }
         self.caller(Some(&format!("Bearer {token}")), request)

@@ -78,7 +78,7 @@ fn register_coordinator(registry: &mut Registry, status: &v1::StatusReply, is_le
         "1 if a leader is known",
         status.leader.is_some().into(),
     );
-    set_gauge("raft_term", "Elections so far", status.term);
+    set_gauge("raft_term", "The current Raft term", status.term);
     set_gauge(
         "raft_commit_index",
         "Index of the last committed log entry",
@@ -91,7 +91,7 @@ fn register_coordinator(registry: &mut Registry, status: &v1::StatusReply, is_le
     );
     set_gauge(
         "raft_snapshot_index",
-        "Newest entry in the newest snapshot",
+        "Index of the last log entry in the latest snapshot",
         status.snapshot_index,
     );
     set_gauge("raft_log_bytes", "Log size on disk", status.log_bytes);
@@ -106,7 +106,7 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
     let by_state = Family::<Labels, IntGauge>::default();
     let (slots, used) = (IntGauge::default(), IntGauge::default());
     let warnings = IntGauge::default();
-    let help = "Warnings of all nodes: checkpoints that lack a copy, and slow workers";
+    let help = "Node warnings about unreplicated checkpoints and slow workers";
     registry.register("node_warnings", help, warnings.clone());
     let slow = IntGauge::default();
     registry.register("nodes_slow", "Nodes that are marked as slow", slow.clone());
@@ -138,7 +138,7 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
     withheld.register(registry);
     registry.register("nodes", "Nodes by state", by_state);
     registry.register("slots", "Total slots on live nodes", slots);
-    registry.register("slots_used", "Slots that workers hold", used);
+    registry.register("slots_used", "Slots in use by workers", used);
     Ok(())
 }
 

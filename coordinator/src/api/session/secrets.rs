@@ -46,7 +46,8 @@ impl AgentSecrets {
         };
         if node != claimed {
             return Err(Status::permission_denied(format!(
-                "the certificate was issued to node {node}, not to {claimed}: set node_id = \"{node}\", or run `convoy join` with --name {claimed}"
+                "this agent's certificate was issued to node {node}, not to {claimed}; set \
+                 node_id = \"{node}\", or run `convoy join` with --name {claimed}"
             )));
         }
         Ok(Some(Self {

@@ -82,7 +82,7 @@ impl ReadTarget {
                 self.unreachable_error(node, reason)
             }
             CallSendError::Busy => LeaderError::RetryLater(format!(
-                "the agent of node {node} is already reading {MAX_LOG_READS} files"
+                "the agent of node {node} is busy: it is already reading {MAX_LOG_READS} files"
             )),
             CallSendError::QueueFull => LeaderError::RetryLater(format!(
                 "the agent of node {node} has too many pending requests"

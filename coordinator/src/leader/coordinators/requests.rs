@@ -116,8 +116,9 @@ impl Coordinators {
             if is_new_voter {
                 return Ok(ReplaceProgress::Done);
             }
-            let reason =
-                format!("coordinator {old} has left already: add coordinator {new} instead");
+            let reason = format!(
+                "coordinator {old} has left already, so it can't be replaced; add coordinator {new} with `convoy cluster add` instead"
+            );
             return Err(LeaderError::MembershipChange(reason));
         }
         if is_new_voter {
@@ -161,7 +162,9 @@ impl Coordinators {
                 |known| format!("http://{known}"),
             );
             return Err(LeaderError::MembershipChange(format!(
-                "coordinator {replica} is already a member at {known}, not at http://{address}. To continue an interrupted change, pass its current address. To add a new coordinator, choose an id that has never been used"
+                "coordinator {replica} is already a member at {known}, not at http://{address}. \
+                 To resume an interrupted add or replace, pass its current address. To add a new \
+                 coordinator, choose an id that has never been used"
             )));
         }
         if departed.contains(&replica) {

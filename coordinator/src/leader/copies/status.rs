@@ -35,7 +35,8 @@ impl<L: Log> Leader<L> {
     pub(in crate::leader) fn duplicate_run_warning(&self, job: &Job) -> Option<String> {
         let address = self.copies.uploads.duplicate_run(job)?;
         Some(format!(
-            "another run is continuing the same training in {address}; cancel one of the two, unless you want both"
+            "another job is continuing the same training in {address}; cancel one of the two \
+             jobs, unless you want both"
         ))
     }
 

@@ -29,14 +29,17 @@ impl Inputs {
         };
         if round.cluster.version() < ClusterVersion::FILE_COPIES {
             return Some(
-                "some coordinators are too old to copy job files: upgrade them".to_owned(),
+                "some coordinators are too old to copy job files; upgrade them".to_owned(),
             );
         }
         let is_staying = |other: &&NodeId| self.is_staying(other, round.cluster, round.sessions);
         let staying = || self.stores.keys().filter(is_staying);
         let upgraded = || staying().filter(|other| self.copies_job_files(other));
         if staying().next().is_some() && upgraded().next().is_none() {
-            return Some("the other nodes' agents are too old: upgrade one".to_owned());
+            return Some(
+                "the other nodes' agents are too old to receive job files; upgrade at least one"
+                    .to_owned(),
+            );
         }
         let has_checkpoint = |other: &NodeId| {
             let mut checkpoints = job.checkpoints.iter();
@@ -57,7 +60,7 @@ impl Inputs {
         };
         let ready = candidates().filter(|(other, _)| self.accepts_repair(other));
         if let Some(receiver) = repairs.planner.choose(&subject, ready, round.now) {
-            tracing::info!(node = %receiver, ?subject, "ordering a copy of a job's files");
+            tracing::info!(node = %receiver, ?subject, "asking a node to make a copy of a job's files");
             let order = JobFilesOrder {
                 id: repairs.next_order_id(round.now),
                 spec_json: Arc::clone(job.spec.json()),
@@ -81,7 +84,9 @@ impl Inputs {
             Some(agent) if agent.offer.copies_address.is_empty() => {
                 "its agent can't listen on its copy_port"
             }
-            Some(_) if self.copies_job_files(node) => "the node stores too many uploads to list",
+            Some(_) if self.copies_job_files(node) => {
+                "the node stores more uploaded files than its agent can report"
+            }
             Some(_) => "its agent is too old to copy job files: upgrade it",
         }
     }

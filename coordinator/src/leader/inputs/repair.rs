@@ -308,7 +308,7 @@ impl Inputs {
         if let Some(node) = repairs.planner.choose(subject, ready, round.now) {
             let holders = self.holders_of_subject(subject);
             let sources = holders.filter_map(|holder| source(holder, round.sessions));
-            tracing::info!(%node, ?subject, "ordering a copy of an input");
+            tracing::info!(%node, ?subject, "asking a node to make a copy of a job's code, weights or data");
             let repair = Repair {
                 subject: subject.clone(),
                 sources: sources.take(MAX_INPUT_SOURCES).collect(),

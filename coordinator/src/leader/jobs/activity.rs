@@ -220,7 +220,7 @@ impl ActivityTracker {
             Some(stuck) if stuck.stalled_ms() >= timeout_ms => Some(Stall::Stuck {
                 worker: stuck.worker.clone(),
                 reason: format!(
-                    "it made no progress after step {} for {}, while worker {} waited for it for {}",
+                    "it made no progress after step {} for {}, and kept worker {} waiting for {}",
                     stuck.activity.position.step,
                     stall_time(stuck),
                     longest_waiter.worker.worker,

@@ -170,7 +170,9 @@ impl LiveJob {
         };
         match record(current) {
             Ok(FormationStep::Wait) => cx.invalidate_view(),
-            Ok(FormationStep::Ignore(stale)) => tracing::info!(%stale, "answer not used"),
+            Ok(FormationStep::Ignore(stale)) => {
+                tracing::info!(%stale, "ignored a stale reply from a worker")
+            }
             Ok(FormationStep::Prepare(plan)) => {
                 cx.invalidate_view();
                 let plan = Arc::new(plan);
@@ -189,7 +191,7 @@ impl LiveJob {
                 }
             }
             Ok(FormationStep::RollBack(rollback)) if is_rollback_outdated(cx, &rollback) => {
-                tracing::info!(%attempt, "a newer checkpoint was completed during the attempt");
+                tracing::info!(%attempt, "a newer checkpoint was completed while the workers were regrouping; regrouping again");
                 self.restart_forming();
                 cx.invalidate_view();
             }
@@ -222,7 +224,7 @@ impl LiveJob {
         match result {
             Ok(_) => cx.propose_decision(Command::FormGeneration(formation)),
             Err(rejection) => {
-                tracing::info!(refusal = %rejection, "a new group is formed");
+                tracing::info!(refusal = %rejection, "could not record the start of the previous generation; regrouping the workers again");
                 self.restart_forming();
             }
         }
@@ -279,10 +281,10 @@ pub(super) fn explain(job: &Job, error: &FormationError) -> String {
         return error.to_string();
     }
     format!(
-        "{error}. A job that resumes from a bucket scans its dataset again. If files were added, \
-         move them elsewhere and repeat the command. Uploading a streamed object again also \
-         counts as a change, even with the same bytes. To continue with the current data \
-         instead, run `convoy fork {}`",
+        "{error}. A job that resumes from a bucket rescans its dataset. If files were added, \
+         move them elsewhere and rerun the command. Re-uploading a file of a streamed dataset \
+         also counts as a change, even if its contents are the same. To continue with the \
+         current data instead, run `convoy fork {}`",
         job.id
     )
 }

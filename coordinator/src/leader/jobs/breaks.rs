@@ -105,7 +105,9 @@ impl BreakTracker {
         let is_persistent = streak.count >= MAX_BREAKS && elapsed_ms >= MIN_STALL_MS;
         (is_new_break && is_persistent).then(|| {
             format!(
-                "{}; this continued for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
+                "{}. This continued for {}, although no worker was lost. Check the workers' \
+                 logs, test the network between their nodes with `convoy doctor`, then resume \
+                 the job",
                 streak.describe(),
                 Seconds { ms: elapsed_ms }
             )

@@ -38,7 +38,8 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
         let node = &job.workers.get(&worker.worker)?.node;
         Some(Command::ExcludeNode {
             reason: format!(
-                "job {} {CHANGED_CODE} on node {node}, so a worker there can't join the others: {files}; undo the change, then pause and resume the job",
+                "job {} {CHANGED_CODE} on node {node}, so a worker on that node can't join the \
+                 other workers: {files}; undo the change, then pause and resume the job",
                 job.id
             ),
             numerics: Some(class.clone().for_version(cx.cluster.version())),

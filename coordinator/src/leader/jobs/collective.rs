@@ -29,9 +29,9 @@ impl LiveJob {
         }
         if let Some(forming) = self.attempts.current() {
             if forming.attempt() != attempt {
-                return tracing::info!(%worker, given = %attempt, reason, "a collective of another attempt broke");
+                return tracing::info!(%worker, given = %attempt, reason, "ignored a stale report of a communication failure between workers");
             }
-            tracing::warn!(%worker, %attempt, reason, "the workers could not connect to each other while forming a group");
+            tracing::warn!(%worker, %attempt, reason, "the workers could not connect to each other while forming a process group");
             self.count_break(cx, attempt, &reason);
             return self.on_attempt_failed(cx, attempt, unreachable);
         }
@@ -50,7 +50,7 @@ impl LiveJob {
         } else if generation != Generation::default()
             && self.switch.has_entered(worker, job.current_generation())
         {
-            tracing::info!(%worker, %attempt, reason, "the next generation's collective broke");
+            tracing::info!(%worker, %attempt, reason, "communication failed between the workers of the next generation");
         } else {
             self.on_unknown_attempt(cx, worker, attempt);
         }
@@ -94,7 +94,7 @@ impl LiveJob {
             };
             self.record_fault(cx, cause);
         } else {
-            tracing::info!(%worker, given = %attempt, %current, reason, "a collective of another attempt broke");
+            tracing::info!(%worker, given = %attempt, %current, reason, "ignored a stale report of a communication failure between workers");
         }
     }
 
@@ -130,7 +130,7 @@ impl LiveJob {
         worker: &WorkerRef,
         attempt: Attempt,
     ) {
-        tracing::info!(%worker, %attempt, "no such attempt is in progress");
+        tracing::info!(%worker, %attempt, "a worker reported on a regrouping that is not in progress");
         let has_left = attempt > cx.job.newest_attempt() && cx.job.last_member(worker).is_some();
         if has_left && cx.survives_worker_loss() {
             let reason = format!("the workers were stopped to regroup (attempt {attempt})");
@@ -154,8 +154,7 @@ impl LiveJob {
         });
         if is_already_restored {
             // Rolling back to the same point again would loop forever.
-            let text =
-                format!("the job has already rolled back and still can't continue: {reason}");
+            let text = format!("the job still can't continue after a rollback: {reason}");
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         cx.propose_decision(Command::RestoreFrom {

@@ -208,7 +208,9 @@ impl LiveJob {
             (true, Some(mismatch)) => {
                 let hint = match cx.job.runs_script() {
                     true => SCRIPT_HINT,
-                    false => "one of these machines gives wrong results, but it is not known which",
+                    false => {
+                        "one of these machines is computing wrong results, but Convoy can't tell which"
+                    }
                 };
                 let text = format!("{mismatch}; {hint}");
                 self.record_fault(cx, Cause::CoordinatorDecision(text));
@@ -236,7 +238,7 @@ impl LiveJob {
         if key.generation < cx.job.current_generation() {
             // No action is needed: the remaining workers must agree, or forming the next generation
             // would have revealed the mismatch.
-            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "abandoned a checkpoint of an earlier generation because its workers' weights differ");
+            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "discarded a checkpoint because the workers that wrote it had different weights");
         } else {
             self.resolve_mismatch(cx, &mismatch);
         }
@@ -252,7 +254,9 @@ impl LiveJob {
             return self.record_fault(cx, Cause::CoordinatorDecision(mismatch.to_string()));
         }
         if faulty.is_empty() && lacked_majority {
-            let text = format!("{mismatch}; no result has a majority, even after a rollback");
+            let text = format!(
+                "{mismatch}; no result has a majority of the workers, even after a rollback"
+            );
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         let verified = cx.job.verified;
@@ -297,7 +301,7 @@ impl LiveJob {
             Some(step) => format!("the checkpoint of step {step}"),
             None => "step 0".to_owned(),
         };
-        let reason = format!("{cause}: the job continues from {from}");
+        let reason = format!("{cause}; the job continues from {from}");
         self.comparisons.pending_rollback = Some(Rollback { checkpoint, reason });
         self.propose_pending_rollback(cx);
         if checkpoint.is_none() {

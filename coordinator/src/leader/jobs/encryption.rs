@@ -134,12 +134,12 @@ fn node_of(job: &Job, worker: WorkerId) -> Option<&NodeId> {
 fn explain(obstacle: Option<Obstacle>) -> String {
     match obstacle {
         Some(Obstacle::NoToken(worker)) => {
-            format!("worker {worker} reaches the coordinators without TLS")
+            format!("worker {worker} connects to the coordinators without TLS")
         }
         Some(Obstacle::TurnedOff) => "the spec has ring.encrypt = false".to_owned(),
         Some(Obstacle::OldWorker(worker)) => {
             format!("worker {worker} runs an older release: upgrade its node")
         }
-        None => "the workers connected before an upgrade: pause and resume the job".to_owned(),
+        None => "the workers connected to each other before Convoy was upgraded; pause and resume the job".to_owned(),
     }
 }

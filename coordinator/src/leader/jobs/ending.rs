@@ -139,11 +139,11 @@ impl LiveJob {
         }
         let detail = match last {
             None => format!(
-                "the workers reported {} of its parts as written",
+                "the workers had reported writing only {} of the checkpoint's parts",
                 self.results.max_reported_parts()
             ),
             Some(last) => format!(
-                "no worker reported writing its manifest in {}",
+                "no worker reported writing the checkpoint's manifest in {}",
                 last.key.folder
             ),
         };

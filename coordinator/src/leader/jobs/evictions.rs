@@ -19,7 +19,7 @@ pub(super) fn relocate_to_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
         return None;
     }
     let worker = worker_to_relocate(cx.cluster, cx.job)?;
-    let reason = "the newest checkpoint could not be copied to its node: restarting it on a node that has the checkpoint";
+    let reason = "the newest checkpoint could not be copied to this worker's node; restarting the worker on a node that has the checkpoint";
     Some(Command::EvictWorker {
         worker,
         reason: reason.to_owned(),
@@ -34,7 +34,8 @@ pub(super) fn evict_suspect(job: &Job) -> Option<Command> {
     let (worker, count) = suspicion.top_suspect(|worker| live(worker).is_some())?;
     let worker = live(worker)?;
     let reason = format!(
-        "other workers could not reach it {count} times in {failed} attempts to form a group"
+        "other workers failed to connect to this worker {count} times in {failed} attempts to \
+         form a process group"
     );
     (failed >= MAX_FAILED_ATTEMPTS).then_some(Command::EvictWorker { worker, reason })
 }

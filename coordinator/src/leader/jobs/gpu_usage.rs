@@ -52,7 +52,7 @@ impl GpuUsage {
                 format!(
                     "the workers on {} don't use NVLink, because the sandbox hides each worker's GPU from the \
                      others. To use NVLink, start or resume the job on a whole node, or ask an admin to set \
-                     member_nvlink",
+                     `member_nvlink = true` in the agent's configuration",
                     short_list(&nodes)
                 )
             }),

@@ -79,7 +79,7 @@ impl LiveJob {
                 return Vec::new();
             }
         }
-        let advice = "; if it is only slow, raise elastic.step_timeout_s";
+        let advice = "; if the worker is just slow, raise elastic.step_timeout_s";
         let explained = stack_report.explain(&hang.reason, advice);
         let evict = |(index, worker): (usize, WorkerRef)| {
             let reason = if index < MAX_EXPLAINED_EVICTIONS {
@@ -153,11 +153,13 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
     );
     let timeout_s = job.spec.step_timeout_ms().unwrap_or_default() / 1_000;
     let mut advice = format!(
-        "; if the workers are only slow and need more than {timeout_s} s, raise elastic.step_timeout_s"
+        "; if the workers are just slow and need more than {timeout_s} s, raise \
+         elastic.step_timeout_s"
     );
     if job.restorable_checkpoint(None).is_some() {
         advice += &format!(
-            ": `convoy fork {} --set elastic.step_timeout_s={}` continues from the newest checkpoint",
+            ". To continue from the newest checkpoint, run `convoy fork {} --set \
+             elastic.step_timeout_s={}`",
             job.id,
             (10 * timeout_s).min(86_400)
         );

@@ -36,7 +36,7 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
                 .iter()
                 .map(|line| format!("\n  {line}"));
             format!(
-                "; the last one: {}{}",
+                ". Last crash: {}{}",
                 exit_report.description,
                 lines.collect::<String>()
             )
@@ -47,8 +47,8 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         | None => String::new(),
     };
     Some(format!(
-        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: \
-         not retrying{last_exit}",
+        "{crash_count} crashes in a row soon after step {} on {}, while computing data shards \
+         {}{}. The data may be the cause, so Convoy stopped retrying{last_exit}",
         crashes.start,
         format_workers(&workers),
         shards.join(", "),

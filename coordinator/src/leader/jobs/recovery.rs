@@ -196,9 +196,9 @@ impl Recovery {
                     return None;
                 }
                 Some(NodeState::Lost { .. } | NodeState::Alive) | None => format!(
-                    "it did not connect and load the job: no progress for {} (attach_ms){}",
+                    "it timed out while starting, with no progress for {} (attach_ms){}",
                     Seconds { ms: stalled_ms },
-                    status.map_or_else(String::new, |status| format!(": its agent is {status}"))
+                    status.map_or_else(String::new, |status| format!("; its agent is {status}"))
                 ),
             };
             Some(Command::EvictWorker { worker, reason })

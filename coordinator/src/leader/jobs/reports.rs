@@ -128,7 +128,7 @@ impl LiveJob {
         match result {
             Ok(_) => {}
             Err(rejection) if rejection.is_stale() => {
-                tracing::info!(%worker, refusal = %rejection, "report not used");
+                tracing::info!(%worker, refusal = %rejection, "ignored a stale report from a worker");
             }
             Err(rejection) => {
                 let text = format!("the coordinator rejected a report from {worker}: {rejection}");

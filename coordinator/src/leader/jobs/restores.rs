@@ -49,7 +49,7 @@ impl LiveJob {
             None => attempt > job.newest_attempt(),
         };
         if !is_current {
-            return tracing::info!(%worker, %attempt, reason, "a checkpoint that is not needed any more could not be read");
+            return tracing::info!(%worker, %attempt, reason, "a worker could not read a checkpoint that is no longer needed");
         }
         let failure = format!("{worker} could not read the checkpoint of step {step} ({reason})");
         tracing::warn!(job = %job.id, "{failure}");
@@ -89,7 +89,7 @@ impl LiveJob {
             }
             None => "step 0, because there is no older checkpoint".to_owned(),
         };
-        let reason = format!("{failure}: rolling back to {fallback}");
+        let reason = format!("{failure}; rolling back to {fallback}");
         self.propose_rollback(
             cx,
             attempt,
@@ -127,7 +127,8 @@ impl LiveJob {
             false => format!("`convoy resume {job} --from-start`"),
         };
         let text = format!(
-            "{reason}, and there is no older one: restore its files and resume the job, or start again with {restart_hint}"
+            "{reason}. There is no older checkpoint; restore this checkpoint's files and resume \
+             the job, or start over with {restart_hint}"
         );
         self.record_fault(cx, Cause::CoordinatorDecision(text));
     }

@@ -86,7 +86,7 @@ impl PendingResults {
             return;
         }
         if cx.rank_of(worker, generation).is_none() {
-            tracing::info!(%worker, %generation, "ignored an evaluation from an unknown member of this generation");
+            tracing::info!(%worker, %generation, "ignored an evaluation from a worker that is not part of the reported generation");
             return;
         }
         let reports = self.evaluations.entry(evaluation.step).or_default();
@@ -183,7 +183,7 @@ impl LiveJob {
         let SliceWritten { key, report } = written;
         let step = key.step;
         let Some(rank) = cx.rank_of(worker, key.generation) else {
-            tracing::info!(%worker, generation = %key.generation, "ignored a slice from an unknown member of this generation");
+            tracing::info!(%worker, generation = %key.generation, "ignored a checkpoint file from a worker that is not part of the reported generation");
             return;
         };
         let reported_rank = report.slice.rank;
@@ -236,7 +236,7 @@ impl LiveJob {
         let rank = cx.rank_of(worker, key.generation);
         let is_holder = rank.is_some_and(|rank| holders.contains(&rank));
         let Some(assigned) = assigned.filter(|_| is_holder) else {
-            tracing::info!(%worker, generation = %key.generation, "ignored a copy of a checkpoint that this worker does not keep");
+            tracing::info!(%worker, generation = %key.generation, "ignored a checkpoint copy from a worker that was not assigned to store it");
             return;
         };
         cx.ensure_started(worker, key.generation);

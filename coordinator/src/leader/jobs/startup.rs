@@ -159,19 +159,20 @@ impl LiveJob {
         let process = match &assigned.process {
             WorkerProcess::Assigned => match cx.inputs.status_on(&job.id, node) {
                 Some(status) => format!("its agent is {status}"),
-                None => "its agent has not reported starting the process".to_owned(),
+                None => "the node's agent has not reported starting the worker".to_owned(),
             },
             WorkerProcess::Started { pid, log_path } => {
-                format!("its process {pid} was started; its log is {log_path}")
+                format!("the worker was started with pid {pid}, and its log is {log_path}")
             }
             WorkerProcess::Evicted { reason, .. } => reason.clone(),
             WorkerProcess::Ended(exit_report) => exit_report.description.clone(),
         };
         let timeout = format!(
-            "worker {worker} on node {node} did not connect and load the job: no progress for {waited} (attach_ms)"
+            "worker {worker} on node {node} did not connect and load the job, with no progress \
+             for {waited} (attach_ms)"
         );
         let advice = format!(
-            "; {process}; if it is only slow, raise attach_ms or {}",
+            "; {process}. If startup is just slow, raise attach_ms or {}",
             convoy_process::STARTUP_TIMEOUT.name
         );
         let stack_report = self.locate(cx, job.worker_ref(*worker).as_slice())?;

@@ -158,7 +158,7 @@ impl Switch {
                 cx.invalidate_view();
             } else if switch_attempt.is_overdue(ms(cx.timings.switch_timeout), cx.now) {
                 let late: Vec<WorkerRef> = switch_attempt.late_joiners().cloned().collect();
-                tracing::warn!(job = %job.id, ?late, "a planned change of workers timed out; training continues with the current ones");
+                tracing::warn!(job = %job.id, ?late, "timed out adding or removing workers; training continues with the current workers");
                 self.fail(&late, cx.now);
                 cx.invalidate_view();
             }
@@ -171,7 +171,8 @@ impl Switch {
         let failed_plans = std::mem::take(&mut self.failed_plans);
         self.suspects.clear();
         let reason = format!(
-            "it prevented the workers from regrouping {count} times in {failed_plans} attempts"
+            "this worker was the likely cause in {count} of {failed_plans} failed attempts to add \
+             or remove workers"
         );
         let is_joiner = job.is_live(&worker) && !job.was_member(&worker);
         is_joiner.then_some(Command::EvictWorker { worker, reason })
@@ -190,12 +191,12 @@ impl Switch {
     /// A worker has built its part of the next collective, or has no part in it.
     fn on_next_ready(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, attempt: Attempt) {
         let Some(switch_attempt) = &mut self.planning else {
-            return tracing::info!(%worker, %attempt, "ignored NextReady: nothing is prepared");
+            return tracing::info!(%worker, %attempt, "ignored a worker's ready report, because no change of workers is being prepared");
         };
         match switch_attempt.on_ready(worker, attempt) {
             Ok(None) => {}
             Ok(Some(command)) => cx.propose_decision(command),
-            Err(stale) => return tracing::info!(%stale, "answer not used"),
+            Err(stale) => return tracing::info!(%stale, "ignored a stale reply from a worker"),
         }
         cx.invalidate_view();
     }
@@ -337,7 +338,7 @@ impl LiveJob {
         }
         let suspects = switch_attempt.suspects(worker, unreachable);
         self.switch.fail(&suspects, cx.now);
-        tracing::warn!(%worker, %attempt, reason, "the workers could not connect to each other for a planned change of workers");
+        tracing::warn!(%worker, %attempt, reason, "could not add or remove workers, because the new set of workers could not connect to each other");
         true
     }
 }

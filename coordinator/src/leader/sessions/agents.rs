@@ -72,7 +72,9 @@ impl Sessions {
             old.outbound.close(match old.incarnation == incarnation {
                 // The same process connected twice. Its abandoned connection may have arrived after
                 // its retry, so the one closed here may be the live one: let it retry.
-                true => LeaderError::RetryLater(format!("{peer} opened two sessions")),
+                true => LeaderError::RetryLater(format!(
+                    "{peer} connected twice, so one connection was closed"
+                )),
                 false => LeaderError::Replaced { peer },
             });
         }
@@ -181,7 +183,7 @@ impl Sessions {
         let has_reconnected = |agent: &AgentSession| agent.leave_reason.is_none();
         if self.agents.get(node).is_some_and(has_reconnected) {
             let (peer, reason) = (agent_name(node), reason.clone());
-            tracing::info!(%peer, reason, "evicted while it came back, has to register again");
+            tracing::info!(%peer, reason, "an agent was evicted while reconnecting, and must register again");
             self.close_agent(node, LeaderError::Evicted { peer, reason });
         }
     }

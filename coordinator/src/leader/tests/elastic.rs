@@ -206,7 +206,7 @@ fn job_that_lost_all_workers_waits_for_all_replacements_and_restores_its_checkpo
         (restored.number, restored.start),
         (Generation(2), StepIndex(4))
     );
-    let reason = "no remaining worker has the state of generation 1: the job continues from the checkpoint of step 4";
+    let reason = "no remaining worker has the latest training state (generation 1); the job continues from the checkpoint of step 4";
     assert_eq!(restored.restored.as_deref(), Some(reason));
     let attempt = fixture.expect_stop(0);
     fixture.report_stopped_at(0, attempt, position(0, 0, Phase::Train));
@@ -332,7 +332,7 @@ fn repeatedly_unreachable_neighbour_is_evicted() {
     let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
     let loss_reason = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
-        loss_reason.contains("could not reach it 3 times in 3 attempts"),
+        loss_reason.contains("failed to connect to this worker 3 times in 3 attempts"),
         "{loss_reason}"
     );
     fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);

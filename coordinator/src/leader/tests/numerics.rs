@@ -357,6 +357,6 @@ fn two_workers_that_reproducibly_disagree_fail_the_job_with_step_and_shard() {
         "data shard 1 in step 20",
         "worker 0 on node n1",
         "worker 1 on node n2",
-        "one of these machines gives wrong results",
+        "one of these machines is computing wrong results",
     ]);
 }

@@ -63,7 +63,7 @@ fn spare_gives_way_to_a_new_job_but_not_to_its_spares() {
     assert_eq!(
         cluster.events_with("scaling down to"),
         [
-            "job talk-1 is scaling down to 2 workers and 1 spare: job talk-2 needs the slots of its spares"
+            "job talk-1 is scaling down to 2 workers and 1 spare: job talk-2 needs the slots of this job's spare workers"
         ]
     );
     assert_eq!(

@@ -360,7 +360,10 @@ fn repeatedly_failing_switch_evicts_the_joiner_but_no_member() {
         }
     }
     let reason = loss_reason(&fixture, 1).unwrap();
-    assert!(reason.contains("3 times in 3 attempts"), "{reason}");
+    assert!(
+        reason.contains("likely cause in 3 of 3 failed attempts"),
+        "{reason}"
+    );
     assert_eq!(loss_reason(&fixture, 0), None);
     assert!(fixture.take_directives(0).is_empty(), "it trains on");
 }

@@ -29,7 +29,7 @@ impl GpuMetrics {
     pub(super) fn register(self, registry: &mut Registry) {
         let help = "Fraction of recent time in which the job's GPUs were busy";
         registry.register("job_gpu_utilization_ratio", help, self.utilization);
-        let help = "The most memory that one of the job's GPUs had in use";
+        let help = "Peak memory usage on any one of the job's GPUs";
         registry.register("job_gpu_peak_memory_bytes", help, self.peak_memory);
     }
 }

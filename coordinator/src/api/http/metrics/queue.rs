@@ -25,7 +25,7 @@ pub(super) async fn register_users(registry: &mut Registry, api: &Api) -> Result
         }
         registry.register(name, help, family);
     };
-    register("user_slots", "Slots that a user's workers hold", |usage| {
+    register("user_slots", "Slots in use by a user's workers", |usage| {
         usage.slots
     });
     register(
@@ -84,7 +84,7 @@ impl QueueMetrics {
     pub(super) fn register(self, registry: &mut Registry) {
         registry.register(
             "job_queue_position",
-            "A job's place in the queue, from 1",
+            "A job's position in the queue, starting at 1",
             self.position,
         );
         let help = "When a queued job is expected to start, in Unix time";

@@ -96,11 +96,11 @@ impl TrainingMetrics {
 
     pub(super) fn register(self, registry: &mut Registry) {
         registry.register("job_step", "Completed steps", self.step);
-        registry.register("job_steps", "Steps of the whole job", self.steps);
+        registry.register("job_steps", "Total steps in the job", self.steps);
         registry.register("job_generation", "The current generation", self.generation);
         registry.register(
             "job_workers",
-            "Members of the current generation, without spares",
+            "Workers that are currently training, excluding spares",
             self.workers,
         );
         let help = "Steps lost if all workers failed now";
@@ -111,9 +111,9 @@ impl TrainingMetrics {
         registry.register("job_spares_wanted", help, self.spares_wanted);
         let help = "Spare workers that can take over at once";
         registry.register("job_spares_ready", help, self.spares_ready);
-        let help = "Speed relative to that with all requested workers";
+        let help = "Current speed as a fraction of the speed with all requested workers";
         registry.register("job_speed_ratio", help, self.speed);
-        let help = "Relative speed after one more worker is lost";
+        let help = "Fraction of full speed that would remain if one more worker were lost";
         registry.register("job_speed_after_loss_ratio", help, self.speed_after_loss);
         let help = "Warnings that need attention, such as checkpoints that can't be written";
         registry.register("job_warnings", help, self.warnings);
@@ -133,7 +133,7 @@ impl TrainingMetrics {
         let seconds = Unit::Seconds;
         let help = "The job's wall time, by activity";
         registry.register_with_unit("job_time", help, seconds, self.time);
-        let help = "A worker's own computing time for a data shard";
+        let help = "Time that a worker takes to compute one data shard";
         registry.register_with_unit("job_shard_time", help, Unit::Seconds, self.shard_time);
     }
 }

@@ -108,7 +108,7 @@ fn stuck_member_is_reported_with_step_and_duration() {
     assert_eq!(worker.worker, WorkerId(1));
     assert_eq!(
         reason,
-        "it made no progress after step 9 for 2.0 s, while worker 2 waited for it for 2.0 s"
+        "it made no progress after step 9 for 2.0 s, and kept worker 2 waiting for 2.0 s"
     );
 }
 
