@@ -70,12 +70,14 @@ pub enum CodecError {
     /// The state needs a newer build.
     #[error(transparent)]
     BuildTooOld(#[from] BuildTooOld),
-    #[error("{subject} can't be read: {source}; it is damaged, or was written by a newer build")]
+    #[error(
+        "{subject} can't be read: {source}; the data is damaged, or was written by a newer build of Convoy"
+    )]
     Malformed {
         subject: &'static str,
         source: rmp_serde::decode::Error,
     },
-    #[error("{subject} is followed by unexpected bytes: it is damaged")]
+    #[error("{subject} is damaged: it is followed by unexpected bytes")]
     TrailingBytes { subject: &'static str },
     /// Serialization failed, which is a bug.
     #[error("{subject} can't be encoded: {source}")]
@@ -135,7 +137,7 @@ pub fn decode_record(bytes: &[u8]) -> Result<JobRecord, String> {
         {
             Ok(record)
         }
-        Ok(_) => Err("the record is inconsistent or too large".to_owned()),
+        Ok(_) => Err("the job's metadata is inconsistent or too large".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

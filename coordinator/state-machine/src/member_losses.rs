@@ -126,7 +126,8 @@ impl MemberLosses {
         let (times, last) = (self.out_of_memory, &self.last);
         (times >= MAX_OUT_OF_MEMORY_LOSSES).then(|| {
             format!(
-                "workers ran out of memory {times} times without new progress after step {}; the last was {last}; {}",
+                "workers ran out of memory {times} times without new progress after step {}, most \
+                 recently {last}; {}",
                 self.furthest,
                 memory_hint(job, limit)
             )
@@ -139,7 +140,10 @@ impl MemberLosses {
         let (times, last) = (self.count, &self.last);
         (times >= MAX_MEMBER_LOSSES).then(|| {
             format!(
-                "workers were lost {times} times without new progress after step {}; the last was {last}; stop whatever is killing them (such as a scheduler or an out-of-memory daemon), then resume job {job}; if the nodes are short-lived, submit it with a lower checkpoints.every_steps",
+                "workers were lost {times} times without new progress after step {}, most recently \
+                 {last}. Stop whatever is killing them, such as a scheduler or an out-of-memory \
+                 daemon, then resume job {job}. If the nodes are short-lived, resubmit the job \
+                 with a lower checkpoints.every_steps",
                 self.furthest
             )
         })
@@ -150,11 +154,11 @@ impl MemberLosses {
 fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
     let remedy = match limit {
         MemoryLimit::Kernel => {
-            "raise the memory limit of the node, container or batch job, or run fewer workers on it"
+            "raise the memory limit of the node, container or batch job, or run fewer workers there"
         }
-        MemoryLimit::Agent => "raise worker_memory_limit_mib of the agent",
+        MemoryLimit::Agent => "raise the agent's worker_memory_limit_mib",
         MemoryLimit::Allocation => "free memory on the node, or raise `ulimit -v` and `ulimit -d`",
-        MemoryLimit::Gpu => "end other processes on the GPU, or use one with more memory",
+        MemoryLimit::Gpu => "stop other processes on the GPU, or use a GPU with more memory",
     };
     // A job that never trained has nothing to resume.
     let next_step = match job.generations.is_empty() {
@@ -163,11 +167,14 @@ fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
     };
     if job.runs_script() {
         return format!(
-            "{remedy}, then {next_step}; or start a new job with a higher training.data_shards, or a lower training.global_batch or training.data_threads"
+            "{remedy}, then {next_step}. Or start a new job with a higher training.data_shards, \
+             or a lower training.global_batch or training.data_threads"
         );
     }
     format!(
-        "{remedy}, then {next_step}; or start a new job with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
+        "{remedy}, then {next_step}. Or start a new job with training.recompute = true, a higher \
+         training.data_shards or a lower training.global_batch. `convoy validate --device-memory \
+         GB` suggests settings that fit"
     )
 }
 

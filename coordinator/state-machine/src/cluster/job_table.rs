@@ -230,7 +230,7 @@ impl<'de> Deserialize<'de> for JobTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let by_id = BTreeMap::<JobId, Job>::deserialize(deserializer)?;
         if let Some((id, job)) = by_id.iter().find(|(id, job)| **id != job.id) {
-            let message = format!("the job {} is stored as {id}", job.id);
+            let message = format!("job {} is stored under the wrong id, {id}", job.id);
             return Err(de::Error::custom(message));
         }
         let count = by_id.len();

@@ -64,7 +64,7 @@ pub(super) fn describe(
         }
         Fact::JobStalled { reason } => format!("job {job} is {reason}"),
         Fact::JobChanged { workers, priority } => {
-            format!("job {job} now has --workers {workers} and {priority} priority")
+            format!("job {job} was changed to --workers {workers} and {priority} priority")
         }
         Fact::JobResized {
             workers,
@@ -131,7 +131,9 @@ pub(super) fn describe(
         }
         Fact::GenerationPlanned { workers, spares } => {
             let workers = format_size(*workers, *spares);
-            format!("generation {generation} will take over without a pause: {workers}")
+            format!(
+                "generation {generation} will take over with {workers}, without pausing training"
+            )
         }
         Fact::GenerationStarted { workers: 0 } => format!("all workers left after step {step}"),
         Fact::GenerationStarted { .. } => {

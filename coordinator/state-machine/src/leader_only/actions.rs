@@ -119,7 +119,9 @@ pub fn describe_outcome(job: &Job) -> String {
         JobPhase::Finished { checkpoint, .. } => {
             let (trained, planned) = (job.epochs(), job.spec.epochs());
             let epochs = match trained < planned {
-                true => format!("{trained} of {planned} epochs (no further improvement)"),
+                true => {
+                    format!("{trained} of {planned} epochs (stopped early: no further improvement)")
+                }
                 false => pluralize(trained, "epoch"),
             };
             // A recovered cluster may lack the last evaluation.

@@ -295,7 +295,7 @@ impl Cause {
                     .filter(|(_, worker)| worker.node == *node);
                 let ids: Vec<String> = on_node.map(|(id, _)| id.to_string()).collect();
                 format!(
-                    "node {node} was lost with workers {} of this job: {reason}",
+                    "node {node}, which ran workers {} of this job, was lost: {reason}",
                     ids.join(", ")
                 )
             }

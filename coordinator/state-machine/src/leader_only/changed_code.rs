@@ -103,7 +103,7 @@ pub fn explain_results(
     let files = changed_files(before, now).filter(|_| is_same_platform(before, now))?;
     let id = &job.id;
     let next = if job.is_untrained_continuation() {
-        "repeat the command"
+        "rerun the command"
     } else if job.members().any(|member| job.is_live(&member.worker)) {
         "pause and resume the job"
     } else {
@@ -111,11 +111,14 @@ pub fn explain_results(
     };
     if differs_only_in_imports(before, now) {
         return Some(format!(
-            "job {id} {CHANGED_CODE} on node {node}, which imports different packages: {files}; {next} to continue with the current code"
+            "job {id} {CHANGED_CODE} on node {node}, and the new code imports different \
+             packages: {files}. To continue with the new code, {next}"
         ));
     }
     Some(format!(
-        "job {id} {CHANGED_CODE} on node {node}, which gives different results: {files}; undo the change and {next}, or keep it and continue with `convoy fork {id}`"
+        "job {id} {CHANGED_CODE} on node {node}, and the new code gives different results: \
+         {files}. Undo the change and {next}, or run `convoy fork {id}` to continue with the new \
+         code"
     ))
 }
 
@@ -130,15 +133,19 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
         && job.is_untrained_continuation()
         && own.declared == kind.clone().truncated().declared;
     let suspects = if seems_alike {
-        "its code or its data"
+        "the job's code or data"
     } else if is_same_platform(own, kind) {
-        "its data, an unpinned file, an installed package or an environment variable"
+        "the data, another file that the script reads, an installed package or an environment \
+         variable"
     } else {
         return None;
     };
     let id = &job.id;
     explain_results(job, node, own, kind).or(Some(format!(
-        "job {id} gives different results on node {node} with the same hardware and library versions. Either {suspects} has changed, or the script is not deterministic (check with `convoy validate`). Undo the change, or keep it and continue with `convoy fork {id}`"
+        "job {id} gives different results than before on node {node}, although the hardware and \
+         library versions are the same. Either the script is not deterministic, which `convoy \
+         validate` checks, or {suspects} has changed. Undo the change, or run `convoy fork {id}` \
+         to continue with it"
     )))
 }
 

@@ -63,7 +63,7 @@ impl DigestMismatch {
             group.iter().map(move |outlier| {
                 let (subject, agreed) = (&self.subject, majority.len());
                 let reason =
-                    format!("{subject} was {digest} on {outlier}, but {majority_digest} on {agreed} of {total}");
+                    format!("{subject} was {digest} on {outlier}, but {majority_digest} on {agreed} of {total} workers");
                 (outlier.worker, reason)
             })
         });
@@ -141,7 +141,7 @@ mod tests {
         let [(_, reason)] = mismatch.minority().try_into().unwrap();
         assert_eq!(
             reason,
-            "their state was 08 on worker 1 on node n1, but 07 on 2 of 3"
+            "their state was 08 on worker 1 on node n1, but 07 on 2 of 3 workers"
         );
     }
 }

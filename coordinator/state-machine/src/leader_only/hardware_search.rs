@@ -153,18 +153,19 @@ impl<'a> HardwareSearch<'a> {
         let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
         let hint = if self.job.spec.needs_same_hardware() {
-            "elastic.same_hardware forbids moving to other hardware".to_owned()
+            "elastic.same_hardware does not let the job move there".to_owned()
         } else if self.is_move_requested() {
             "the job will move there unless another node turns out to match".to_owned()
         } else if self.leaves_gpus(other_kind) {
-            format!("only `convoy resume {id}` moves the job from GPUs to CPUs")
+            format!("the job will move from GPUs to CPUs only if you run `convoy resume {id}`")
         } else {
             format!(
                 "the job will move there if no matching node joins, or immediately with `convoy resume {id}`"
             )
         };
         Some(format!(
-            "waiting for a node with matching hardware: node {node} gives different results, and {hint}; the job ran on {}",
+            "waiting for a node with matching hardware. Node {node} gives different results, and \
+             {hint}. The job ran on {}",
             self.own_kind.contrast("the node has", other_kind)
         ))
     }

@@ -275,7 +275,7 @@ impl FormationAttempt {
     fn pending_replies(&self) -> Option<(String, &'static str)> {
         let action = match &self.stage {
             Stage::Stopping(_) => "stop and report the current step",
-            Stage::Preparing { .. } => "connect to the group",
+            Stage::Preparing { .. } => "connect to the other workers",
             Stage::Proposed => return None,
         };
         let unresponsive: Vec<WorkerId> = self

@@ -223,7 +223,7 @@ fn early_stopped_job_reports_how_many_epochs_it_trained() {
     let mut scenario = Scenario::training();
     finish_after(&mut scenario, 2);
     let message = describe_outcome(scenario.job());
-    let expected = "trained 2 of 3 epochs (no further improvement) in 30 steps; ";
+    let expected = "trained 2 of 3 epochs (stopped early: no further improvement) in 30 steps; ";
     assert!(message.starts_with(expected), "{message}");
 }
 
@@ -348,7 +348,7 @@ fn workers_with_different_data_form_no_generation() {
     let expected_dataset = worker_state(0).dataset;
     for other in [fewer_samples, other_hash] {
         let text = format!(
-            "worker 0 on node n0 and worker 1 on node n1 of job digits-1 train on different data: {expected_dataset}, and {}; give all \
+            "worker 0 on node n0 and worker 1 on node n1 of job digits-1 train on different data: the first has {expected_dataset}, and the second has {}; give all \
              nodes the same files",
             other.dataset
         );

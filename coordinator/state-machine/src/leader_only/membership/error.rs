@@ -12,9 +12,10 @@ use crate::time::Seconds;
 
 /// The hint for workers whose results are not bit-identical. It suggests no setting, because none
 /// makes CPUs of two vendors agree.
-const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the same numerics version (see \
-                             `convoy --version`). Exclude the other nodes with `convoy drain`, or request only as \
-                             many workers as fit on one node";
+const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the \
+                             same numerics version, which `convoy --version` shows. Exclude the \
+                             other nodes with `convoy drain`, or request only as many workers as \
+                             fit on one node";
 
 fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
     match first.is_script() {
@@ -32,7 +33,8 @@ fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormationError {
     #[error(
-        "{first} and {other} of job {job} train on different data: {first_dataset}, and {other_dataset}; give all nodes the same files"
+        "{first} and {other} of job {job} train on different data: the first has \
+         {first_dataset}, and the second has {other_dataset}; give all nodes the same files"
     )]
     Datasets {
         job: JobId,
@@ -73,7 +75,8 @@ pub enum FormationError {
         pinned: NumericsClass,
     },
     #[error(
-        "{first} and {other} of job {job} run different code: {files}; give all nodes the same files, or pin them with python.project"
+        "{first} and {other} of job {job} run different code: {files}; give all nodes the same \
+         files, or set python.project to a folder that contains them"
     )]
     Code {
         job: JobId,

@@ -199,7 +199,8 @@ impl HistorySummary {
             None => "step 0, because there is no checkpoint yet".to_owned(),
         };
         let reason = format!(
-            "no remaining worker has the state of generation {}: the job continues from {from}",
+            "no remaining worker has the latest training state (generation {}); the job \
+             continues from {from}",
             self.started
         );
         Err(Rollback { checkpoint, reason })

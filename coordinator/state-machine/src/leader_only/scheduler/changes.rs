@@ -143,7 +143,7 @@ impl CommandBuilder<'_, '_> {
         {
             return self.release(
                 claim,
-                format!("its owner may hold at most {}", pluralize(cap, "slot")),
+                format!("its owner may use at most {}", pluralize(cap, "slot")),
             );
         }
         // The job keeps surplus slots that no other job was granted.
@@ -154,7 +154,10 @@ impl CommandBuilder<'_, '_> {
         let first_recipient = recipients.clone().next();
         if !claim.spares.is_empty() && claim.retained() >= job.active_size() {
             let reason = match first_recipient {
-                Some(other) => format!("job {} needs the slots of its spares", other.job.id),
+                Some(other) => format!(
+                    "job {} needs the slots of this job's spare workers",
+                    other.job.id
+                ),
                 None => NO_GAIN.to_owned(),
             };
             return self.release(claim, reason);
@@ -170,12 +173,15 @@ impl CommandBuilder<'_, '_> {
             None => return None,
         };
         let quota_note = match recipient.is_guaranteed {
-            true => ", within its owner's quota",
+            true => " and is entitled to them by quota",
             false => "",
         };
         self.release(
             claim,
-            format!("job {} needs its slots{quota_note}", recipient.job.id),
+            format!(
+                "job {} needs this job's slots{quota_note}",
+                recipient.job.id
+            ),
         )
     }
 

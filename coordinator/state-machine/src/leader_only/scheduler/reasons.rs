@@ -151,17 +151,21 @@ impl fmt::Display for WaitReason {
                 largest,
             } => write!(
                 f,
-                "waiting for slots for {}: each needs {slots_per_worker} free slots on one node (training.gpus_per_worker or command.slots), and the largest node has {largest} in total",
+                "waiting for slots for {}: each needs {slots_per_worker} free slots on one node, \
+                 and the largest node has {largest} in total (see training.gpus_per_worker or \
+                 command.slots)",
                 pluralize(*workers, "worker")
             ),
             Self::SlotCap { slots, cap } => write!(
                 f,
-                "waiting for {}: its owner's jobs may use at most {cap} in total (see `convoy limit ls`)",
+                "waiting for {}: this job's owner may use at most {cap} across all jobs (see \
+                 `convoy limit ls`)",
                 pluralize(*slots, "slot")
             ),
             Self::PreviousNodes { nodes } => write!(
                 f,
-                "waiting for slots on {nodes}, where its files are; to start it elsewhere without those files, use `convoy drain` or `convoy forget`"
+                "waiting for slots on {nodes}, where the job's files are; to start the job \
+                 elsewhere without those files, use `convoy drain` or `convoy forget`"
             ),
             Self::GrantedToOthers => {
                 f.write_str("waiting for slots: jobs ahead in the queue get the free ones")

@@ -89,7 +89,8 @@ pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let moved = runs.past_workers.iter().find_map(|(id, past)| {
         let old = &past.node;
         let new = &job.workers.get(id)?.node;
-        let consequence = "where its earlier files are missing unless the nodes share the folder";
+        let consequence =
+            "so the files that it wrote earlier are missing, unless both nodes share the folder";
         (old != new).then(|| format!("worker {id} moved from node {old} to {new}, {consequence}"))
     });
     restart.into_iter().chain(moved)

@@ -133,8 +133,12 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     // A summary reports the first step with NaN or infinite values as a warning. The full view of a
     // job has a separate field for such steps.
     let not_finite = job.not_finite_steps.first();
-    let not_finite =
-        not_finite.map(|first| format!("step {} is not finite: {}", first.step, first.summary));
+    let not_finite = not_finite.map(|first| {
+        format!(
+            "step {} produced NaN or infinite values: {}",
+            first.step, first.summary
+        )
+    });
     let warnings = warnings(job, live).into_iter().chain(not_finite);
     let warnings = warnings.take(MAX_SUMMARY_WARNINGS);
     let capacity = stall::capacity(job, live);

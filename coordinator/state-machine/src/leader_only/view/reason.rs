@@ -54,7 +54,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
                 .last()
                 .is_some_and(|last| last.awaits_download()) =>
         {
-            "waiting for a node to download its checkpoint from the bucket".to_owned()
+            "waiting for a node to download the job's checkpoint from the bucket".to_owned()
         }
         JobPhase::Waiting => queue_reason(cluster, job, live.plan),
         JobPhase::Training if job.is_queued() => preempted_reason(cluster, job, live),
@@ -127,7 +127,8 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String
 
 fn lost_state_message(job: &Job) -> String {
     format!(
-        "its training state is lost: restore a disk that has its checkpoint, or start over with `convoy resume {} --from-start`",
+        "its training state is lost; restore a disk that has the job's checkpoint, or start over \
+         with `convoy resume {} --from-start`",
         job.id
     )
 }
@@ -138,7 +139,8 @@ fn paused_reason(job: &Job, cause: &str) -> String {
     }
     let resume_command = match cause {
         RUN_ENDED => format!(
-            "the original command plus --resume={} (for a sweep, repeat it without --halving)",
+            "the original command plus --resume={}. For a sweep, rerun the original command \
+             without --halving",
             job.id
         ),
         _ => format!("`convoy resume {}`", job.id),
@@ -212,7 +214,8 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
         let restore_nodes: Vec<&str> = restore_nodes.iter().map(|node| node.as_str()).collect();
         let restore_nodes = restore_nodes.join(" or ");
         format!(
-            "waiting for a slot on node {restore_nodes}, which has the latest checkpoint, or for a copy on another node"
+            "waiting for a slot on node {restore_nodes}, which has the latest checkpoint, or for \
+             that checkpoint to be copied to another node"
         )
     } else if !worker_set.absent.is_empty() {
         format!(
@@ -247,7 +250,7 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
 fn describe_min_members(job: &Job) -> String {
     let workers = pluralize(job.min_members(), "worker");
     if job.min_workers_for_memory() > job.spec.bounds().min_workers {
-        return format!("{workers} for the job to fit in memory");
+        return format!("{workers}, which the job needs to fit in memory");
     }
     workers
 }
