@@ -60,7 +60,7 @@ pub enum JournalError {
     /// The file is not a Convoy file, or its first bytes are corrupt.
     #[error(
         "{file} is damaged or is not a Convoy {file_kind}: it begins with {found:02x?} instead of \
-         {expected:02x?}. Restore the file, or replace this coordinator with one that has a new \
+         {expected:02x?}; restore the file, or replace this coordinator with one that has a new \
          id and an empty data folder"
     )]
     WrongMagic {
@@ -84,7 +84,7 @@ pub enum JournalError {
     /// A file's length differs from the length recorded in it.
     #[error(
         "{file} was truncated or extended: it is {found_bytes} bytes long and should be \
-         {expected_bytes}. Restore the file, or replace this coordinator with one that has a \
+         {expected_bytes}; restore the file, or replace this coordinator with one that has a \
          new id and an empty data folder"
     )]
     WrongLength {
@@ -95,7 +95,7 @@ pub enum JournalError {
     },
     /// Data that was durable is corrupt.
     #[error(
-        "{file} is damaged at byte {offset}: {reason}{}. Restore the file, or replace this \
+        "{file} is damaged at byte {offset}: {reason}{}; restore the file, or replace this \
          coordinator with one that has a new id and an empty data folder", describe_lost_entries(*entries)
     )]
     Corrupt {
@@ -119,8 +119,8 @@ pub enum JournalError {
     },
     /// No snapshot covers the entries that were compacted out of the log.
     #[error(
-        "no readable snapshot covers the Raft log up to entry {needed_index} ({newest_snapshot}). \
-         Restore the snapshot, or replace this coordinator with one that has a new id and an \
+        "no readable snapshot covers the Raft log up to entry {needed_index} ({newest_snapshot}); \
+         restore the snapshot, or replace this coordinator with one that has a new id and an \
          empty data folder"
     )]
     MissingSnapshot {
@@ -132,7 +132,7 @@ pub enum JournalError {
     /// The stored commit index is beyond the end of the log.
     #[error(
         "the end of the Raft log was lost: {file} records commits up to entry {commit}, but the \
-         log ends at entry {last}. Replace this coordinator with one that has a new id and an \
+         log ends at entry {last}; replace this coordinator with one that has a new id and an \
          empty data folder"
     )]
     CommittedEntriesMissing {
