@@ -111,7 +111,7 @@ class CollectiveCheck:
     def describe(self, name: str, caller: str) -> str:
         effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"
         return (
-            f"{name}() in {caller} {effect} one of the {self.data_shards} data shards, not the whole batch. "
+            f"{name}() in {caller} {effect} only one of the {self.data_shards} data shards, not the whole batch. "
             "If the result needs the whole batch, set python.ranks = true"
         )
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 UNREAD_WARNING = (
-    "the script has not read its command line, so python.arguments has no effect: "
-    'parse it outside `if __name__ == "__main__":`, which Convoy runs only with python.main'
+    "the script has not read its command line, so python.arguments has no effect. "
+    'Parse the arguments outside `if __name__ == "__main__":`, because Convoy skips that block unless python.main = true'
 )
 HYDRA_FOLDER = "hydra.run.dir="
 

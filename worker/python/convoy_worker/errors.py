@@ -39,7 +39,7 @@ HINTS = {
 # Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
-DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort file lists, and keep no state between reads."
+DATASET_CURE = "A sample must depend only on its index, the latest set_epoch() and seeded generators. Sort file lists, and keep no state between reads."
 RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
 
 

@@ -96,7 +96,7 @@ class Broadcast(Gather):
         if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
             rank.broadcasts.append(self.tensor.to("cpu", copy=True))
         if rank.received_broadcasts == len(rank.broadcasts) or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape:
-            raise ScriptError(f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not: make the same calls on all ranks")
+            raise ScriptError(f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make that call; make the same calls on all ranks")
         rank.received_broadcasts += 1
         return rank.broadcasts[rank.received_broadcasts - 1].to(self.tensor.device)
 

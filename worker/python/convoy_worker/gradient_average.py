@@ -43,7 +43,7 @@ class GradientAverage:
         """
         rank = Rank.current
         if not rank.is_replica or rank.lockstep:
-            raise ScriptError(f"{calling_line(Rank.world.script)}: create DistributedDataParallel in setup(), which runs once for each rank")
+            raise ScriptError(f"{calling_line(Rank.world.script)}: DistributedDataParallel must be created in setup(), which runs once for each rank")
         self.module = module
         self.overlaps = overlaps
         self.ignored = ignored
@@ -163,7 +163,7 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
         raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from rank 0's: build the same module on all ranks")
     if any(parameter.device.type != world.device.type for parameter in parameters):
-        raise ScriptError(f"{calling_line(world.script)}: the module is not on {world.device}: give setup() the argument `device`, and call .to(device)")
+        raise ScriptError(f"{calling_line(world.script)}: the module is not on {world.device}: add a `device` argument to setup(), and call .to(device)")
     return sums
 
 

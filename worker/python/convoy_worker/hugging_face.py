@@ -220,8 +220,8 @@ def check_supported(script: Script, call: TrainerCall) -> None:
         raise ScriptError('python.ranks is not supported with a Hugging Face Trainer: set python.ranks = false and python.form = "loss"')
     if call.arguments.get("resume_from_checkpoint"):
         raise ScriptError(
-            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}: "
-            "remove resume_from_checkpoint or choose an empty --output_dir. To start from its weights, load the model from that folder"
+            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}. "
+            "Remove resume_from_checkpoint or choose an empty --output_dir. To start from the checkpoint's weights, load the model from that folder"
         )
     if isinstance(trainer.eval_dataset, dict):
         raise ScriptError("the Trainer has several evaluation sets, but Convoy supports only one: pass one of them as eval_dataset")

@@ -69,7 +69,7 @@ def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
     if stopper and stopper.early_stopping_threshold:
         recipe.script.warnings.append("early_stopping_threshold has no effect: any improvement counts")
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
-    recipe.list_unused("these callbacks are not run (for MLflow and W&B, use --track)", unused)
+    recipe.list_unused("Convoy logs to MLflow and W&B only with --track, and these callbacks are not run", unused)
 
 
 def metric_name(name: str) -> str:

@@ -74,7 +74,7 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
     def refuse_training(*_: Any) -> None:
         if is_main:
             raise ScriptError(
-                f"{calling_line(path)} trains without a Trainer, but python.main requires one from Hugging Face or Lightning: "
+                f"{calling_line(path)} trains without a Trainer, but python.main requires a Hugging Face or Lightning Trainer; "
                 "port the training loop to Convoy, and remove python.main"
             )
         raise trains_at_import(path)
@@ -96,4 +96,4 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
 
 
 def trains_at_import(path: Path) -> ScriptError:
-    return ScriptError(f'{path.name} trains while it is imported: put its training loop below `if __name__ == "__main__":`')
+    return ScriptError(f'{path.name} trains while it is imported; move its training loop under `if __name__ == "__main__":`')

@@ -73,12 +73,12 @@ class Trainer(SimpleNamespace):
                 self.on_rank_read(name)
             return 0
         if name in ("current_epoch", "global_step"):
-            raise ScriptError(f"{name} is unknown while data is being loaded: give the data set a method set_epoch(epoch)")
-        raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer: pass the value to the constructor")
+            raise ScriptError(f"{name} is unknown while data is being loaded; to get the epoch, add a set_epoch(epoch) method to the dataset")
+        raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer; pass the value to your class's constructor")
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "should_stop":
-            raise ScriptError("self.trainer.should_stop can't stop a job: set training.patience")
+            raise ScriptError("self.trainer.should_stop can't stop a job; for early stopping, set training.patience")
         super().__setattr__(name, value)
 
 
@@ -109,7 +109,7 @@ class Adapter:
             module_type.log = self.log  # Patch the class, to cover nested and copied modules.
         if script.has_data:
             script.notes.append("the spec's [data] replaces any LightningDataModule, train_dataloader() and val_dataloader()")
-        script.notes.append("Lightning: no Trainer or callback runs, and batch_idx is 0 in validation_step")
+        script.notes.append("Convoy does not run Lightning's Trainer or callbacks, and batch_idx is always 0 in validation_step")
 
     def find_sources(self) -> None:
         """Sets the functions that build the module and its data, and warns of what they bypass."""
@@ -125,8 +125,8 @@ class Adapter:
             unused = [keyword for keyword in call.keywords if not (self.syncs_batch_norm and keyword.arg == "sync_batchnorm")]
             arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in unused]
             self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
-        self.warn("these callbacks are not run (move their code to after_step(model, progress))", self.classes_from("Callback"))
-        self.warn("these CLI classes and their configuration are ignored (use [python.parameters] instead)", self.classes_from("LightningCLI"))
+        self.warn("these callbacks are not run, so move their code to after_step(model, progress)", self.classes_from("Callback"))
+        self.warn("these CLI classes and their configuration are ignored, so use [python.parameters] instead", self.classes_from("LightningCLI"))
         for name, key in LOADER_PARAMETERS.items():
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
@@ -164,7 +164,7 @@ class Adapter:
         if len(leaves) > 1:
             raise ScriptError(f"the script has several {bases[0].__name__}s ({', '.join(names)}): choose one with `def {function}(): return {names[0]}(...)`")
         calls = [f"{ast.unparse(call)} in line {call.lineno}" for call in self.calls_of(names[0]) if call.args or call.keywords]
-        self.warn(f"without {function}(), {names[0]} is built from its defaults and [python.parameters], so these calls are ignored", calls)
+        self.warn(f"with no {function}() defined, {names[0]} is built from its defaults and [python.parameters], so these calls are ignored", calls)
         return self.script.bind(leaves[0])
 
     def overrides(self, owner: Any, hook: str) -> bool:
@@ -301,7 +301,7 @@ class Adapter:
         if sampler is None or takes_each_sample_once(sampler, dataset):
             return data.RandomSampler(dataset)
         if getattr(getattr(sampler, "sampler", sampler), "num_replicas", 1) > 1:
-            raise ScriptError(f"the {type(sampler).__name__} of train_dataloader() has only the samples of one rank: build it in a function sampler(dataset)")
+            raise ScriptError(f"the {type(sampler).__name__} of train_dataloader() has only one rank's samples; define sampler(dataset) and build it there")
         return sampler
 
     def validation_dataset(self) -> Any:
@@ -449,7 +449,7 @@ class Adapter:
         vars(model).update({name: [] for name in lists})
         if before and (changed := differences(before, own_attributes(model))):
             raise ScriptError(
-                f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would see only one worker's part: "
+                f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would see only one worker's changes; "
                 "use self.log, a torchmetrics Metric, or append to a list attribute that starts empty"
             )
 
@@ -462,7 +462,7 @@ class Adapter:
             module.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
             changed = end_validation(module, self.records, self.module_metrics)
             self.warn(
-                "these attributes set in on_validation_epoch_end may be lost before the next epoch (to track the best epoch, use training.best_by)", changed
+                "to track the best epoch, use training.best_by; these attributes set in on_validation_epoch_end may be lost before the next epoch", changed
             )
         return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
 

@@ -37,15 +37,15 @@ class MainAdapter(Adapter):
     def check_rank_read(self, name: str) -> None:
         if self.trainer.world_size > 1:
             self.script.warn_once(
-                f"the script reads {name}, which is always 0 here, though world_size is {self.trainer.world_size}. "
-                "If it selects samples by rank, the other ranks' samples are never used: give Convoy the whole data set"
+                f"the script reads {name}, which is always 0 in Convoy, although world_size is {self.trainer.world_size}. "
+                "If the script selects samples by rank, only rank 0's samples are used; give Convoy the whole dataset"
             )
 
     def find_sources(self) -> None:
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
-                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint: remove ckpt_path. To start from its weights, use load_from_checkpoint()"
+                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint; remove ckpt_path. To start from its weights, use load_from_checkpoint()"
             )
         module = uncompiled(arguments["model"])
         if module is not arguments["model"]:
@@ -107,5 +107,5 @@ def only_loader(given: Any, name: str) -> Any:
     """Unwraps an argument of `fit()` to a DataLoader, a LightningDataModule or None."""
     loaders = as_list(given)
     if len(loaders) > 1 or any(not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader") for loader in loaders):
-        raise ScriptError(f"{name} of fit() must be one DataLoader: join several data sets with ConcatDataset or StackDataset")
+        raise ScriptError(f"the argument {name} of fit() must be one DataLoader; combine several datasets with ConcatDataset or StackDataset")
     return next(iter(loaders), None)

@@ -42,7 +42,7 @@ class LightningRecipe:
         self.state_update()
         self.state_callbacks()
         unused = [name for name, value in self.options.items() if not (name == "logger" and value is False)]
-        self.recipe.list_unused("these arguments of the Trainer have no effect (for MLflow and W&B, use --track)", unused)
+        self.recipe.list_unused("Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer have no effect", unused)
         return steps_per_pass
 
     def state_batch(self, loader: Any) -> int | None:

@@ -64,7 +64,7 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
     for child, mode in modes:
         child.training = mode
     if state() != state_before:
-        raise ScriptError("on_validation_epoch_end changes the model or the learning rate: do that in after_step(model, progress), or with a scheduler")
+        raise ScriptError("on_validation_epoch_end must not change the model or the learning rate; use after_step(model, progress) or a scheduler")
     updated = [f"self.{path}" for path, metric in metrics.items() if metric.update_count > updates[path]]
     return differences(attributes, own_attributes(module)) + updated
 

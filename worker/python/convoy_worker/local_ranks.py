@@ -29,7 +29,7 @@ from .seeding import Seeder
 from .snapshot import Recipe, Snapshot
 from .tensors import digest
 
-REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even after training has started: make it reset the globals that it relies on"
+REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even after training has started: reset any globals that the function relies on"
 
 
 @dataclass
@@ -141,7 +141,7 @@ class LocalRanks:
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"
                 raise ScriptError(
-                    f"the state's {name} is the same object for two ranks, but each rank needs its own: build a new one in each call of setup() or model()"
+                    f"`{name}` is the same object for two ranks, but each rank needs its own copy; build a new one in each call of setup() or model()"
                 )
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)

@@ -32,7 +32,7 @@ HASH_WORDS = 4
 MAX_MAGNITUDES = 252
 DISAGREEMENT_CURE = (
     "All ranks must call the same collectives and backward passes in the same order, with equal shapes. "
-    "Each rank has its own random numbers in a step, so broadcast a random decision from rank 0"
+    "If a random choice decides which calls are made, broadcast it from rank 0, because each rank draws different random numbers"
 )
 
 
@@ -205,5 +205,5 @@ def disagreement(descriptions: dict[int, str]) -> ScriptError:
     calls = [(rank, *description.split("\n", 1)) for rank, description in descriptions.items()]
     rank, signature, line = calls[0]
     other = next((call for call in calls if call[1] != signature), None)
-    found = f"rank {other[0]} at {other[1]} in {other[2]}" if other else "the spare worker that mirrors rank 0 made a different call"
+    found = f"rank {other[0]} is at {other[1]} in {other[2]}" if other else "the spare worker that mirrors rank 0 made a different call"
     return ScriptError(f"the ranks disagree: rank {rank} is at {signature} in {line}, but {found}\n{DISAGREEMENT_CURE}")

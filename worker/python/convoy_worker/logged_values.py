@@ -37,7 +37,7 @@ class ShardValues:
             if name is None:
                 warn(NAME_WARNING)
             elif number is None:
-                warn(f"a logged {describe(value)} is not recorded: log one number, or a vector to be averaged")
+                warn(f"a logged {describe(value)} is not recorded; only a number or a 1-D tensor, which is averaged, can be logged")
             elif isinstance(number, Tensor):
                 # Insert a placeholder, which keeps the names in order.
                 self.values[name] = 0.0

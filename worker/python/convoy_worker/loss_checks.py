@@ -31,7 +31,7 @@ class LossChecks(Checks):
     function = "loss()"
     result = "the gradients of loss()"
     model_cure = (
-        "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state(), and update them in after_step()."
+        "Compute such values from `progress`. Or update them in after_step(), and save them in a buffer or with get_extra_state() and set_extra_state()."
     )
 
     def __init__(self, replica: LossReplica) -> None:

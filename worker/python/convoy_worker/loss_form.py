@@ -23,7 +23,7 @@ def build_model(script: Script) -> nn.Module:
         raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model() to initialise its lazy layers")
     if not script.has_ranks and any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
         need("python.ranks", True)
-        script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm; to use whole-batch statistics, set python.ranks = true")
+        script.warnings.append("SyncBatchNorm sees only one data shard, like plain BatchNorm; to use whole-batch statistics, set python.ranks = true")
     enter_training_mode(script, model)
     return model
 
@@ -32,7 +32,7 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
     """Calls `train()`, unless only some parts of the model, such as a teacher, are in eval mode."""
     in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
     if model.training and in_eval_mode:
-        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, return model.train()")
+        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, call .train() on the model before returning it")
     else:
         model.train()
 

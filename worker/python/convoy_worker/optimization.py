@@ -57,8 +57,8 @@ class Optimization:
         names = {id(parameter): name for name, parameter in model.named_parameters()}
         if any(id(parameter) not in names for parameter in self.parameters()):
             raise ScriptError(
-                "the optimizer has a parameter that the model lacks: "
-                "make it an attribute of the model, so that it is saved in checkpoints and copied to new workers"
+                "the optimizer has a parameter that the model lacks; "
+                "make the parameter an attribute of the model, so that it is saved in checkpoints and copied to new workers"
             )
         # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]

@@ -108,6 +108,6 @@ class ReplayingPeers(Peers):
     def submit(self, buffer: Tensor, operation: Operation) -> None:
         if not self.results or self.results[0].shape != buffer.shape:
             raise ScriptError(
-                "a rank makes different collective calls when it shares a worker with another rank: check for globals that the training step modifies"
+                "a rank makes different collective calls depending on whether it shares a worker with another rank; check for globals that a step modifies"
             )
         buffer.copy_(self.results.popleft())

@@ -143,24 +143,24 @@ class Pins:
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
             if state & EXPOSED and state & WRITTEN:
-                reason = "the script opens it for writing, so it sees the changed file: open it read-only, or list it in .convoyignore if it is an output"
+                reason = "the script sees the change because it opens the file for writing; open it read-only, or list it in .convoyignore if it is an output"
             elif state & EXPOSED or file.original[1:] in libraries:
-                reason = "programs and libraries are always loaded from the current file"
+                reason = "the job may use the changed version, because programs and libraries are always loaded from the current file"
             elif has_unredirected_programs and not state & WRITTEN:
-                reason = "a program of the job would read the changed file, because the program is linked statically or does not get LD_PRELOAD"
+                reason = "a program that the job runs would read the changed file, because that program is linked statically or runs without LD_PRELOAD"
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
-                reason = "the job keeps reading the pinned version: to let a job see edits to a file, list it in .convoyignore before the job starts"
+                reason = "the job keeps reading the original version; to let a job see edits to a file, list it in .convoyignore before the job starts"
             else:
                 continue
             if self.has_changed(file):
                 self.named.add(file.name)
                 if len(self.named) <= MAX_NAMED_FILES:
-                    yield f"{file.name} has changed since the job pinned it, and {reason}"
+                    yield f"{file.name} has changed since the job was created, and {reason}"
                 elif len(self.named) == MAX_NAMED_FILES + 1:
                     yield f"more of the job's files have been changed or deleted since it started, such as {file.name}"
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
-            yield f"the folder {folder} no longer exists: the script can still open the job's saved copies of its files, but not the folder itself"
+            yield f"the folder {folder} no longer exists; the script can't open the folder, but can still read the job's copies of the files in it"
 
     def has_changed(self, file: PinnedFile) -> bool:
         try:
@@ -208,4 +208,4 @@ def explain_missing(error: BaseException) -> str | None:
     if found.is_relative_to(original):
         return f"{found} was left out of the job's code, or added later: see .gitignore and .convoyignore"
     project = os.path.commonpath([found, original])
-    return f"{found} is not part of the job, whose code is the folder {original}: include the parent folder with `--set python.project={project}`"
+    return f"{found} is not part of the job, which includes only the folder {original}; add the parent folder with `--set python.project={project}`"

@@ -95,7 +95,7 @@ def importing_torch() -> Iterator[None]:
 
 
 def require_torch(on_gpu: bool) -> None:
-    cure = "or choose another Python with --python (on a node: `python` in the agent's configuration)"
+    cure = "or choose another Python with --python. On a cluster node, set `python` in the agent's configuration instead"
     if importlib.util.find_spec("torch") is None:
         raise NodeError(f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, {cure}")
     with importing_torch():

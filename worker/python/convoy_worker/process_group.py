@@ -164,7 +164,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
         # Warn only about calls from the job's code, for which `calling_line` includes a line
         # number. Libraries call this just to decide whether to log.
         if Rank.current is importing and os.getpid() == worker and ":" in (line := calling_line(world.script)):
-            warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets: call it in setup(), sampler() or a step")
+            warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets; call get_rank() in setup(), sampler() or a step")
         return torch_get_rank(group)
 
     worker = os.getpid()
@@ -190,7 +190,7 @@ def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], 
     for module in modules:
         for name, value in vars(module).items():
             if RANK_NAME.fullmatch(name) and type(value) is int and value == 0 and Rank.world.size > 1:
-                warn(f"{module.__name__}.{name} is 0 for all ranks, since they share the script's globals: where results depend on it, call get_rank()")
+                warn(f"{module.__name__}.{name} is 0 for all ranks, since they share the script's globals; call get_rank() wherever the rank matters")
 
 
 def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -132,9 +132,9 @@ class Call:
     def answer_outside_step(self) -> Any:
         """Fails by default: outside a step, ranks are built independently and can't communicate."""
         raise ScriptError(
-            f"{self.line}: {self.signature} is called outside a step. Only barrier() and broadcasts from rank 0 are allowed there. "
-            "Move the call into the step, or compute the value on each rank (all ranks start from the same seed). "
-            "A global variable changed during training can also trigger this call in setup(). In that case, add the variable to the state"
+            f"{self.line}: {self.signature} is called outside a step, where only barrier() and broadcasts from rank 0 are allowed. "
+            "Move the call into the step, or compute the value on each rank; all ranks start from the same seed. "
+            "If setup() makes this call only because training changed a global variable, add that variable to the dict that setup() returns"
         )
 
     def digest(self) -> str:

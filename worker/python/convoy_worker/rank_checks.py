@@ -127,13 +127,13 @@ class RankChecks(Checks):
         max_ranks = plan.max_ranks()
         script = self.replica.script
         if plan.rank_bytes >= 1e6:
-            script.notes.append(f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB, and {plan.rank_bytes / 1e6:,.0f} MB more for each of its data shards")
+            script.notes.append(f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB of memory, plus {plan.rank_bytes / 1e6:,.0f} MB per data shard")
         if max_ranks:
             self.ranks.capacity = max_ranks
             workers = -(-self.replica.data_shards // max_ranks)
             script.warnings.append(
                 f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. "
-                f"Run the job with {workers} or more workers; it then waits for a replacement or a spare instead of continuing with fewer"
+                f"Run the job with {workers} or more workers. If failures leave fewer than that, the job waits for a replacement or a spare"
             )
         return max_ranks
 
@@ -151,7 +151,7 @@ class RankChecks(Checks):
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         cure = GLOBAL_CURE if self.has_own_setup else ""
-        with noting(f"This step passed with one rank but fails with two, which share all globals. {cure}"):
+        with noting(f"This step passed with one rank but fails with two ranks in one process, where they share all globals. {cure}"):
             together = self.trace(works, step, recording)
         self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
         del works
@@ -186,8 +186,8 @@ class RankChecks(Checks):
         replica = self.replica
         problem = "the results of a step differ depending on whether a worker has one data shard or several"
         if names:
-            problem += f", since a worker's ranks share {list_names(map(container_of, names))}"
-        cure = "Keep such values in local variables or in the state: the worker may switch to another rank at any collective, including DDP's forward pass."
+            problem += f", since the ranks on one worker share {list_names(map(container_of, names))}"
+        cure = "Keep such values in local variables or in the state. A worker's ranks take turns, switching at any collective, including DDP's forward pass."
         if names and self.has_own_setup:
             cure += f" {GLOBAL_CURE}"
         if replica.device.type != "cpu" and not names:
@@ -233,7 +233,7 @@ class RankChecks(Checks):
 
     def check_drift(self, source: BatchSource, step: int, validation: ValidationBatch | None) -> None:
         """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
-        when = f"on a rank that is built again after step {step + 1}"
+        when = f"between a running rank and a copy restored from its state after step {step + 1}"
         drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
         changed_metrics = self.find_changed_metrics(validation, step) if validation else []
@@ -242,8 +242,8 @@ class RankChecks(Checks):
             raise self.fault(when, [trained, probe], drift)
         if changed_metrics:
             raise ScriptError(
-                f"the results of evaluate() differ {when}, in {list_names(changed_metrics)}. "
-                f"Values that are not saved with the job's state also differ: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+                f"the results of evaluate() differ {when}. The affected metrics are {list_names(changed_metrics)}. "
+                f"The likely cause is that these values vary but are not saved with the job's state: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
             )
         self.harmless_drift.update(map(container_of, drift))
 
@@ -253,7 +253,7 @@ class RankChecks(Checks):
         """
         trained = self.probe_evaluation(validation, step)
         self.ranks.build(0)
-        with noting(f"This evaluation passed after a step but fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):
+        with noting(f"This evaluation passed after a step but fails on a new rank, which lacks attributes set during training. {EVALUATION_CURE}"):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)
         # Ignore results that differ on every run, such as timings.

@@ -31,7 +31,7 @@ def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_o
                 scheduler.step()
         elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):
             scheduler.load_state_dict(stored[path])
-            warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job, since it is not an LRScheduler")
+            warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job; only an LRScheduler can take new settings in a fork")
 
 
 def follows_metric(scheduler: Any) -> bool:

@@ -41,9 +41,9 @@ from .tensors import Tensors
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
 LARGE_JSON_BYTES = 1 << 18
-LARGE_JSON_WARNING = "the state has long lists or arrays, which are saved in each step and slow it down: keep sums or a single tensor instead"
+LARGE_JSON_WARNING = "the state has long lists or arrays, and saving them after every step slows training; keep running sums or a single tensor instead"
 PENDING_NOTE = (
-    "a step leaves gradients that no update has used, so they are saved with the state after each step. "
+    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after each step. "
     "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
 )
 
@@ -104,7 +104,7 @@ class RankReplica(Replica):
 
     def require_evaluate(self) -> None:
         if not self.shorthand and "evaluate" not in self.script.functions:
-            raise ScriptError(f"{self.script.path.name} has validation data, but no evaluate(state, batch): define it; it may return None")
+            raise ScriptError(f"{self.script.path.name} has validation data, but no evaluate(state, batch); define that function, which may return None")
 
     def setup(self) -> Any:
         state = self.shorthand.setup() if self.shorthand else self.script.call("setup")
@@ -283,7 +283,7 @@ class RankReplica(Replica):
         if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
             cure = "if it is used across steps, add it to the dict that setup() returns"
-            self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved: {cure}")
+            self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved in checkpoints; {cure}")
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank

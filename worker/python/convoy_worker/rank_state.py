@@ -86,7 +86,7 @@ class RankState:
         for path, values in self.initial.values.items():
             for key, value in values.items():
                 if any(storage_of(leaf) in storages for leaf in tree_leaves(value)):
-                    raise ScriptError(f"the state's {join(path, key)} shares memory with a module: clone() it, or take it from the module in each step")
+                    raise ScriptError(f"the state entry {join(path, key)} shares memory with a module; clone() it, or read it from the module in each step")
 
     def constants(self) -> dict[str, Any]:
         """The entries that are not saved, such as functions and library objects, by path."""

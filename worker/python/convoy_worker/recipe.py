@@ -36,10 +36,10 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
-            found = "lacks the key" if given is None else f"has {json.dumps(given)}"
+            found = "does not set this key" if given is None else f"has {json.dumps(given)}"
             self.script.warnings.append(
-                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found} and takes precedence: "
-                "set this key in the spec to match the Trainer"
+                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found}. "
+                "The spec takes precedence, so change it to match the Trainer"
             )
 
     def state_optional(self, key: str, value: object | None) -> None:
@@ -50,7 +50,7 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warnings.append(f"the script's Trainer does not use {key} = {json.dumps(given)}, but the spec takes precedence: remove the key")
+            self.script.warnings.append(f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not use; remove the key to match it")
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
         """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
@@ -75,15 +75,15 @@ class Recipe:
         has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
         if has_batch_norm and accumulation > 1:
             self.script.warnings.append(
-                f"BatchNorm's running statistics are updated once per step, not {accumulation} times as in the Trainer: for a short job, raise their momentum"
+                f"BatchNorm's running statistics are updated once per step, not {accumulation} times as in the Trainer; in a short job, raise its momentum"
             )
         if shard_size != size:
-            effect = "changes BatchNorm, and" if has_batch_norm else "matters only for"
+            effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
             self.script.warnings.append(
-                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, "
-                f"which {effect} a loss that compares samples or sums over them. "
-                f"To match the Trainer, set training.global_batch = {size * shards}, as for a Trainer on more devices, "
-                f"or training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}"
+                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}. "
+                f"This {effect} a loss that compares samples or sums over them. "
+                f"To match the Trainer, set training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}. "
+                f"Or set training.global_batch = {size * shards}, which is like running the Trainer on more devices"
             )
 
     def shard_size(self) -> float:
@@ -92,8 +92,8 @@ class Recipe:
     def check_validation_batch(self, size: int | None) -> None:
         if size and size < self.shard_size():
             self.script.warn_once(
-                f"validation batches have up to {self.shard_size():g} samples, like a data shard, instead of the Trainer's {size}: "
-                "check that no metric depends on their size or padding"
+                f"validation batches have up to {self.shard_size():g} samples instead of the Trainer's {size}, because Convoy uses the size of a data shard; "
+                "check that no metric depends on batch size or padding"
             )
 
     def state_length(self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None) -> None:

@@ -34,7 +34,7 @@ MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
 IN_PLACE_CURE = "If __getitem__ or collate() changes stored data in place, copy the data first with clone(), copy() or copy.deepcopy()."
-OPT_OUT_HINT = "With checks.recompute_every_steps = 0, this is only a warning."
+OPT_OUT_HINT = "To make this only a warning, set checks.recompute_every_steps = 0."
 
 
 class Reference(NamedTuple):

@@ -62,8 +62,8 @@ class Sampler:
             self.report_repeated_order(first)
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
-                "sampler() draws different samples when it is asked for the same epoch again: make it depend only on set_epoch() "
-                "and on torch, random, np.random or a generator of its own"
+                "sampler() draws different samples when it is asked for the same epoch again; its order must depend only on set_epoch() "
+                "and on random numbers from torch, random, np.random or its own generator"
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
@@ -114,8 +114,8 @@ class Sampler:
         return found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
-        problem = f"sampler() is called again for each epoch, and repeats the same {self.draws:,} draws"
-        cure = "give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
+        problem = f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy recreates it each time"
+        cure = "add a set_epoch() method to the sampler, or replace its fixed seed with random.getrandbits(31)"
         if self.is_cut_off and not self.covers_dataset(batches):
             raise ScriptError(f"{problem}, so the job would never reach the remaining samples: {cure}")
         self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
@@ -214,8 +214,8 @@ class Sampler:
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             self.script.warnings.append(
-                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data shard has {self.shard_size}: "
-                f"unless its batches are meant for all ranks together, set training.global_batch = {size * self.data_shards}"
+                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data shard has {self.shard_size} samples. "
+                f"If the sampler's batch size is per rank, set training.global_batch = {size * self.data_shards}"
             )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
@@ -229,14 +229,14 @@ class Sampler:
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
             self.script.notes.append(
-                "the batches of sampler() differ in size, but are treated as equal in the loss, in `convoy audit` and in throughput figures"
+                "the batches of sampler() differ in size, but the loss, `convoy audit` and throughput figures treat them as the same size"
             )
             return batches
         (size,) = sizes
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             raise ScriptError(
-                f"each batch of sampler() is one data shard, but has {size} samples instead of {self.shard_size}: "
+                f"each batch of sampler() has {size} samples, but must match the data shard size of {self.shard_size}; "
                 f"set training.global_batch = {size * self.data_shards}"
             )
         return batches if len(batches[-1]) == size else batches[:-1]

@@ -215,7 +215,7 @@ class Script:
             return argument.default
         subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
         if name in PROVIDED:
-            raise ScriptError(f"{subject}, which is not known yet when Convoy calls this function: remove the argument")
+            raise ScriptError(f"{subject}, which is not known yet when Convoy calls this function; remove the argument")
         raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
 
     def check_functions(self) -> None:

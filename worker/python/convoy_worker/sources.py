@@ -88,11 +88,11 @@ class Sources:
         if digest is None and package not in self.late_packages:
             self.late_packages.add(package)
             self.warn(
-                f"{module.path} is outside the job's code snapshot and is imported too late to be checked, so edits to it would go undetected: "
+                f"Convoy can't detect edits to {module.path}, because it is outside the job's code snapshot and is imported after startup; "
                 "import it at the top of the script"
             )
         if digest not in (None, digest_of(source)):
-            problem = f"{module.path} is outside the job's code snapshot and has changed since this worker started: undo the edit, and resume the job"
+            problem = f"{module.path} has changed since this worker started, and the job has no saved copy of it; undo the edit, and resume the job"
             # Also warn, because the script may catch the error.
             self.warn(problem)
             raise ScriptError(problem)

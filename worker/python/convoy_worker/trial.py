@@ -21,7 +21,7 @@ from .process import START_ENVIRONMENT, START_FOLDER
 from .stated_batch import stated_batch
 from .tensors import pack, unpack
 
-WHEN = "in a fresh process that continues from the same state"
+WHEN = "between the original process and a fresh process that continues from the same state"
 # How many epochs at each end of the job are tried, since training recipes tend to change their
 # augmentation in the first or last epochs.
 CHECKED_EPOCHS = 25
@@ -96,7 +96,7 @@ class Trial:
             with contextlib.suppress(Exception):
                 datasets.load(request._replace(epoch=epoch, indexes=request.indexes[:SAMPLES_IN_EACH_EPOCH]))
         probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
-        self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attribute_snapshot()))
+        self.checks.judge("when set_epoch(0) is called again after later epochs", probes, differences(attributes, self.checks.attribute_snapshot()))
 
     def is_validation_random(self) -> bool:
         datasets, digests = self.replica.datasets, set()
@@ -117,13 +117,13 @@ class Trial:
             script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
         if outside := self.replica.sources.outside_names():
             script.notes.append(
-                f"these modules are outside the job's code, so they are checked for changes but not uploaded: {list_names(outside)}; "
-                "to include them, set python.project"
+                f"these modules are outside the job's code, so they are checked for changes but not uploaded: {list_names(outside)}. "
+                "To include them, set python.project to a folder that contains them"
             )
         if self.is_validation_random():
             script.warnings.append(
                 "validation batches are augmented at random: check their transforms, and define validation_collate() if collate() applies MixUp or CutMix"
             )
         if extra := self.replica.extra_state_names():
-            script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}: return a tensor from get_extra_state(), or load with strict=False")
+            script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}; return a tensor from get_extra_state(), or load with strict=False")
         return json.dumps(script.defaults), list(dict.fromkeys(script.notes)), list(dict.fromkeys(script.warnings))

@@ -197,7 +197,9 @@ impl ScriptEngine {
         if self.spec.recompute_every_steps() == 0 {
             return Ok(());
         }
-        let when = format!("on a worker that received the state of step {step}");
+        let when = format!(
+            "between the existing workers and a worker that received the state of step {step}"
+        );
         self.compare_probes(&when, true, group, || self.probe_latest(step))?;
         self.pending = PendingChecks::default();
         Ok(())

@@ -55,7 +55,9 @@ impl ScriptEngine {
             && !std::mem::replace(&mut self.has_dropped_values, true)
         {
             let warning = format!(
-                "the script logs more than {MAX_LOGGED_NAMES} names, so {name:?} and later ones are not recorded: log fewer metrics, and don't put changing numbers in their names"
+                "the script logs more than {MAX_LOGGED_NAMES} different metrics, so {name:?} and \
+                 any further ones are not recorded; log fewer metrics, and keep changing numbers \
+                 out of their names"
             );
             invoke(&self.replica, "warning_log.warn", (warning,))?;
         }

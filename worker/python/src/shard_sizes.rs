@@ -33,7 +33,9 @@ pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
         cures.push("training.drop_last = true".to_owned());
     }
     Some(format!(
-        "Data shards have {sizes} samples here, as an epoch spreads {samples} samples evenly over its steps and shards. If the code needs equal or even sizes, set {}, which gives each shard {shard_size}.",
+        "Data shards have {sizes} samples here, because each epoch spreads its {samples} samples \
+         evenly over all steps and shards. If your code needs a constant or even batch size, set \
+         {}, which gives each shard {shard_size}.",
         cures.join(" and ")
     ))
 }

@@ -85,7 +85,9 @@ impl ScriptEngine {
             return self.batches.start_probe(self.latest_request(step));
         }
         if has(Role::PromotedSpare) && disagree(group, &call(&self.checks, "drift_digest", ())?)? {
-            let when = format!("on a worker that was a spare until step {step}");
+            let when = format!(
+                "between the existing workers and a worker that was a spare until step {step}"
+            );
             self.compare_probes(&when, true, group, || self.probe_latest(step))?;
         }
         self.pending.was_spare &= is_spare;
@@ -117,7 +119,8 @@ impl ScriptEngine {
         if disagree(group, &self.pending.step_digests)? {
             // Run a full probe to find the cause.
             tracing::warn!(
-                "a new spare worker's result for a data shard differs from that of the worker that owns the shard"
+                "a new spare worker and an active worker computed different results for the same \
+                 data shard; looking for the cause"
             );
             self.compare_after_handover(step, group)?;
         }

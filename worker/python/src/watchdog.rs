@@ -36,7 +36,7 @@ pub(crate) fn start() -> std::io::Result<()> {
         let groups = group(stacks.iter().map(|stack| (WORKER, stack)));
         let groups = Vec::from_iter(groups.iter().map(ToString::to_string)).join("\n");
         let error = anyhow::anyhow!(
-            "{}; if it is only slow, raise {}\n{groups}",
+            "{}; if the script is just slow, raise {}\n{groups}",
             describe(timeout, &stacks),
             STARTUP_TIMEOUT.name
         );
