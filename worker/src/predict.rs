@@ -230,7 +230,8 @@ impl<'a> Predictor<'a> {
             self.check_on_noise()?;
             ensure!(
                 !self.arguments.evaluate,
-                "the model's outputs are not finite for {:?}: check that sample's values, or use an earlier checkpoint with --step or --best",
+                "the model's outputs are not finite (NaN or infinity) for {:?}; check that \
+                 sample's values, or use an earlier checkpoint with --step or --best",
                 source.path(*index)
             );
         }
@@ -350,7 +351,7 @@ fn check_arguments(
     );
     ensure!(
         task.is_classifier || !arguments.explain,
-        "--explain supports only image classifiers, but this model declares custom inputs or targets"
+        "--explain supports only image classifiers, but this model has custom inputs or targets"
     );
     let kinds = || {
         task.predictions
@@ -369,7 +370,9 @@ fn check_arguments(
     );
     let is_drawn = kinds().any(|kind| task.shape(kind).len() > 1);
     let message = match task.is_classifier {
-        true => "a classifier has no masks or boxes to draw: add --explain for Grad-CAM",
+        true => {
+            "a classifier has no masks or boxes to draw; add --explain to draw Grad-CAM heatmaps"
+        }
         false => "this model predicts no masks, boxes or images: remove --draw",
     };
     ensure!(

@@ -250,7 +250,10 @@ fn describe_cause(cause: Cause, failure: &ShardFailure, samples: &[SampleDescrip
             format!("bad data in {names}: {name} contains {size}{value:.1e}")
         }
         (Cause::BadSample, None) => {
-            format!("the model fails on {names}, but not on the other samples of that data shard")
+            format!(
+                "the model gives NaN or infinity on {names}, but not on the other \
+                 samples of that data shard"
+            )
         }
         (Cause::Diverged, _) if !weight.value.is_finite() => {
             format!(
@@ -263,15 +266,17 @@ fn describe_cause(cause: Cause, failure: &ShardFailure, samples: &[SampleDescrip
             weight.name, weight.value
         ),
         (Cause::Operation | Cause::NotReproduced, _) if samples.is_empty() => {
-            "a data shard fails as a batch, but none of its samples fails individually".to_owned()
+            "a data shard gives NaN or infinity as a batch, but none of its samples does \
+             individually"
+                .to_owned()
         }
         (Cause::Operation | Cause::NotReproduced, _) => {
             let mut inputs = failure.failing_inputs.iter();
             let with_nan = inputs.find(|(_, value)| value.is_nan());
-            let note =
-                with_nan.map(|(name, _)| format!(" (its {name} has a NaN, which may be intended)"));
+            let note = with_nan
+                .map(|(name, _)| format!(" (the input {name} has a NaN, which may be intended)"));
             format!(
-                "the code fails on many samples{example}{}",
+                "the code gives NaN or infinity on many samples{example}{}",
                 note.unwrap_or_default()
             )
         }
@@ -319,7 +324,7 @@ fn hint(cause: Cause, failure: &ShardFailure, origin: Option<&Origin<'_>>) -> St
             "check the optimizer's epsilon and learning rate, and go back to an earlier checkpoint"
                 .to_owned()
         }
-        Cause::Diverged => "go back to an earlier checkpoint with a lower learning rate, a \
+        Cause::Diverged => "go back to an earlier checkpoint and use a lower learning rate, a \
                             warm-up or gradient clipping"
             .to_owned(),
         Cause::Operation | Cause::NotReproduced => guard.to_owned(),
@@ -341,7 +346,9 @@ fn guard_for(operation: &str) -> Option<&'static str> {
         }
         name if is_softmax(name) => "leave at least one entry of each row unmasked",
         "exp" | "expm1" => "clamp the exponent, or use logsumexp or softplus",
-        "acos" | "asin" | "atanh" => "clamp the argument to just inside -1 to 1",
+        "acos" | "asin" | "atanh" => {
+            "clamp the argument so that it stays strictly between -1 and 1"
+        }
         _ => return None,
     })
 }

@@ -75,7 +75,7 @@ fn shutdown_signals(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceive
             // The session may have ended.
             let _ = sender.send(request.signal);
         } else {
-            tracing::info!(signal = %request.signal, "left to the agent");
+            tracing::info!(signal = %request.signal, "ignoring a signal; the agent decides when this worker stops");
         }
     };
     listen_for_shutdown(on_signal).context("cannot listen for signals")?;

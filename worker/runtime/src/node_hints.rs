@@ -25,7 +25,8 @@ fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String
             format!("a non-admin user's job can write only under ${OUTPUT_VARIABLE} and $TMPDIR")
         }
         _ if is_sandboxed && reason.contains(READ_ERROR) => {
-            "a non-admin user's job can read only its uploads and the agent's member_folders"
+            "a non-admin user's job can read only uploaded files and the folders listed in the \
+             agent's member_folders setting"
                 .to_owned()
         }
         _ => return reason,

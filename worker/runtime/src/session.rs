@@ -75,7 +75,7 @@ pub(crate) async fn run(
     let (files, loading) = LoadingMonitor::start(&args.spec)?;
     let mut listener =
         RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
-            .context("cannot listen for other workers")?;
+            .context("cannot start the worker")?;
     let relay_port = match args.relay {
         Some(relay) => Some(RelayPort::open(relay, listener.local_addr()).await?),
         None => None,
@@ -252,7 +252,7 @@ impl Worker<'_> {
                 coordinator,
                 reporter,
             } => {
-                tracing::info!(%coordinator, "session opened again");
+                tracing::info!(%coordinator, "reconnected to the coordinator");
                 self.reporter = reporter;
                 self.reported_write_errors.clear();
                 for report in self.sent_reports.to_resend() {

@@ -102,7 +102,7 @@ impl Layout {
 /// Makes the policy's file system the root of this process, and returns the access to its paths.
 pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
     let layout = Layout::new(policy)?;
-    move_host_root().context("cannot mount a root folder")?;
+    move_host_root().context("cannot mount the sandbox's root folder")?;
     mount_proc()
         .context("cannot mount /proc, perhaps because parts of the host's /proc are masked")?;
     let tmp_options = format!("mode=1777,size={}", policy.tmp_bytes);

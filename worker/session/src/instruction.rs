@@ -106,7 +106,7 @@ fn parse_start<C, E: From<MalformedMessage>>(
         }
         (Some(manifest), None) => {
             let reason = format!(
-                "no source rank for the checkpoint of step {}",
+                "no rank was assigned to read the checkpoint of step {}",
                 manifest.step
             );
             return Err(MalformedMessage::new(reason).into());

@@ -48,7 +48,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
             rank: Rank(rank),
             address: address
                 .parse()
-                .with_context(|| format!("{address} is not a valid address"))?,
+                .with_context(|| format!("{address} is not a valid IP address and port"))?,
             incarnation: incarnation(rank),
             is_encrypted: member.tls,
         })

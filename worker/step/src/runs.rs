@@ -35,7 +35,9 @@ pub enum StepError {
     ResultMismatch { step: StepIndex },
     /// Recomputing the step gives different gradients each time.
     #[error(
-        "the gradients of step {step} overflowed their fixed-point range {runs} times in a row, because the same batches give different gradients each time. This job can't be trained with training.reproducibility = \"bitwise\": use \"fast\""
+        "the same batches give different gradients each time, so step {step} overflowed the \
+         fixed-point gradient sum {runs} times in a row. This job can't be trained with \
+         training.reproducibility = \"bitwise\": use \"fast\""
     )]
     NondeterministicGradients {
         step: StepIndex,

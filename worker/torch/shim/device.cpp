@@ -63,7 +63,7 @@ char* convoy_load_cuda() {
     load_nvrtc_builtins(libraries);
     TORCH_CHECK(at::hasCUDA(),
                 "libtorch is built for CUDA but finds no GPU: check that `nvidia-smi` lists one that CUDA_VISIBLE_DEVICES allows. "
-                "If it does, the driver may be too old for this torch: `convoy doctor` names the torch build that fits");
+                "If so, the driver may be too old for this torch; run `convoy doctor` to see which torch build to install");
   });
 }
 

@@ -58,7 +58,7 @@ void Frame::prepare(const Call& call) {
     each_tensor(at[place], [&](const Tensor& tensor) {
       const auto is_written = [&](const c10::Storage& storage) { return storage.is_alias_of(tensor.storage()); };
       TORCH_CHECK(std::none_of(separated.begin(), separated.end(), is_written), call.name,
-                  " writes to a view that was made on another GPU: compute it out of place, or change training.gpus_per_worker");
+                  " writes to a view that was made on another GPU; use an out-of-place operation, or change training.gpus_per_worker");
     });
   }
 }

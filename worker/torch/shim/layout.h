@@ -23,7 +23,7 @@ inline bool lie_alike(const at::Tensor& one, const at::Tensor& other) {
 // Converts an incoming gradient to channels-last format. It rejects double backward, which would
 // give wrong values because the kernels' backward passes are not recorded by autograd.
 inline at::Tensor arriving(const at::Tensor& gradient) {
-  TORCH_CHECK(!c10::GradMode::is_enabled(), "fused layers have no second derivative");
+  TORCH_CHECK(!c10::GradMode::is_enabled(), "Convoy's fused CPU layers do not support a second derivative");
   TORCH_CHECK(gradient.scalar_type() == at::kFloat, "expected an f32 gradient, but got ", gradient.scalar_type());
   return gradient.contiguous(at::MemoryFormat::ChannelsLast);
 }

@@ -133,7 +133,8 @@ impl Trainer {
         match &mut self.features {
             Some(features) if passed => features.gpu_batch_size = samples,
             Some(_) | None => tracing::info!(
-                "the features of an image depend on its batch on this GPU, so they are not cached"
+                "not caching the frozen backbone's features, because on this GPU an image's \
+                 features depend on the rest of its batch"
             ),
         }
         self.invalidate_caches()

@@ -103,7 +103,8 @@ impl FolderDetector {
             let folder = self.root.display();
             tracing::info!(
                 %folder,
-                "checkpoints.folder is not one folder for all members: ranks {first} and {second} keep a whole copy of each checkpoint"
+                "checkpoints.folder is not shared by all workers, so ranks {first} and {second} \
+                 each keep a full copy of every checkpoint"
             );
         }
         Ok(FolderLayout { storage_mode, ids })
@@ -233,7 +234,7 @@ impl<'f> ProbeFile<'f> {
 impl Drop for ProbeFile<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.probe.remove(self.root) {
-            tracing::warn!(%error, "cannot remove the probe file from checkpoints.folder");
+            tracing::warn!(%error, "cannot remove a temporary test file from checkpoints.folder");
         }
     }
 }

@@ -263,13 +263,13 @@ impl Replica {
     pub(crate) fn prepare_next(&self, plan: SwitchPlan, abort: AbortHandle) {
         let Some(event_queue) = self.events.upgrade() else {
             return tracing::warn!(
-                "cannot connect to the next group of workers: the training thread has exited"
+                "cannot connect to the new set of workers: the training thread has exited"
             );
         };
         let builder = Arc::clone(&self.builder);
         let build = move || event_queue.send(Event::Membership(builder.build_next(plan, &abort)));
         if let Err(error) = Background::spawn("next-group", build) {
-            tracing::warn!(%error, "cannot start the thread that connects to the next group of workers");
+            tracing::warn!(%error, "cannot start the thread that connects to the new set of workers");
         }
     }
 

@@ -52,7 +52,7 @@ pub(super) fn restore_fork(
     }
     if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
         // The checkpoint was written after the evaluation of a short last epoch.
-        let reason = "the checkpoint is from the end of a shortened last epoch: fork an earlier checkpoint with --step";
+        let reason = "training can't continue from the end of a last epoch that was cut short; fork an earlier checkpoint with --step";
         return Err(fork.mismatch(reason.to_owned()));
     }
     Ok(())

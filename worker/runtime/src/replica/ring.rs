@@ -68,7 +68,8 @@ fn locate(
 fn peer(member: &Member, is_encrypted: bool) -> Result<Peer, CollectiveError> {
     let address: SocketAddr = member.data_address.parse().map_err(|_| {
         invalid(format!(
-            "rank {} listens at {:?}, which is not a valid address and port",
+            "rank {} has the address {:?}, but an IP address and port are required, such as \
+             10.0.0.7:7500",
             member.rank, member.data_address
         ))
     })?;

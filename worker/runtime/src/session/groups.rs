@@ -47,7 +47,7 @@ impl Worker<'_> {
 
     /// Makes the replica wait in the next group until the training workers switch to it.
     pub(super) fn enter_next_group(&self, attempt: Attempt, generation: Generation) {
-        tracing::info!(%generation, %attempt, "waits for the group to switch");
+        tracing::info!(%generation, %attempt, "waiting to join the running workers");
         self.replica.arm_switch(attempt, generation);
         self.replica.send(Command::Follow {
             attempt,

@@ -16,7 +16,7 @@ pub(crate) fn open_files(spec: &JobSpec, progress: Arc<Progress>) -> anyhow::Res
     let mut files = Files::new(pinned, progress);
     if spec.streaming().is_some() {
         let socket = std::env::var_os(SOCKET_VARIABLE).with_context(|| format!(
-                "data.stream needs the node's cache, but {SOCKET_VARIABLE} is not set: upgrade the node's agent to the same version as the worker"
+                "data.stream needs the node's data cache, but the agent did not set {SOCKET_VARIABLE}; upgrade the node's agent to the same version as the worker"
             ))?;
         files = files.with_block_socket(socket.into());
     }

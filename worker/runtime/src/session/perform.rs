@@ -89,11 +89,11 @@ impl Worker<'_> {
                 reason,
                 ..
             } => {
-                tracing::warn!(%generation, %attempt, reason, "the group of workers failed")
+                tracing::warn!(%generation, %attempt, reason, "communication between workers failed")
             }
             Report::NextBroken {
                 attempt, reason, ..
-            } => tracing::warn!(%attempt, reason, "cannot switch to the next group of workers"),
+            } => tracing::warn!(%attempt, reason, "cannot switch to the new set of workers"),
             Report::RestoreFailed {
                 attempt, reason, ..
             } => tracing::warn!(%attempt, reason, "cannot restore the checkpoint"),
@@ -104,7 +104,9 @@ impl Worker<'_> {
                 generation,
                 position,
                 ..
-            } => tracing::info!(%generation, ?position, "left: the others switched"),
+            } => {
+                tracing::info!(%generation, ?position, "the other workers continue without this one")
+            }
             Report::Trained { .. } | Report::Ready { .. } | Report::NextReady { .. } => {}
         }
         let wire = self
@@ -213,7 +215,7 @@ impl Worker<'_> {
         let root = folder.ancestors().nth(2);
         match root.map(|root| convoy_checkpoint::delete(root, &manifest)) {
             Some(Ok(_)) => {
-                tracing::info!(step, folder = %folder.display(), "checkpoint is deleted")
+                tracing::info!(step, folder = %folder.display(), "deleted a checkpoint")
             }
             Some(Err(error)) => {
                 tracing::warn!(step, %error, "cannot delete a checkpoint that is no longer needed");

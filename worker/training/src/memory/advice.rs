@@ -36,7 +36,10 @@ impl MemoryProfile<'_> {
             hint.unwrap_or_else(|| "use devices with more memory, or a smaller model".to_owned());
         Some(MemoryShortage {
             is_certain,
-            message: format!("{needed} on a device that has {}: {hint}", size(capacity)),
+            message: format!(
+                "{needed}, but the device has only {}; {hint}",
+                size(capacity)
+            ),
         })
     }
 

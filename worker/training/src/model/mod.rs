@@ -221,7 +221,8 @@ pub enum ModelError {
     },
     /// The network's custom metrics return the wrong shape or type.
     #[error(
-        "model.file: the metrics of {} must return shape [{rows}, 2] in Double (got {found}); export the model again with `convoy model export`",
+        "model.file: the metrics of {} must return a float64 tensor of shape [{rows}, 2], but \
+         returned {found}; export the model again with `convoy model export`",
         path.display()
     )]
     Metrics {
@@ -233,7 +234,7 @@ pub enum ModelError {
     },
     /// The spec treats the last layer specially, but that layer can't be identified.
     #[error(
-        "model.file: cannot identify the model's head: {} has no single last layer, or takes named inputs. Remove model.freeze and optimizer.head_learning_rate, or end the model with one torch.nn.Linear",
+        "model.file: cannot identify the model's head, because {} has no single last layer or takes named inputs. Remove model.freeze and optimizer.head_learning_rate, or end the model with one torch.nn.Linear",
         path.display()
     )]
     NoLastLayer { path: PathBuf },
