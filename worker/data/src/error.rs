@@ -18,14 +18,14 @@ pub enum DataError {
     /// A classifier's spec sets options that apply only to other tasks.
     #[error(
         "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for boxes, masks \
-         and other targets, but this model is a classifier: remove them, and use \
+         and other targets, but this model is a classifier; remove these keys and use \
          data.augment.random_resized_crop"
     )]
     NotForClassifiers,
     /// Some samples have no label, so balanced sampling would never pick them.
     #[error(
-        "training.balance_classes = \"sampling\" needs a class for every sample, and \
-         {unlabelled} have none: label them, or remove training.balance_classes"
+        "training.balance_classes = \"sampling\" needs a class for every sample, but \
+         {unlabelled} have none; label them, or remove training.balance_classes"
     )]
     Unlabelled { unlabelled: usize },
     /// Every sample that was tried in a split is broken.
@@ -65,7 +65,8 @@ pub enum DataError {
     },
     /// `data.folder` does not exist.
     #[error(
-        "data.folder = {path:?}: there is no such folder; set it to the folder {unpacked}, extracted from {archive}",
+        "data.folder = {path:?}: there is no such folder; extract {archive} and set data.folder \
+         to the resulting folder {unpacked}",
         path = redacted_path(.path)
     )]
     NoFolder {
@@ -92,7 +93,7 @@ pub enum DataError {
     Images(#[from] ImagesError),
     /// The two splits have images of different shapes.
     #[error(
-        "training images {train_path:?} are {train}, test images {test_path:?} are {test}: the shapes must match; \
+        "the training images in {train_path:?} are {train}, but the test images in {test_path:?} are {test}: the shapes must match; \
          check the paths under [data]"
     )]
     SplitShapesDiffer {
@@ -112,7 +113,8 @@ pub enum DataError {
     },
     /// `mean` or `std` has an invalid value.
     #[error(
-        "{key}[{channel}] = {value} can't be used: means must be finite, standard deviations finite and above 0"
+        "{key}[{channel}] = {value} can't be used: means must be finite, and standard deviations \
+         must be finite and above 0"
     )]
     BadNormalisation {
         /// `data.mean` or `data.std`.
@@ -153,7 +155,7 @@ pub enum DataError {
         samples: u64,
     },
     /// A data thread could not be spawned.
-    #[error("cannot start data thread {index} of {threads}: {source}")]
+    #[error("cannot start data loader thread {index} of {threads}: {source}")]
     NoThread {
         index: usize,
         threads: usize,
@@ -161,7 +163,8 @@ pub enum DataError {
     },
     /// A data thread panicked. Reported as an error so that the consumer does not hang.
     #[error(
-        "a data thread panicked while {doing}: {message}; this is a bug in Convoy, please report it"
+        "a data loader thread panicked while {doing}: {message}; this is a bug in Convoy, please \
+         report it"
     )]
     Panicked {
         /// What the thread was doing.

@@ -28,7 +28,8 @@ pub enum FileProblem {
     },
     /// The folder holds the Python version of the dataset instead of the binary one.
     #[error(
-        "the folder holds the Python version of the dataset; only the binary version is supported: fetch {archive} and unpack it"
+        "the folder holds the Python version of the dataset; only the binary version is \
+         supported, so download and unpack {archive}"
     )]
     PythonVersion {
         /// Name of the archive with the binary version.
@@ -45,7 +46,7 @@ pub enum FileProblem {
         operation: &'static str,
         source: io::Error,
     },
-    #[error("cannot map into memory: {0}")]
+    #[error("cannot map the file into memory: {0}")]
     Map(#[source] mmap_io::MmapIoError),
     /// The compressed stream is broken.
     #[error("cannot decompress: {0}; the file is damaged, download it again")]
@@ -55,7 +56,8 @@ pub enum FileProblem {
     Decompressed(#[source] FileError),
     /// The cached decompressed copy does not match the content of the `.gz`.
     #[error(
-        "it should be a decompressed copy of {gz:?}, but {difference}; delete it so that it is recreated"
+        "this file should be a decompressed copy of {gz:?}, but {difference}; delete the copy so \
+         that it is recreated"
     )]
     Stale {
         /// The compressed file.
@@ -84,7 +86,8 @@ pub enum FileProblem {
     },
     /// An IDX file with an unsupported element type.
     #[error(
-        "its elements have IDX type {found:#04x}; images must be unsigned bytes (0x08), labels integers of at most 32 bits"
+        "its elements have IDX type {found:#04x}; images must be unsigned bytes (0x08), and \
+         labels must be integers of at most 32 bits"
     )]
     ElementType {
         /// Third byte of the file.
@@ -112,7 +115,8 @@ pub enum FileProblem {
     LabelColumns { columns: u32 },
     /// The file has four dimensions, but neither the second nor the fourth can be the channel axis.
     #[error(
-        "its samples are {first} x {second} x {third}: the first or last dimension must be the channels, at most {limit}"
+        "its samples are {first} x {second} x {third}, but the first or last dimension must be \
+         the number of channels, which is at most {limit}"
     )]
     NoChannels {
         /// Second dimension of the file.
@@ -140,7 +144,7 @@ pub enum FileProblem {
     },
     /// The decompressed size exceeds the limit.
     #[error(
-        "its header declares {bytes} bytes decompressed; at most {limit} are allowed \
+        "its header declares {bytes} bytes of decompressed data, but at most {limit} are allowed \
          {destination}; decompress it yourself and use the decompressed file"
     )]
     TooLarge {

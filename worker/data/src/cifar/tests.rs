@@ -116,8 +116,8 @@ fn missing_folder_error_gives_the_expected_name() {
     };
     assert_eq!(
         open_error(&spec, CLASSES),
-        "data.folder = \"/nowhere\": there is no such folder; set it to the folder \
-         cifar-10-batches-bin, extracted from cifar-10-binary.tar.gz"
+        "data.folder = \"/nowhere\": there is no such folder; extract cifar-10-binary.tar.gz and \
+         set data.folder to the resulting folder cifar-10-batches-bin"
     );
 }
 

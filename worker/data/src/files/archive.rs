@@ -212,7 +212,7 @@ impl Archive {
 pub(crate) fn open_unchanged(path: &Path, expected: FileVersion) -> io::Result<File> {
     let file = File::open(path)?;
     if version(&file.metadata()?) != expected {
-        let reason = "its archive was replaced after it was opened";
+        let reason = "the archive that contains this file was replaced after it was opened";
         return Err(io::Error::other(reason));
     }
     Ok(file)
@@ -270,8 +270,9 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
     }
     if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
         return Ok(Some(format!(
-            "{path:?} ends early, after {end} of its {length} bytes: download it again, or, if it \
-             is several concatenated archives, unpack it with `tar --ignore-zeros -xf`"
+            "{path:?} ends early, after {end} of its {length} bytes, so the rest is not read; \
+             download it again. If it is several concatenated archives, unpack it with `tar \
+             --ignore-zeros -xf`"
         )));
     }
     Ok(None)

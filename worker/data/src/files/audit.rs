@@ -139,7 +139,9 @@ impl Audit {
         match self.is_strict {
             true => Err(error),
             false => {
-                self.count("sign", "that the data is misread", || error.to_string());
+                self.count("sign", "that Convoy is misreading the dataset", || {
+                    error.to_string()
+                });
                 Ok(())
             }
         }

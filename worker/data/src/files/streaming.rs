@@ -131,7 +131,7 @@ impl Files {
     }
 
     pub(crate) fn ignore_index(&self, name: &Path, reason: &str) {
-        tracing::warn!(file = ?name, reason, "the index file of a streamed shard can't be used and is ignored");
+        tracing::warn!(file = ?name, reason, "ignoring the unusable index file of a streamed dataset shard");
         locked(&self.shared.ignored_indexes).insert(name.to_owned(), reason.to_owned());
     }
 

@@ -196,7 +196,7 @@ fn channel_dimension_may_come_first_or_last() {
     let error = error_after(|files| set_dimensions(&files.train_images, 3, &[1, 8, 12, 8]));
     assert_contains(
         &error,
-        &["its samples are 8 x 12 x 8", "the channels, at most 4"],
+        &["its samples are 8 x 12 x 8", "channels, which is at most 4"],
     );
 }
 

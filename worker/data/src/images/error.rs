@@ -43,7 +43,8 @@ pub enum ImagesError {
     },
     /// The folder contains splits instead of classes.
     #[error(
-        "{key} = {path:?}: it holds the splits {splits}, not classes; use the path of one split"
+        "{key} = {path:?}: this folder holds the splits {splits}, not classes; use the path of \
+         one split"
     )]
     Splits {
         /// The spec key that names the path.
@@ -53,7 +54,9 @@ pub enum ImagesError {
         splits: String,
     },
     /// The folder contains no images.
-    #[error("{key} = {path:?}: there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)")]
+    #[error(
+        "{key} = {path:?}: there are no images in it; the supported formats are JPEG, PNG, WebP, BMP, TIFF and GIF"
+    )]
     NoImages {
         /// The spec key that names the path.
         key: &'static str,
@@ -144,7 +147,9 @@ pub enum ImagesError {
     },
 
     /// The network declares a task, but the data format provides only classes.
-    #[error("a model that declares inputs or targets needs data.format = \"images\"")]
+    #[error(
+        "a model that declares its own inputs or targets, such as boxes or masks, needs data.format = \"images\""
+    )]
     TaskNeedsImages,
     /// A file can't be written.
     #[error(transparent)]

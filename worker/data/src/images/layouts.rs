@@ -250,7 +250,7 @@ pub fn implied_layout(
             (DataLayout::Table, file)
         }
         _ if task.without_image => {
-            let reason = "the model takes no images, so the data must be a .csv, .tsv or .jsonl file with the model's inputs";
+            let reason = "the model takes no images, so the data must be a .csv, .tsv or .jsonl file that contains the model's inputs";
             return Err(unusable(path, reason));
         }
         Source::Manifest(file) if task.is_classifier => (DataLayout::Table, file),

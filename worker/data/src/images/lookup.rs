@@ -198,7 +198,9 @@ impl FileLookup {
 
     pub(crate) fn missing_message(&self, raw_name: &str) -> String {
         format!(
-            "there is no file {} in {:?}; correct its name or the image folder (data.train_images), or skip missing images with `convoy new --skip-broken` or data.labels.skip_missing = true",
+            "there is no file {} in {:?}; correct the file name, or set data.train_images to the \
+             right folder. To skip missing images, use `convoy new --skip-broken` or \
+             data.labels.skip_missing = true",
             quote_truncated(raw_name),
             self.folder
         )

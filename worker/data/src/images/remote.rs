@@ -237,7 +237,8 @@ fn manifest_names(
     let mut names = Vec::new();
     let column = sheet.find_column(&FILE_COLUMNS).ok_or_else(|| {
         let reason = format!(
-            "there is no column {:?}; the columns are {}; to use a different column, give the URL of the dataset's folder in a bucket, or of an archive, instead of this file",
+            "there is no column {:?}; the columns are {}. To use a different column, replace \
+             this file's URL with the URL of an archive or of the dataset's folder in a bucket",
             FILE_COLUMNS[0],
             super::error::format_names(&sheet.header)
         );

@@ -68,7 +68,7 @@ pub(crate) fn open(
         files.check(Subject::Pixels(&train.images, &spec.pixels))?;
     }
     if train.lacks_all_targets(&task) {
-        let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
+        let reason = "no sample has a target, so nothing can be learned; fill in the labels, or name their column in data.labels.columns";
         files.audit.reject_if_strict(unusable(path, reason))?;
     }
     masks::check(files, &train, &task, &spec.masks)?;
@@ -225,7 +225,7 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
         return Ok(());
     }
     let reason = format!(
-        "data.pixels.bands must list one band per model input channel (expected {channels}, got {bands}): set \
+        "data.pixels.bands must list one band per model input channel (expected {channels}, got {bands}); set \
          data.pixels.bands = {:?}, or {}",
         Vec::from_iter(1..=channels),
         if task.is_built_in {
@@ -318,7 +318,7 @@ fn masks_spec_for_model(
         .collect();
     let reason = || {
         format!(
-            "its class order differs from the model's ({}), so the mask values \
+            "this dataset's class order differs from the model's ({}), so the mask values \
              refer to the wrong classes",
             format_names(&model.classes)
         )

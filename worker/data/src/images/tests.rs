@@ -255,7 +255,7 @@ fn invalid_class_folders_are_rejected_with_a_hint() {
     write_two_classes(&folder.path().join("both/val"));
     let error = open_error(&spec_at("both"));
     assert!(
-        error.contains("it holds the splits \"train\", \"val\""),
+        error.contains("folder holds the splits \"train\", \"val\""),
         "{error}"
     );
     write(folder.path(), "none/a/readme.txt", b"");

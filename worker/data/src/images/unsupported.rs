@@ -13,12 +13,15 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
     (
         &["tfrecord", "tfrecords", "tfrec", "record"],
         "TFRecord",
-        "read the records with tf.data.TFRecordDataset, and save the images in a folder for each class, or as WebDataset or Parquet",
+        "read the records with tf.data.TFRecordDataset, and save the images in one folder per \
+         class, or as WebDataset or Parquet",
     ),
     (
         &["arrow", "feather"],
         "Arrow",
-        "convert each split to Parquet, as with datasets.load_from_disk(FOLDER).to_parquet(\"train.parquet\") or pyarrow.parquet.write_table",
+        "convert each split to Parquet, for example with \
+         datasets.load_from_disk(FOLDER).to_parquet(\"train.parquet\") or \
+         pyarrow.parquet.write_table",
     ),
     (
         &["h5", "hdf5", "npy", "npz", "pkl"],
@@ -71,7 +74,7 @@ pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
     (names.len() > 1).then(|| {
         format!(
             "its images are in the archives {}, but one archive per class is not supported; unpack \
-         each into a folder named after its class, as with `tar -xf NAME.tar --one-top-level` or \
+         each into a folder named after its class, for example with `tar -xf NAME.tar --one-top-level` or \
          `unzip NAME.zip -d NAME`",
             format_names(&names)
         )

@@ -164,7 +164,7 @@ fn stale_copy_of_the_same_length_fails_with_a_hint_to_delete_it() {
         "labels\"",
         "labels.gz",
         "11 bytes with CRC-32",
-        "delete it",
+        "delete the copy",
     ] {
         assert!(error.contains(part), "{part:?} is missing from: {error}");
     }
@@ -182,7 +182,7 @@ fn truncated_or_longer_copy_is_stale() {
         let fixture = Fixture::new(&gzip(&idx));
         std::fs::write(&fixture.plain, &other).unwrap();
         let error = fixture.error();
-        assert!(error.contains("delete it"), "{error}");
+        assert!(error.contains("delete the copy"), "{error}");
         assert_eq!(
             std::fs::read(&fixture.plain).unwrap(),
             other,

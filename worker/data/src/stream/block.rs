@@ -192,7 +192,8 @@ pub(super) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesEr
         return Ok(());
     }
     let reason = format!(
-        "streaming it requires reading {} at once, but the limit is {}; rewrite the data with smaller row groups or files",
+        "streaming this file requires reading {} at once, but the limit is {}; rewrite the data \
+         with smaller row groups or files",
         size(bytes),
         size(MAX_BLOCK_BYTES)
     );

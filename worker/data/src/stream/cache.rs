@@ -41,7 +41,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 /// File sizes are rounded up to this, because a file occupies whole file system blocks.
 const DISK_BLOCK_BYTES: u64 = 4_096;
 
-const CHANGED_OBJECT_HINT: &str = "To continue from the last checkpoint with the current data, run `convoy fork JOB`. `convoy resume JOB` needs the original version of the object, and uploading the same bytes again may not restore that version";
+const CHANGED_OBJECT_HINT: &str = "To continue from the last checkpoint with the current data, run `convoy fork JOB`. `convoy resume JOB` needs the original version of the object; uploading the same bytes again may not restore that version";
 
 #[derive(Debug)]
 pub(super) struct Cache {
@@ -319,7 +319,8 @@ impl Cache {
             let (needed, capacity, folder) =
                 (size(needed), size(table.capacity), self.folder.path());
             return Err(format!(
-                "streaming it requires caching a block of {needed}, but the cache holds only {capacity}; raise data.cache_mb, or free space in {folder:?}"
+                "streaming this file requires caching a block of {needed}, but the cache holds \
+                 only {capacity}; raise data.cache_mb, or free space in {folder:?}"
             ));
         }
         let file = loop {

@@ -104,7 +104,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 fn damaged() -> io::Error {
-    io::Error::other("the cached copy of its index is damaged")
+    io::Error::other("the cached index of this dataset shard is damaged")
 }
 
 impl SampleTable {

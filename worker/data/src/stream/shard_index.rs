@@ -52,7 +52,8 @@ impl From<CountedShard> for ShardIndex {
 
 impl ShardIndex {
     pub(super) fn parse(shard: &Path, json: &[u8]) -> Result<Self, ImagesError> {
-        let invalid = |reason: &str| unusable(shard, format!("its index is invalid: {reason}"));
+        let invalid =
+            |reason: &str| unusable(shard, format!("the shard's index is invalid: {reason}"));
         let index: Self =
             serde_json::from_slice(json).map_err(|error| invalid(&error.to_string()))?;
         index

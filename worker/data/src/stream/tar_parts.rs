@@ -194,7 +194,8 @@ impl RemoteShard<'_> {
     fn index_error(&self, problem: &str) -> ImagesError {
         let address = format!("{}/{}", self.remote.address(), self.file.name);
         let reason = format!(
-            "its index file {problem}; rebuild the index with `convoy data index --force {address}`, and resume the job"
+            "the shard's index file {problem}; rebuild the index with `convoy data index --force \
+             {address}`, and resume the job"
         );
         unusable(self.path, reason)
     }

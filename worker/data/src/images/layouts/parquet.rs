@@ -303,7 +303,7 @@ impl Table {
         let unpacked = archive.metadata().and_then(|metadata| metadata.modified());
         // Require equal mtimes: a copied file may be older than the one it replaces.
         if !unpacked.is_ok_and(|unpacked| unpacked == modified && self.is_complete(&name)) {
-            tracing::info!(archive = %archive.display(), "images are unpacked");
+            tracing::info!(archive = %archive.display(), "extracting the images from a Parquet file");
             convoy_files::replace(&archive, |writer| {
                 self.unpack(writer).map_err(io::Error::other)
             })?;

@@ -91,7 +91,7 @@ pub(super) fn read_shards(
     {
         let reason = format!(
             "the label of {:?} is ignored because of the dots in its name; set data.layout = \
-             \"webdataset\"",
+             \"webdataset\" to read the label",
             image.name
         );
         files.audit.reject_if_strict(unusable(&first(), reason))?;
@@ -189,7 +189,8 @@ fn check_embedded_class_lists(
 ) -> Result<(), ImagesError> {
     if let [(first, names), (second, other_names), ..] = lists {
         let reason = format!(
-            "its {CLASSES_FILE} lists {}, but the one in {first:?} lists {}; all shards must have the same class list",
+            "this shard's {CLASSES_FILE} lists {}, but the one in {first:?} lists {}; all shards \
+             must have the same class list",
             format_names(other_names),
             format_names(names)
         );
@@ -197,7 +198,8 @@ fn check_embedded_class_lists(
     }
     if let Some((archive, names)) = lists.first().filter(|(_, names)| names != used) {
         audit.warn(format!(
-            "the {CLASSES_FILE} within {archive:?} ({}) is not used; put it beside the shards",
+            "the {CLASSES_FILE} within {archive:?}, which lists {}, is not used; to use these \
+             class names, put the file in the same folder as the shards",
             format_names(names)
         ));
     }
@@ -339,7 +341,7 @@ pub fn label_by_folder(
     splits.sort_unstable();
     splits.dedup();
     if splits.len() > 1 && splits.iter().all(|name| is_split(Path::new(name))) {
-        let reason = "it holds several splits: unpack it and use the folder of one split";
+        let reason = "the archive holds several splits; unpack it and use the folder of one split";
         return Err(unusable(path, reason));
     }
     for (image, mut names) in images.iter_mut().zip(folders) {

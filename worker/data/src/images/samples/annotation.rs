@@ -71,8 +71,8 @@ impl Annotation {
                 [label] => Cell::Class(label),
                 [..] => {
                     return Err(format!(
-                        "the image has {} classes, but the model expects one; for multi-label data, use a model with a target of the kind \
-                         \"classes\"",
+                        "the image has {} classes, but the model expects one; for multi-label \
+                         data, use a model whose target has the kind \"classes\"",
                         self.tags.len()
                     ));
                 }

@@ -47,8 +47,8 @@ impl CoordinateUnit {
             }
             Self::Pixels([annotated_width, annotated_height]) => Err(format!(
                 "the image is {width}x{height} pixels, but its boxes were annotated at \
-                 {annotated_width}x{annotated_height}: it was cropped or rotated, perhaps by its \
-                 EXIF tag"
+                 {annotated_width}x{annotated_height}; the image was cropped or rotated, perhaps \
+                 by its EXIF orientation tag"
             )),
         }
     }
@@ -133,8 +133,9 @@ pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, St
     };
     if !objects.is_empty() && objects.iter().all(seems_normalized) {
         return Err(
-            "its box coordinates look normalised (all are below 2): give them in pixels, not as fractions \
-             of the image size, or for a table set data.labels.normalized_boxes = true"
+            "the box coordinates look normalised, as all are below 2; give them in pixels, not \
+             as fractions of the image size. For a table, you can instead set \
+             data.labels.normalized_boxes = true"
                 .to_owned(),
         );
     }

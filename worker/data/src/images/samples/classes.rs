@@ -57,7 +57,8 @@ pub fn assign(
         Err(name) => Err(unusable(
             file,
             format!(
-                "the label {} is not a name or zero-based index in the class list of length {} ({}); correct the label, or set data.labels.class_names to another list",
+                "the label {} is not a name or zero-based index in the class list, which has {} \
+                 entries ({}); correct the label, or set data.labels.class_names to another list",
                 quote_truncated(name),
                 classes.dataset_names.len(),
                 format_names(&classes.dataset_names)
@@ -98,8 +99,8 @@ fn add_missing_background(
         names.len() + 1 == task.classes as usize && !names.iter().any(|name| is_background(name));
     if let Some(first) = names.first().filter(|_| lacks_one) {
         audit.warn(format!(
-            "the list of classes has {} names, but the model has {} classes: one name is missing, \
-             and {} is assumed to be class {}",
+            "the list of classes has {} names, but the model has {} classes; one name is \
+             missing, probably the background's, and {} is assumed to be class {}",
             names.len(),
             task.classes,
             quote_truncated(first),

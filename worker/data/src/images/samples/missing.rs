@@ -160,7 +160,7 @@ pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Ta
     let text = |label: &u32| list.labels.entries[*label as usize].0.as_str();
     let cure = how_to_list(spec, samples.keys().map(text));
     let otherwise = match spec.missing_values {
-        None => "; if it is a real class, set that key to []",
+        None => ". If it is a real class, set that key to [] to silence this warning",
         Some(_) => "",
     };
     for (label, samples) in &samples {
@@ -234,7 +234,7 @@ pub(crate) fn warn_about_no_negatives(list: &SampleList) {
     if !names.is_empty() {
         list.audit.warn(format!(
             "no training sample has a 0 for {}, and empty cells count as unknown, so the model \
-             will predict each of these classes for every image; if an empty cell means absent, set \
+             will predict each of these classes for every image; if an empty cell means that the class is absent, set \
              data.labels.blank_is_absent = true",
             format_names(&names)
         ));

@@ -65,7 +65,8 @@ pub(crate) fn check(audit: &Audit, annotation: &Value, file: &Path) {
 
 pub(crate) fn report(audit: &Audit, key: &str, file: &Path) {
     let reason = format!(
-        "with a rotation in {} that is ignored because its unit and pivot are unknown (convert rotated boxes to axis-aligned ones)",
+        "with a rotation in {} that is ignored because the angle's unit and pivot are unknown \
+         (convert rotated boxes to axis-aligned ones)",
         quote_truncated(key)
     );
     audit.count("annotation", &reason, || format!("one in {file:?}"));

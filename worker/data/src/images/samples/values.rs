@@ -49,7 +49,7 @@ impl ValueReader<'_> {
                 let values = values.map_err(|ch| {
                     format!(
                         "{ch:?} is not in the model's \
-                         \"alphabet\"; add it, and export the model again"
+                         \"alphabet\"; add this character to the alphabet, and export the model again"
                     )
                 })?;
                 let unit = alphabet.as_ref().map_or("bytes", |_| "characters");
@@ -257,8 +257,8 @@ impl ValueReader<'_> {
 pub(crate) fn check_length(actual: usize, length: usize, unit: &str) -> Result<(), String> {
     match actual > length {
         true => Err(format!(
-            "it has {actual} {unit}, but the model takes at most {length}; raise the field's \"length\", and \
-             export the model again"
+            "it has {actual} {unit}, but the model takes at most {length}; raise \"length\" \
+             where the model declares this input or target, and export the model again"
         )),
         false => Ok(()),
     }

@@ -60,7 +60,9 @@ impl DistinctLabels {
 
     pub(super) fn index_of(&self, sample: &TableSample<'_>) -> io::Result<usize> {
         let index = self.find(sample.name, sample.label);
-        index.ok_or_else(|| io::Error::other("the cached copy of its index has changed"))
+        index.ok_or_else(|| {
+            io::Error::other("the cached index of this dataset shard has changed on disk")
+        })
     }
 
     fn find(&self, name: &[u8], label: &[u8]) -> Option<usize> {

@@ -191,4 +191,4 @@ impl DelimitedReader<'_> {
     }
 }
 
-const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell includes the following lines; close or remove it";
+const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell includes the following lines; close or remove the quote";

@@ -127,8 +127,8 @@ fn map_indexes(
     };
     let distinct: BTreeSet<u16> = numbers.iter().copied().collect();
     let spec_hint = match classes == 2 && distinct.len() > MAX_LISTED {
-        true => "if the masks are black and white with soft edges, set data.masks.threshold = 128",
-        false => "if each class has a grey value of its own, list them in data.masks.levels",
+        true => "If the masks are black and white with grey edges, set data.masks.threshold = 128",
+        false => "If each class has its own grey value, list these values in data.masks.levels",
     };
     let reason = format!(
         "the mask contains the value {value}, but the model has the classes 0 to {}; the mask's values are {}",
@@ -141,7 +141,7 @@ fn map_indexes(
     };
     let classes_hint = task.how_to_set_classes(usize::from(value) + 1);
     let hint = format!(
-        "{classes_hint}, or, if {value} marks unlabelled pixels, {ignore_hint}; {spec_hint}"
+        "{classes_hint}. If {value} marks unlabelled pixels, {ignore_hint} instead. {spec_hint}"
     );
     Err(unknown_class(value, reason, &hint))
 }
@@ -160,10 +160,11 @@ fn map_levels(
         unknown_class(
             unknown.last().copied().unwrap_or_default(),
             format!(
-                "it has values that are not in data.masks.levels: {}",
+                "the mask has values that are not in data.masks.levels: {}",
                 format_list(unknown.iter())
             ),
-            "add them there, or set data.masks.nearest = true if they are blurred edges",
+            "add them to that list, or set data.masks.nearest = true if they come from blurred \
+             edges",
         )
     })
 }
@@ -179,8 +180,9 @@ fn map_colours(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
         let unknown = format_list(unknown.into_iter().map(Colour::from));
         unknown_class(
             0,
-            format!("it has colours that are not in data.masks.palette: {unknown}"),
-            "add them there or to data.masks.ignore, or set data.masks.nearest = true if they are blurred edges",
+            format!("the mask has colours that are not in data.masks.palette: {unknown}"),
+            "add them to the palette or to data.masks.ignore, or set data.masks.nearest = true \
+             if they come from blurred edges",
         )
     })
 }

@@ -62,7 +62,9 @@ impl TaskDataset {
         if let Some((bytes, sample)) = blocks.largest().filter(|(bytes, _)| *bytes > limit) {
             let [bytes, limit, max] = [bytes, limit, MAX_BLOCK_BYTES].map(size);
             let reason = format!(
-                "streaming it requires reading a block of {bytes}, but the limit is {limit}; raise data.cache_mb (blocks can never exceed {max}), or write smaller row groups or shards"
+                "streaming this file requires reading a block of {bytes}, but the limit is \
+                 {limit}; write smaller row groups or shards, or raise data.cache_mb. The limit \
+                 can't be raised above {max}"
             );
             return Err(unusable(&self.file(sample as usize), reason));
         }
@@ -131,8 +133,7 @@ impl TaskDataset {
         if !takes_shards || self.can_hold_out_shards(spec)? {
             return Ok(());
         }
-        let reason = "data.lazy_index holds out whole shards, but the shards seem to be sorted by \
-             class; give the test and validation splits their own shards, or remove data.lazy_index";
+        let reason = "the shards seem to be sorted by class, so the whole shards that data.lazy_index holds out for evaluation would not be representative; give the test and validation splits their own shards, or remove data.lazy_index";
         Err(unusable(&spec.train, reason))
     }
 
@@ -240,7 +241,8 @@ impl TaskDataset {
                     "remove data.lazy_index".to_owned()
                 };
                 unusable(&path, format!(
-                    "its label {label} is not a class index below {count}; {cure} so that all labels are read first"
+                    "the sample's label {label} is not a class index below {count}; {cure} so \
+                     that all labels are read first"
                 ))
             })
         };

@@ -185,7 +185,7 @@ impl TryFrom<Option<Vec<Coordinate>>> for Bbox {
         match numbers.as_deref().unwrap_or_default() {
             [] => Ok(Self(None)),
             [x, y, a, b] => Ok(Self(Some([x.0, y.0, a.0, b.0]))),
-            [_, _, _, _, _] => Err("a bbox has 5 numbers, not 4 (if the fifth is an angle about the centre, move it to the annotation's attributes.rotation, in degrees)".to_owned()),
+            [_, _, _, _, _] => Err("a bbox has 5 numbers, not 4; if the fifth is a rotation about the centre, move it to the annotation's attributes.rotation, in degrees".to_owned()),
             other => Err(format!("a bbox must have 4 numbers (got {})", other.len())),
         }
     }

@@ -136,7 +136,7 @@ fn images_near(files: &Files, list: &Path) -> Result<PathBuf, ImagesError> {
         .iter()
         .find_map(|up| image_subfolder(files, &list_folder.join(up)).ok()?);
     images.ok_or_else(|| {
-        let reason = "there is no folder \"JPEGImages\" or \"images\" beside it, or up to two folders above; set data.train_images or data.test_images to the image folder";
+        let reason = "there is no folder \"JPEGImages\" or \"images\" beside this image list, or up to two levels above it; set data.train_images or data.test_images to the image folder";
         unusable(list, reason)
     })
 }

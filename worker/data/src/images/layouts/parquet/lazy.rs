@@ -45,8 +45,7 @@ pub(super) fn read(
 }
 
 pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
-    let reason = "data.lazy_index needs the layout \"parquet\", separate files for each split, \
-         the same columns in all files, and labels that are class indexes from 0; remove data.lazy_index";
+    let reason = "this dataset can't be indexed lazily; remove data.lazy_index. Lazy indexing needs the layout \"parquet\", separate files for each split, the same columns in all files, and labels that are class indexes from 0";
     unusable(table, reason)
 }
 

@@ -38,7 +38,9 @@ impl Budget {
     fn spend(&self, bytes: u64) -> Result<()> {
         if self.used_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limit_bytes {
             return Err(ParquetError::General(format!(
-                "it decompresses to more than {} bytes, over {MAX_RATIO} times its size; if it is not damaged, write it again with compression=\"snappy\"",
+                "it decompresses to more than {} bytes, over the limit of {MAX_RATIO} times its \
+                 size. The file may be damaged; otherwise, write it again with \
+                 compression=\"snappy\"",
                 self.limit_bytes
             )));
         }

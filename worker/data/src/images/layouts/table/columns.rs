@@ -262,7 +262,7 @@ pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> R
     let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {
         return Err(
-            "the value is missing; every sample must have all model inputs and target images"
+            "the value is missing; model inputs and target images are required for every sample"
                 .to_owned(),
         );
     }
@@ -317,8 +317,8 @@ fn parse_one_hot(
         [] => Ok(Cell::Missing),
         [name] => Ok(Cell::Class(reader.labels.add(name))),
         [first, second, ..] => Err(format!(
-            "the one-hot columns {} and {} are both 1; for several classes per image, use a model with a target of \
-             the kind \"classes\"",
+            "the one-hot columns {} and {} are both 1; for several classes per image, use a \
+             multi-label model, whose target has the kind \"classes\"",
             quote_truncated(first),
             quote_truncated(second)
         )),

@@ -41,7 +41,7 @@ pub(super) fn prepare_shard(
     let unused = Vec::from_iter(images.iter().filter(|name| !used.contains(name)).cloned());
     if let Some(used_column) = image_column.filter(|_| !unused.is_empty() && !is_explicit) {
         request.files.audit.warn(format!(
-            "images come from the column {}, and those in {} are not used; set \
+            "images are read from the column {}, and the images in {} are not used; set \
              data.labels.image_column to choose the column",
             quote_truncated(used_column),
             format_names(&unused)

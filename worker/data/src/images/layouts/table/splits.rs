@@ -77,7 +77,11 @@ impl UnusedColumns {
                     format_names(&Vec::from_iter(values)),
                 );
                 request.files.audit.warn(format!(
-                    "the column {column} looks like a split column ({values}) but is not used. To use these splits, set data.labels.split_column = {column} and select values with data.labels.train_subset and test_subset (several as \"0|1\"). Then remove data.test_share, and set data.test and test_images to the same paths as data.train and train_images"
+                    "the column {column} looks like a split column ({values}) but is not used. \
+                     To use these splits, set data.labels.split_column = {column}. Set \
+                     data.labels.train_subset and test_subset to the values for each split, such \
+                     as \"0\" or \"0|1\". Then remove data.test_share, and set data.test and \
+                     test_images to the same paths as data.train and train_images"
                 ));
             }
         }

@@ -94,7 +94,7 @@ pub(super) fn find_unusual_space(text: &str) -> Option<String> {
         needs_space.then(|| {
             format!(
                 "line {number} has U+{:04X}, which looks like a plain space but is not one in \
-                 YAML: replace each with a space",
+                 YAML; replace each such character with a plain space",
                 u32::from(space)
             )
         })
@@ -102,7 +102,7 @@ pub(super) fn find_unusual_space(text: &str) -> Option<String> {
 }
 
 fn too_long() -> String {
-    format!("it has more than {MAX_BYTES} bytes, with its aliases expanded")
+    format!("it has more than {MAX_BYTES} bytes once its YAML aliases are expanded")
 }
 
 /// All nodes of the first document, and its root.
