@@ -39,7 +39,9 @@ impl Group<'_> {
         let total = lengths.iter().copied().fold(0, usize::saturating_add);
         if total > MAX_GATHERED_BYTES {
             return Err(EngineError::Script(format!(
-                "the metric states total {total} bytes, but workers can exchange at most {MAX_GATHERED_BYTES}: use metrics that keep running sums instead of all predictions, or fewer validation samples"
+                "the metric states total {total} bytes, but workers can exchange at most \
+                 {MAX_GATHERED_BYTES}; use fewer validation samples, or metrics that keep \
+                 running sums instead of all predictions"
             )));
         }
         let mut words = vec![0_i64; total.div_ceil(size_of::<i64>())];

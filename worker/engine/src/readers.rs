@@ -48,7 +48,7 @@ impl Readers {
         let data = spec
             .data
             .clone()
-            .ok_or_else(|| EngineError::fatal("the job spec has no [data]"))?;
+            .ok_or_else(|| EngineError::fatal("the job spec has no [data] section"))?;
         let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
         let memory = memory.and_then(|bytes| bytes.parse().ok());
         // A streamed dataset is too large for a cache of decoded images to get any hits.
@@ -95,7 +95,7 @@ impl Readers {
         start: Position,
     ) -> Result<Pipeline, EngineError> {
         let threads = self.threads;
-        tracing::info!(threads, "data threads start");
+        tracing::info!(threads, "starting the data loader threads");
         let depth = (BATCHES_AHEAD_PER_SHARD * shards.len().max(1)).max(threads);
         self.pipeline(plan, plan.requests(shards, start), threads, depth)
             .map_err(EngineError::fatal)

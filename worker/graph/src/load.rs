@@ -203,5 +203,5 @@ fn log_starting_weights(trainer: &Trainer) {
         return;
     };
     let (file, taken) = (start.file.display(), &start.fit);
-    tracing::info!(%file, %taken, "weights start from model.init");
+    tracing::info!(%file, %taken, "loaded the initial weights from model.init");
 }

@@ -273,7 +273,7 @@ impl Membership {
         }
         if generation <= self.last_generation {
             return ignored(format!(
-                "Go for generation {generation}, generation {} has already started",
+                "Go for generation {generation}: generation {} has already started",
                 self.last_generation
             ));
         }
@@ -295,7 +295,7 @@ impl Membership {
     ) -> Vec<Output<C>> {
         if self.phase != (Phase::Training { generation }) {
             return ignored(format!(
-                "the end of generation {generation}, which is not the running one"
+                "the end of generation {generation}, which is not the current generation"
             ));
         }
         self.phase = Phase::Done;

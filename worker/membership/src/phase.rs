@@ -65,10 +65,10 @@ impl Phase {
         match self {
             Self::Idle => "this worker was not stopped for an attempt yet",
             Self::Stopping => "this worker is still leaving its group",
-            Self::Stopped => "this worker has stopped and waits for Prepare",
+            Self::Stopped => "this worker has stopped and is waiting for Prepare",
             Self::Building => "its group is being built",
             Self::Ready => "its group is ready",
-            Self::Training { .. } => "this worker trains",
+            Self::Training { .. } => "this worker is training",
             Self::Done => "this worker has finished training",
             Self::Left => "this worker left its group",
             Self::Broken => "its group is broken",

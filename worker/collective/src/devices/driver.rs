@@ -53,7 +53,7 @@ impl Device {
 
     fn find(ordinal: usize) -> Result<sys::CUdevice, CollectiveError> {
         check_driver()?;
-        result::init().map_err(|error| driver_error("start the driver", error))?;
+        result::init().map_err(|error| driver_error("initialize the CUDA driver", error))?;
         result::device::get(i32::try_from(ordinal).unwrap_or(i32::MAX))
             .map_err(|error| driver_error("find the GPU", error))
     }
@@ -129,7 +129,7 @@ impl Stream {
     /// current on the calling thread.
     pub(super) fn with_high_priority(device: &Arc<Device>) -> Result<Self, CollectiveError> {
         let (_least, greatest) = result::stream::get_priority_range()
-            .map_err(|error| driver_error("query stream priorities", error))?;
+            .map_err(|error| driver_error("query CUDA stream priorities", error))?;
         let kind = result::stream::StreamKind::NonBlocking;
         let raw = result::stream::create_with_priority(kind, greatest)
             .map_err(|error| driver_error("create a stream", error))?;
@@ -149,7 +149,7 @@ impl Stream {
         let flags = sys::CUevent_wait_flags::CU_EVENT_WAIT_DEFAULT;
         // SAFETY: both handles live as long as their owners.
         unsafe { result::stream::wait_event(self.raw, event.raw, flags) }
-            .map_err(|error| driver_error("make a stream wait for an event", error))
+            .map_err(|error| driver_error("make a CUDA stream wait for an event", error))
     }
 }
 
@@ -218,7 +218,7 @@ impl EventPool {
             return Ok(event);
         }
         let raw = result::event::create(sys::CUevent_flags::CU_EVENT_DISABLE_TIMING)
-            .map_err(|error| driver_error("create an event", error))?;
+            .map_err(|error| driver_error("create a CUDA event", error))?;
         Ok(Event {
             raw,
             _device: Arc::clone(&self.device),

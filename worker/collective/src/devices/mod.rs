@@ -139,7 +139,7 @@ impl DeviceGroup {
         };
         let stream = Stream::with_high_priority(&device)?;
         let queue = Queue::new(self.abort_handle()).map_err(|source| {
-            CollectiveError::system("create an eventfd for the GPU group", source)
+            CollectiveError::system("create an eventfd for NCCL communication", source)
         })?;
         let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
         let state = ProgressThread {
@@ -159,7 +159,9 @@ impl DeviceGroup {
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
             .spawn(move || progress_thread::run(state, &thread_queue))
-            .map_err(|source| CollectiveError::system("start the GPU group's thread", source))?;
+            .map_err(|source| {
+                CollectiveError::system("start the thread that runs NCCL operations", source)
+            })?;
         Ok(CommunicatorHandle {
             ordinal,
             device,

@@ -235,7 +235,7 @@ impl ProgressThread {
         let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
-            CollectiveError::system("wait for the GPU group's next operation", source)
+            CollectiveError::system("poll the queue of NCCL operations", source)
         })?;
         wake.reset();
         Ok(())

@@ -27,8 +27,8 @@ impl Watchdog {
             if times_out(&signals, &gpu_timeouts) {
                 tracing::error!(
                     limits = ?gpu_timeouts,
-                    "the NVIDIA driver does not release the GPU after communication between the \
-                     workers failed"
+                    "the NVIDIA driver hung and did not release the GPU after communication \
+                     between the workers failed"
                 );
                 (gpu_timeouts.on_hang)();
             }
@@ -69,6 +69,6 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
         .name(name.to_owned())
         .spawn(work)
     {
-        tracing::warn!(%error, name, "cannot start a thread that watches the GPU's driver");
+        tracing::warn!(%error, name, "cannot start the watchdog thread, so a hang in the GPU driver may go undetected");
     }
 }

@@ -243,7 +243,7 @@ impl<'a> Acceptor<'a> {
         let hello = match frame {
             Ok(Frame::Hello(hello)) => hello,
             Ok(Frame::Accepted | Frame::Rejected(_) | Frame::Challenge(_) | Frame::Proof(_)) => {
-                let reason = "a handshake begins with a hello".to_owned();
+                let reason = "the handshake did not begin with a hello message".to_owned();
                 return Some(self.reject(Rejection::permanent(reason), address));
             }
             Err(error @ FrameError::Version { .. }) => {
@@ -261,7 +261,7 @@ impl<'a> Acceptor<'a> {
                 Ok(stage) => return Some(stage),
                 Err(error) => Rejection {
                     is_temporary: true,
-                    reason: format!("it cannot generate a nonce: {error}"),
+                    reason: format!("the listening worker cannot generate a nonce: {error}"),
                 },
             },
             (Some(_), None) => Rejection::permanent(

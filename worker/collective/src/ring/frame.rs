@@ -83,15 +83,16 @@ impl Rejection {
 /// Why received bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
-    #[error("it does not speak Convoy's ring protocol")]
+    #[error("the peer does not speak Convoy's ring protocol")]
     BadMagic,
     #[error(
-        "got ring protocol version {peer_version}, expected {PROTOCOL_VERSION}: run the same build everywhere"
+        "got ring protocol version {peer_version}, expected {PROTOCOL_VERSION}; run the same \
+         build of Convoy on every node"
     )]
     Version { peer_version: u16 },
-    #[error("its handshake message of {bytes} bytes exceeds the limit of {MAX_BODY_BYTES}")]
+    #[error("the peer's handshake message of {bytes} bytes exceeds the limit of {MAX_BODY_BYTES}")]
     TooLong { bytes: usize },
-    #[error("its handshake message of kind {kind} is malformed")]
+    #[error("the peer's handshake message of kind {kind} is malformed")]
     Malformed { kind: u8 },
 }
 

@@ -122,7 +122,7 @@ impl TlsSession {
         let processed = self.connection.process_new_packets();
         processed.map(drop).map_err(|error| {
             let reason = format!(
-                "its TLS records are invalid, so they may have been changed in transit ({error})"
+                "received invalid TLS records, which may have been changed in transit ({error})"
             );
             io::Error::new(io::ErrorKind::InvalidData, reason)
         })
