@@ -3,7 +3,7 @@ import os
 import sys
 
 TORCH = "2.11.0"
-CURE = f"install torch=={TORCH} there, or choose another Python with --python"
+CURE = f"install torch=={TORCH} for that Python, or choose another Python with --python"
 
 # Huge pages spare large tensors most of their page faults.
 os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")

@@ -56,7 +56,7 @@ pub(crate) fn check<'t>(
             (TensorRole::Parameter | TensorRole::Buffer, Some(Dtype::F32)) => {}
             (TensorRole::Parameter | TensorRole::Buffer, Some(other)) => {
                 return Err(format!(
-                    "{name:?} is {}: parameters and buffers must be F32",
+                    "the tensor {name:?} is {}, but parameters and buffers must be F32",
                     other.name()
                 ));
             }
@@ -140,7 +140,9 @@ fn check_metrics(definitions: &[Metric]) -> Result<(), String> {
         let mut earlier = definitions[..index].iter();
         if !is_valid(name) || earlier.any(|other| other.name == *name) {
             return Err(format!(
-                "invalid metric name {name:?} (names must be unique, 1 to {MAX_METRIC_NAME_BYTES} bytes long, free of control characters, and not \"accuracy\" or \"loss\")"
+                "invalid metric name {name:?} (names must be unique, 1 to \
+                 {MAX_METRIC_NAME_BYTES} bytes long, free of control characters, and not \
+                 \"accuracy\" or \"loss\")"
             ));
         }
         if !(1..=MAX_CLASSES as usize).contains(rows) {

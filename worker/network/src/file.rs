@@ -76,7 +76,7 @@ impl NetworkFile {
             ))
         };
         let malformed = |error: serde_json::Error| invalid(error.to_string());
-        let only_weights = "contains only weights, not a model graph: create the graph with `convoy model export`, or set model.init to load these weights";
+        let only_weights = "contains only weights, not a model graph; create the graph with `convoy model export`, or pass this file as model.init to load its weights";
         let json = weights
             .metadata(NETWORK_KEY)
             .ok_or_else(|| unusable(only_weights.to_owned()))?
@@ -222,7 +222,7 @@ pub fn model_task(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
 /// The error for a job whose network and spec both define the loss.
 #[must_use]
 pub fn conflicting_loss_error(network: &Path) -> NetworkError {
-    let reason = "has a loss of its own, but the job spec also configures one: either remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\" from the spec, or remove loss() from the model";
+    let reason = "has a loss of its own, but the job spec also configures one. Either remove loss() from the model, or remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\" from the spec";
     NetworkError::Unusable {
         path: network.to_path_buf(),
         reason: reason.to_owned(),

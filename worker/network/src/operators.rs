@@ -36,12 +36,15 @@ const FILL_OPERATORS: [&str; 7] = [
 pub enum OperatorNotAllowed {
     /// The operator is not on the list.
     #[error(
-        "the network calls {0:?}, which non-admin users may use only in a sandbox: use other operators, use a node with a sandbox, or have an admin submit the job"
+        "the network calls {0:?}, which non-admin users may use only in a sandbox. Use other \
+         operators, use a node with a sandbox, or have an admin submit the job"
     )]
     Unlisted(String),
     /// The operator returns uninitialised memory that is read before being filled.
     #[error(
-        "the network uses the uninitialised memory of {0:?}, which non-admin users may do only in a sandbox: create the tensor with torch.zeros, use a node with a sandbox, or have an admin submit the job"
+        "the network reads uninitialised memory returned by {0:?}. Non-admin users may do that \
+         only in a sandbox; create the tensor with torch.zeros, use a node with a sandbox, or \
+         have an admin submit the job"
     )]
     Uninitialised(String),
 }

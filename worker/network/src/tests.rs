@@ -113,7 +113,7 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/state/7/role",
             json!("buffer"),
-            "\"order\" is I64: parameters and buffers must be F32",
+            "\"order\" is I64, but parameters and buffers must be F32",
         ),
         (
             "/state/0/name",

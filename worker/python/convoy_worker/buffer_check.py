@@ -52,8 +52,8 @@ class BufferCheck:
         """Warns of these buffers, and stops watching them."""
         if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
             self.warn(
-                f"data shards write different values to the buffer {list_names(new)}, and these are averaged after each step. That suits a running average, "
-                "but blends the entries of a queue or a memory bank: set python.ranks = true, which gives each shard its own buffers"
+                f"data shards write different values to the buffer {list_names(new)}, and Convoy averages them after each step. That suits a running average, "
+                "but corrupts a queue or a memory bank. For those, set python.ranks = true, which gives each shard its own buffers"
             )
 
 

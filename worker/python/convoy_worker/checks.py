@@ -146,12 +146,12 @@ class Checks(ABC):
             state = self.state_digests()
             self.replica.report(steps)
             if changed := differences(state, self.state_digests()):
-                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls it: modify a copy instead")
+                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls report(); modify a copy instead")
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
             raise ScriptError(
-                f"{function} changes {list_names(changed)}, but workers call it for different batches: move the change to model() or after_step()"
+                f"{function} changes {list_names(changed)}, which would make the workers diverge; move the change to model() or after_step()"
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
@@ -177,7 +177,8 @@ class Checks(ABC):
             cure += f" {GPU_CURE}"
         if related:
             return ScriptError(
-                f"{subject} differ {when}. Values that are not saved with the job's state also differ: {list_names(map(container_of, related))}\n{cure}"
+                f"{subject} differ {when}. The likely cause is that these values vary but are not saved with the job's state: "
+                f"{list_names(map(container_of, related))}\n{cure}"
             )
         return ScriptError(f"{subject} differ {when}: the script depends on values that are not saved with the job's state\n{RANDOMNESS_CURE} {cure}")
 
@@ -224,7 +225,7 @@ class Checks(ABC):
             raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
 
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
-        fault = self.fault(f"from those before the checkpoint of step {step}", probes, [])
+        fault = self.fault(f"before and after restoring the checkpoint of step {step}", probes, [])
         raise ScriptError(
             f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can also cause this. To continue anyway, use `convoy fork`."
         )

@@ -44,8 +44,8 @@ def recording_autocast() -> contextlib.AbstractContextManager[Any]:
     def enter(self: Any) -> Any:
         nonlocal depth
         if self._enabled:
-            raise ValueError("network files support torch.autocast only with enabled=False: "
-                             "remove it, and set training.precision in the job spec")
+            raise ValueError("exported models support torch.autocast only with enabled=False; "
+                             "remove the autocast block, and set training.precision in the job spec")
         if depth == 0:
             AUTOCAST(False)
         depth += 1

@@ -94,7 +94,7 @@ class Comparison:
         if what.startswith("gradients") and (line := custom_backward(outputs[0])) is not None:
             refuse(f"{line}the backward of an autograd.Function can't be exported: use built-in torch operators, such as `x + (y - x).detach()`")
         if line := self.effects.writes.get(what.removeprefix("values of ")):
-            refuse(f"{line}the exported graph gives different {what} than {one.name}: change tensors in place under torch.no_grad(), without `.data`")
+            refuse(f"{line}the exported graph gives different {what} than {one.name}: modify tensors in place under torch.no_grad(), without `.data`")
         refuse(f"the exported graph gives different {what} than {one.name} at batch size {samples}: check whether the code depends on Python state "
                "or a hook, or branches on the batch size")
 

@@ -127,7 +127,7 @@ class Calls:
         if isinstance(target, torch._ops.HigherOrderOperator):
             name = getattr(target, "_name", "")
             if name != "wrap_with_set_grad_enabled":
-                refuse(f"network files don't support {name}: remove it from forward()")
+                refuse(f"exported models don't support the operator {name}; remove it from forward()")
             enabled, inner, *given = node.args
             body = getattr(owner, inner.target)
             placeholders = [one for one in body.graph.nodes if one.op == "placeholder"]
@@ -146,7 +146,7 @@ class Calls:
         elif isinstance(target, torch._ops.OpOverload):
             self.operator(target, node, places)
         elif not only_checks(node):
-            refuse(f"network files don't support {getattr(target, '__name__', target)}")
+            refuse(f"exported models don't support {getattr(target, '__name__', target)}")
 
     def operator(self, target: torch._ops.OpOverload, node: Any, places: dict[Any, Json]) -> None:
         schema = target._schema
@@ -186,7 +186,7 @@ class Calls:
             return MEMORY_FORMATS[value]
         if isinstance(value, torch.layout):
             return 0
-        refuse(f"network files don't support values of type {type(value).__name__}")
+        refuse(f"exported models don't support values of type {type(value).__name__}")
 
     def json(self) -> Json:
         return {"inputs": self.inputs, "calls": self.calls, "output": self.output, "lines": self.lines}

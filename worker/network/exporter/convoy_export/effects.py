@@ -97,9 +97,9 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
     class Data(TorchFunctionMode):
         def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
             if function == Tensor.data.__set__ and id(args[0]) in names:
-                cure = "compute with a constrained copy of it, as in F.linear(x, self.weight.renorm(2, 0, 1))"
+                cure = "use a constrained copy of the parameter instead, as in F.linear(x, self.weight.renorm(2, 0, 1))"
                 refuse(f"{current_line()}a write to `.data` of {names[id(args[0])]} can't be traced: "
-                       + (cure if args[0].requires_grad else "change it in place under torch.no_grad(), as with copy_() or lerp_()"))
+                       + (cure if args[0].requires_grad else "change the tensor in place under torch.no_grad(), e.g. with copy_() or lerp_()"))
             return function(*args, **kwargs or {})
 
     def assigned(layer: nn.Module, name: str, new: Tensor | None) -> None:
@@ -203,7 +203,7 @@ class Effects:
                 refuse_if_used(changed, executed(one.run_with_hooks for one in self.passes))
 
     def refuse_initialisation(self, name: str, line: str) -> None:
-        refuse(f"{line}{name} is set in the first pass only, which can't be exported: initialise it in model()")
+        refuse(f"{line}{name} is set in the first pass only; lazy initialisation can't be exported, so initialise it in model()")
 
     def check_repeatable(self, one: Pass, writes: dict[str, str]) -> None:
         """Checks that the writes are idempotent, like `clamp_`: repeating them, even on other
@@ -243,7 +243,7 @@ class Effects:
                 found.append({name: self.tensors[name].clone() for name in names})
         for name in names:
             if not same(found[0][name], found[1][name]) or found[0][name].double().abs().max() >= MAX_WHOLE:
-                refuse(f"{self.writes[name]}the buffer {name} of {self.tensors[name].dtype} depends on the samples, or exceeds {MAX_WHOLE:,}: "
+                refuse(f"{self.writes[name]}the {self.tensors[name].dtype} buffer {name} depends on the samples or exceeds {MAX_WHOLE:,}; "
                        "use it only to count steps, or make it float32 so that it can be averaged across data shards")
 
 

@@ -18,7 +18,7 @@ def write(path: Path, tensors: dict[str, Tensor], description: Json, lines: Json
     """A safetensors file; `convoy` checks it and puts it in its place."""
     unknown = [f"{name} ({tensor.dtype})" for name, tensor in tensors.items() if tensor.dtype not in STORED]
     if unknown:
-        refuse(f"network files don't support the dtype of tensor {unknown[0]}")
+        refuse(f"exported models don't support the dtype of tensor {unknown[0]}")
     header: dict[str, Json] = {"__metadata__": {"format": "pt", "convoy_network": json.dumps(description, separators=(",", ":"))}}
     header["__metadata__"]["convoy_source_lines_1"] = json.dumps(lines, separators=(",", ":"))
     offset = 0

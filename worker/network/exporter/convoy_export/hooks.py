@@ -123,7 +123,7 @@ def check_training_step(network: Network, loss: Callable[..., Tensor], given: Ba
         # defines its loss explicitly with loss().
         is_same = has(module, "loss")
     if not is_same:
-        refuse(f"{line}workers don't call training_step(), and would minimise a different loss: move what it computes into forward() "
+        refuse(f"{line}workers don't call training_step(), so they would minimise a different loss; move that method's code into forward() "
                "and a method loss(outputs, targets)")
     methods = ((name, inspect.unwrap(method)) for name, method in inspect.getmembers(type(module), inspect.isfunction))
     unused = [name for name, method in methods if name.startswith(CALLBACKS) and is_users(method.__code__.co_filename)]

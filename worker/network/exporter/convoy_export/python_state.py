@@ -30,7 +30,7 @@ MAX_DEPTH = 5
 MAX_ITEMS = 1000
 # Attributes that every nn.Module has, such as its parameter dicts, which are not inspected.
 INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}
-RANDOM = "the generator of `random` or NumPy"
+RANDOM = "Python's `random` or NumPy's generator"
 RANDOM_NAMES = "random|uniform|choices?|sample|shuffle|randrange|gauss|betavariate"
 CURE = "store it with register_buffer(), update the buffer in place, and use torch.where instead of `if`"
 

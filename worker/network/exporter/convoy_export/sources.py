@@ -158,7 +158,7 @@ def library(name: str) -> Any:
     except ImportError as error:
         package = name.partition(".")[0]
         refuse(
-            f"{package} is not installed for {sys.executable} ({error}): install it there with `pip install {package}`, or choose another Python with --python"
+            f"{package} is not installed for {sys.executable} ({error}); run `pip install {package}` with that Python, or choose another Python with --python"
         )
 
 
@@ -169,7 +169,7 @@ def made(make: Callable[[], Any], name: str) -> Any:
     except Refused as refused:
         # So are all errors of downloads.
         if isinstance(refused.__context__, OSError):
-            refuse(f"{refused}; --untrained uses random weights, which need no download")
+            refuse(f"{refused}; to skip the download and use random weights, pass --untrained")
         raise
 
 

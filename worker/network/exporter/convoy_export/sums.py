@@ -83,7 +83,7 @@ def check_loss(loss: Loss, example: Batch, path: Path | None) -> None:
     with explaining("loss() failed", path), torch.no_grad():
         one, two, four = (loss.train()(*(torch.cat([tensor] * copies) for tensor in example)) for copies in (1, 2, 4))
     if not one.isfinite():
-        refuse(f"loss() returns {float(one)} on synthetic test targets: does it divide by the size of a padded box, or take a logarithm of 0?")
+        refuse(f"loss() returns {float(one)} on synthetic test targets; check whether it divides by the size of a zero-padded box, or takes the logarithm of 0")
     # Where samples are compared with each other, as triplets are, a sum is only about twice as much.
     if two.abs() >= 1.5 * one.abs() if loss.task.is_declared else torch.allclose(two, 2 * one, rtol=1e-3):
         return
@@ -92,7 +92,7 @@ def check_loss(loss: Loss, example: Batch, path: Path | None) -> None:
         refuse(f"{definition(loss.module.loss)}loss() is neither a sum nor a mean over the samples: it returns {float(one):.4g} for a batch "
                f"and {float(two):.4g} for two copies of that batch; use the same reduction for all terms")
     loss.is_mean = True
-    note("loss() is a mean: each data shard's loss is weighted by its sample count")
+    note("loss() is a mean over the samples, so each data shard's loss is weighted by its sample count")
 
 
 def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[Json]:
@@ -111,7 +111,7 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
         if not 1 <= len(name.encode()) <= MOST_NAME_BYTES or not name.isprintable():
             refuse(f"metrics() returns {name!r}: metric names must be 1 to {MOST_NAME_BYTES} bytes long, without control characters")
         if not is_metric(value):
-            refuse(f"metrics() must return one number for {name} (a sum or mean over the samples), or a (numerator, denominator) pair "
+            refuse(f"metrics() must return one number for {name}: a sum or mean over the samples. It may also return a (numerator, denominator) pair "
                    "of sums, either overall or per class")
     rows = {name: value[0].numel() if isinstance(value, tuple) and isinstance(value[0], Tensor) else 1 for name, value in found.items()}
     # A metric that is 0 looks like a sum and like a mean.
@@ -127,7 +127,7 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
             if torch.allclose(whole, first + second, rtol=1e-3):
                 continue
             if isinstance(found[name], tuple) or not torch.allclose(whole.prod(), first.prod() + second.prod(), rtol=1e-3):
-                refuse(f"the metric {name} is neither a sum nor a mean over the samples: it can't be accumulated across batches. "
+                refuse(f"the metric {name} is neither a sum nor a mean over the samples, so it can't be accumulated across batches. "
                        "For a ratio, return a (numerator, denominator) pair of sums")
             metrics.means |= {name}
         if not undecided:

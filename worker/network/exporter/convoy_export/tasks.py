@@ -186,7 +186,7 @@ def predicts_from_images(predict: Any) -> bool:
 def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
     """Tells the task the names and shapes of what forward() returns."""
     given = task.taken(task.example_inputs(BATCH))
-    advice = "" if task.without_image else f"; images were {'x'.join(map(str, task.images))}: set another size with --size and --channels"
+    advice = "" if task.without_image else f"; the dummy images were {'x'.join(map(str, task.images))}, which you can change with --size and --channels"
     with explaining("forward() failed", path, advice), torch.no_grad():
         answer = module(given)
     if not task.has_loss and task.only_class() and (scores := named_scores(answer)) is not None:
@@ -217,7 +217,7 @@ def find_task(network: Network, classes: int | None, path: Path | None) -> None:
     elif not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(())):
         refuse("forward() returns probabilities: remove the softmax, since the loss applies it")
     elif classes not in (None, answer.shape[1]):
-        refuse(f"the network has {answer.shape[1]} classes instead of {classes}: use the number that model(classes) is called with")
+        refuse(f"the network has {answer.shape[1]} classes instead of {classes}; size its last layer from the `classes` argument of model()")
     task.classes = 2 if task.one_logit else int(answer.shape[1])
     if is_segmenter:
         # Masks of two classes are usually black and white.

@@ -63,7 +63,7 @@ pub(super) fn compare(
         if is_mismatch || unprefixed.is_some_and(is_extra_layer) {
             let (name, dtype) = (extra.name.escape_debug(), extra.dtype.name());
             differences.push(format!(
-                "{name}, {dtype} {:?}, is only in the file",
+                "{name} ({dtype} {:?}) is only in the file",
                 extra.shape
             ));
         } else {
@@ -128,7 +128,7 @@ fn match_tensor(
 ) -> Result<TensorSource, String> {
     let Some(found) = found else {
         return Err(format!(
-            "{name}, F32 {expected:?}, is missing from the file"
+            "{name} (F32 {expected:?}) is missing from the file"
         ));
     };
     // A network for greyscale images can use RGB kernels by summing their three channels.

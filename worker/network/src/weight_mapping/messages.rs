@@ -87,13 +87,14 @@ impl fmt::Display for WeightMapping {
                 f,
                 "; the last layer {singular}, as the file has different classes"
             )?,
-            Some(NewLayers::LastMissing) => {
-                write!(f, "; the last layer {singular}, as the file has none")?
-            }
+            Some(NewLayers::LastMissing) => write!(
+                f,
+                "; the last layer {singular}, as the file has no weights for it"
+            )?,
             Some(NewLayers::MissingFrom(layer)) => {
                 write!(
                     f,
-                    "; all layers from {layer} on {plural}, as the file lacks them"
+                    "; all layers from {layer} onwards {plural}, as the file lacks them"
                 )?;
             }
         }

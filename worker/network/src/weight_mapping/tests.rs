@@ -112,13 +112,14 @@ fn backbone_is_loaded_and_remaining_layers_are_initialised() {
     let spec = ModelSpec::new(ModelName::Resnet18, 4);
     let mut tensors = state_dict(&spec, GREY);
     tensors.retain(|(name, ..)| !name.starts_with("fc."));
-    let headless = "100 tensors; the last layer is newly initialised, as the file has none";
+    let headless =
+        "100 tensors; the last layer is newly initialised, as the file has no weights for it";
     assert_mapping(&spec, GREY, &tensors, headless);
     tensors.push(("fc.1.weight".to_owned(), "F32", vec![7, 512]));
     let other = format!("{headless}; left out: fc.1.weight");
     assert_mapping(&spec, GREY, &tensors, &other);
     tensors.retain(|(name, ..)| !name.starts_with("layer4.") && !name.starts_with("fc."));
-    let truncated = "75 tensors; all layers from layer4.0.conv1 on start from random weights, as the file lacks them";
+    let truncated = "75 tensors; all layers from layer4.0.conv1 onwards start from random weights, as the file lacks them";
     assert_mapping(&spec, GREY, &tensors, truncated);
 }
 
@@ -187,12 +188,12 @@ fn other_network_is_rejected_and_identified_if_built_in() {
     let job = |name| ModelSpec::new(name, 4);
     let (small, large) = (job(ModelName::Resnet18), job(ModelName::Resnet34));
     let error = describe_mapping(&small, GREY, &state_dict(&large, GREY)).unwrap_err();
-    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias, F32 [64], is only in the file; ";
+    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias (F32 [64]) is only in the file; ";
     assert!(error.starts_with(start), "{error}");
     let end = "; the weights match model.name = \"resnet34\" without model.stem";
     assert!(error.ends_with(end), "{error}");
     let error = describe_mapping(&large, GREY, &state_dict(&small, GREY)).unwrap_err();
-    assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight, F32 [64, 64, 3, 3], is missing from the file; "), "{error}");
+    assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight (F32 [64, 64, 3, 3]) is missing from the file; "), "{error}");
     let cifar = ModelSpec {
         stem: Stem::Cifar,
         ..small.clone()
@@ -219,10 +220,10 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
     assert_eq!(
         describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err(),
         "w.safetensors does not fit model.name small_cnn with 4 classes: \
-         bn1.weight, F32 [32], is missing from the file; \
+         bn1.weight (F32 [32]) is missing from the file; \
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
-         norm.weight, F32 [32], is only in the file; \
+         norm.weight (F32 [32]) is only in the file; \
          set model.name and model.stem to the file's architecture, use images with the same number of channels, or remove \
          model.init"
     );
