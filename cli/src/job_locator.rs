@@ -143,7 +143,7 @@ impl JobLocator {
                     && !job.record.is_finished
                 {
                     eprint_line(format_args!(
-                        "note: the newest checkpoint of this training is in {}",
+                        "note: the newest checkpoint of this training is in another job, {}",
                         printable(&furthest.address)
                     ));
                 }
@@ -208,7 +208,8 @@ impl LocatedJob {
         let id = &self.id;
         anyhow::ensure!(
             self.view.command.is_none(),
-            "job {id} is a plain command, but this feature needs Convoy to run the training loop; {PORTING_HINT}"
+            "job {id} is a plain command, but this feature only works when Convoy runs the \
+             training loop; {PORTING_HINT}"
         );
         Ok(())
     }

@@ -181,7 +181,8 @@ impl LossReader {
         };
         if self.absent_nodes.insert(node.clone()) {
             eprint_line(format_args!(
-                "warning: losses stored only on node {node} are missing while it is offline: {}",
+                "warning: node {node} is offline, so losses stored only on that node are \
+                 missing: {}",
                 one_line(message)
             ));
         }

@@ -103,7 +103,7 @@ impl ReplayWorker {
         }
         other_causes.append(&mut inputs.unpinned);
         if spec.python.is_some() {
-            let cause = "the script may use files, packages or randomness that are not pinned";
+            let cause = "the script may use files or packages that have changed, or randomness that Convoy does not seed";
             other_causes.push(cause.to_owned());
         }
         if ledger.numerics.is_none() {
@@ -331,7 +331,7 @@ fn check_fingerprint(loaded: &LoadedJob, ledger: &v1::LedgerReply) -> anyhow::Re
     let cure = "restore the original data, or set --spec-folder to the folder of the job's spec";
     ensure!(
         [0, loaded.train_samples].contains(&ledger.train_samples),
-        "it has {} training samples, but the job had {}: {cure}",
+        "it has {} training samples, but the job had {}; {cure}",
         grouped(loaded.train_samples),
         grouped(ledger.train_samples)
     );
@@ -340,7 +340,7 @@ fn check_fingerprint(loaded: &LoadedJob, ledger: &v1::LedgerReply) -> anyhow::Re
     };
     ensure!(
         ledger.dataset.as_ref().is_none_or(is_same),
-        "the files, labels or test samples differ: {cure}"
+        "the files, labels or test samples differ; {cure}"
     );
     Ok(())
 }

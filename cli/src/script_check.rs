@@ -45,7 +45,8 @@ pub(crate) fn check_or_choose(
     let (files, bytes) = code.totals();
     let python = LocalPython::prepare(spec, python, None)?;
     eprint_line(format_args!(
-        "checking {name} ({} of code, {}) with {}: computing one data shard twice, then again in a fresh process",
+        "checking {name} ({} of code, {}) with {}: computing one data shard twice, then again in \
+         a fresh process",
         count(files, "file"),
         size(bytes),
         python.name()

@@ -153,7 +153,8 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
     for axis in axes {
         let Values::List(values) = &axis.values else {
             return Err(UsageError(format!(
-                "--over {} is a range: set the number of trials with --trials N",
+                "--over {} is a range, which needs random search; set the number of trials with \
+                 --trials N",
                 axis.key
             )));
         };

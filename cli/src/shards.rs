@@ -131,8 +131,9 @@ pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Opt
         && u64::from(batch) == script_batch(report, shards, None)
     {
         return Some(format!(
-            "warning: the script's batch of {stated} was raised to {batch}, since a data shard needs \
-             {MIN_SHARD_SAMPLES} samples; you can set training.global_batch and training.data_shards yourself"
+            "warning: the script's batch of {stated} was raised to {batch}, since each data \
+             shard needs at least {MIN_SHARD_SAMPLES} samples; to override this, set \
+             training.global_batch and training.data_shards"
         ));
     }
     let samples = batch / shards;
@@ -214,7 +215,7 @@ pub(crate) fn warning(
     let starves_gpu = target.on_gpus && size < min_shard(true, cost);
     let reason = match (starves_gpu, is_noisy) {
         (false, false) => return None,
-        (false, true) => "for BatchNorm, which sees one shard",
+        (false, true) => "for BatchNorm, which computes its statistics per shard",
         (true, false) => "to keep a GPU busy",
         (true, true) => "for BatchNorm and to keep a GPU busy",
     };

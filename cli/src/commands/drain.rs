@@ -36,7 +36,9 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
         if let Some(withheld) = &withheld {
             eprint_line(format_args!(
-                "warning: node {node} had slots out of service: {}\nRecorded faults are now cleared, even if they are not repaired. Run `convoy nodes` to see any faults that the agent still detects.",
+                "warning: node {node} had slots out of service: {}\nThis command cleared the \
+                 node's recorded faults, but did not repair them. Run `convoy nodes` to see any \
+                 faults that the agent still detects.",
                 one_line(withheld)
             ));
         }
@@ -47,7 +49,9 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     })?;
     print_line(match (undo, wait) {
         (true, _) if has_withheld_slots => {
-            format!("node {node} accepts workers again, in the slots that pass its checks")
+            format!(
+                "node {node} accepts workers again, except in slots that fail its health checks"
+            )
         }
         (true, _) => format!("node {node} accepts workers again"),
         (false, true) => format!("node {node} is drained: it can be switched off"),
@@ -73,7 +77,11 @@ async fn wait_until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
         let mut view = nodes.describe(id).await?;
         if let Some(at_risk) = &view.would_lose {
             bail!(
-                "the disk of node {id} is still needed: {}\nIts workers have left, so you can switch the node off if it will return with that disk. Otherwise, add or repair another node and repeat this command. Alternatively, save the models with `convoy fetch`, copy the output files from the disk, cancel the jobs, and remove them with `convoy rm --models`.",
+                "the disk of node {id} is still needed: {}\nThe node's workers have left, so you \
+                 can switch it off if it will come back with the same disk.\nTo retire the disk, \
+                 add or repair another node and repeat this command.\nOr save the models with \
+                 `convoy fetch`, copy the output files from the disk, cancel the jobs, and \
+                 remove them with `convoy rm --models`.",
                 one_line(at_risk)
             );
         }

@@ -121,7 +121,8 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             results.training_samples = (overlap_count > 0).then_some(overlap_count)
         }
         Err(error) => results.warnings.push(format!(
-            "note: cannot check for overlap with the training images, which would inflate the result: {error}"
+            "note: cannot check for overlap with the training images: {error}. Any overlap would \
+             inflate the result"
         )),
     }
     if let Some(file) = &arguments.report {
@@ -147,7 +148,9 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
 
 fn overlap_warning(results: &PredictionResults) -> Option<String> {
     Some(format!(
-        "warning: the job's training split has {} of these {}, so the result is inflated: set --data to unseen images, or to the job's spec to use its test split",
+        "warning: the job's training split has {} of these {}, so the result is inflated; pass \
+         --data with images that the model has not seen, or with the job's spec to use its test \
+         split",
         grouped(results.training_samples?),
         count(results.samples.len() as u64, "sample")
     ))

@@ -65,7 +65,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         if !output.status.success() {
             ensure!(
                 output.status.code().is_some(),
-                "Python failed ({})",
+                "Python failed during the export ({})",
                 output.status
             );
             return Ok(ExitCode::FAILURE);
@@ -128,10 +128,10 @@ fn output_extension(arguments: &ExportModelArguments) -> Result<String, UsageErr
         .to_string_lossy()
         .to_lowercase();
     let problem = match extension.as_str() {
-        "pt2" | SAFETENSORS if arguments.int8 => "--int8 needs a file that ends in .onnx",
-        SAFETENSORS if arguments.nms => "--nms needs a file that ends in .onnx or .pt2",
+        "pt2" | SAFETENSORS if arguments.int8 => "--int8 needs an output file that ends in .onnx",
+        SAFETENSORS if arguments.nms => "--nms needs an output file that ends in .onnx or .pt2",
         ONNX | "pt2" | SAFETENSORS => return Ok(extension),
-        _ => "the file extension determines the format: .onnx, .pt2 or .safetensors",
+        _ => "the file extension determines the format, and must be .onnx, .pt2 or .safetensors",
     };
     Err(UsageError(format!(
         "--out {}: {problem}",

@@ -64,7 +64,8 @@ async fn start(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result
                 let identity = AccountsClient::new(caller.clone()).identify().await?;
                 ensure!(
                     identity.role != Some(Role::Admin),
-                    "the spec in {address} would run with your rights as an admin: add --as-admin if you trust everyone who can write there"
+                    "the spec in {address} would run with your rights as an admin; add \
+                     --as-admin if you trust everyone who can write to that location"
                 );
             }
             JobsClient::new(caller)
@@ -103,7 +104,7 @@ async fn prepare_run(
     convoy_files::replace_private(&file, |file| file.write_all(text.as_bytes()))?;
     if spec.python.is_some() && arguments.resume.is_none() {
         eprint_line(format_args!(
-            "fork: continues {checkpoint}, with the script's folder as it is now"
+            "fork: continues {checkpoint}, using the current code in the script's folder"
         ));
     }
     let parent_workers = parent.jobs.spec(&parent.id).await?.workers;
@@ -169,7 +170,7 @@ async fn submit(
         });
         check_uploads(jobs, id, &spec)
             .await
-            .context("a fork needs its parent's inputs: upload them again, and then fork")?;
+            .context("cannot fork until the original job's files are uploaded again")?;
     }
     let has_new_code = !spec.inputs.contains_key(&InputKind::Network);
     let checkpoint = prepare_fork(arguments, parent, &mut spec, has_new_code).await?;

@@ -88,7 +88,8 @@ impl Host {
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
                     Path::new(SYSTEM_CONFIG).is_dir(),
-                    "there is no {SYSTEM_CONFIG}: install the .deb, or omit --systemd"
+                    "{SYSTEM_CONFIG} does not exist; install Convoy's .deb package, or omit \
+                     --systemd"
                 );
                 (
                     ServiceStart::Systemd,
@@ -130,7 +131,9 @@ impl Host {
         ensure!(
             fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected)
                 || has_trusted(&self.credentials, expected),
-            "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {credentials} and {}. A node that just missed a rotation of the certificate authority only needs {credentials} removed",
+            "this host belongs to another cluster: choose another --dir, or leave that cluster \
+             by removing {}, {credentials} and {}. If this is the same cluster and the node only \
+             missed a rotation of the certificate authority, remove just {credentials}",
             self.config.file().display(),
             self.state_dir.display()
         );
@@ -199,7 +202,8 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
     let file = config.file().display();
     match start_mode {
         ServiceStart::External => Err(UsageError(format!(
-            "{file} has no cluster_key, so there is nothing to migrate: omit --config"
+            "--config is for migrating from a shared key to certificates, but {file} has no \
+             cluster_key; omit --config"
         ))),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
             Err(UsageError(format!(

@@ -93,7 +93,8 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
     let path = out.display();
     anyhow::ensure!(
         out.extension().is_some_and(|extension| extension == "py"),
-        "{name} is built in, so it needs no export: set model.name = \"{name}\" to train it; to modify it, export its Python source with -o {name}.py"
+        "{name} is built in, so it needs no export. To train it, set model.name = \"{name}\". To \
+         modify it, export its Python source with -o {name}.py"
     );
     let text = python_source(name);
     convoy_files::replace(out, |writer| writer.write_all(text.as_bytes()))?;

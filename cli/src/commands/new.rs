@@ -95,7 +95,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ));
     if let Err(error) = starting_weights::prefetch(&spec) {
         eprint_line(format_args!(
-            "warning: model.init is not downloaded yet, because fetching it failed: {error}"
+            "warning: could not download the initial weights (model.init): {error}"
         ));
     }
     print_line(next_steps(&out, &spec, workers, arguments));
@@ -175,7 +175,7 @@ fn detect_built_in_task(
     let name = stats.as_ref().map(|stats| stats.task).unwrap_or_default();
     ensure!(
         ignore_index.is_none() || name == TaskName::Segmentation,
-        "--ignore-index is for masks, but the task is {name}: remove the flag"
+        "--ignore-index is for segmentation masks, but the task is {name}: remove the flag"
     );
     let Some(stats) = stats else {
         return Ok((dataset, NetworkTemplate::classifier(arguments.all_layers)));
@@ -197,7 +197,7 @@ fn detect_built_in_task(
     {
         let last = stats.classes - 1;
         dataset.notes.push(format!(
-            "the mask values 0 to {last} are read as classes; if one marks unlabelled pixels, ignore it with, for example, --ignore-index {last}"
+            "the mask values 0 to {last} are read as classes; if one of them marks unlabelled pixels, exclude it with a flag such as --ignore-index {last}"
         ));
     }
     dataset.evidence += &format!("; task: {name}");
@@ -270,7 +270,7 @@ fn check_enough_samples(
     let max_workers = (samples / u64::from(min)).max(1);
     ensure!(
         u64::from(count) <= max_workers,
-        "{samples} training images are too few for {count} workers, which need {min} each: use --workers {max_workers} or fewer"
+        "{samples} training images are too few for {count} workers, which need at least {min} images each; use --workers {max_workers} or fewer"
     );
     Ok(())
 }

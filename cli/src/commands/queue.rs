@@ -36,7 +36,9 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
         let submitted = explain_job_error(jobs, job, jobs.spec(job).await).await?;
         let spec = JobSpec::from_masked_json(&submitted.spec_json)?;
         check_range(&spec, *workers).with_context(|| {
-            format!("cannot scale job {job} beyond the limits of its spec; submit a new job instead")
+            format!(
+                "cannot scale job {job} beyond the limits of its spec; submit a new job instead"
+            )
         })?;
         jobs.change(job, Some(*workers), None).await?;
         print_line(match workers.min {
@@ -51,7 +53,8 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
             let slots: u32 = jobs.list_nodes().await?.iter().map(|node| node.slots).sum();
             if workers.max > slots {
                 eprint_line(format_args!(
-                    "warning: this run has only {}; to continue with more workers, use `convoy fork {job}`",
+                    "warning: this local run has only {} for workers; to continue with more \
+                     workers, use `convoy fork {job}`",
                     count(slots.into(), "slot")
                 ));
             }

@@ -122,7 +122,8 @@ async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Re
     let step = failed.map(|failed| failed.step.0).or(arguments.step);
     let mut ready = reach_step(job, arguments, step).await?;
     eprint_line(format_args!(
-        "step {}, data shard {shard}: enter `c` to continue (stops at any exception), or `q` to quit",
+        "step {}, data shard {shard}: in the debugger, enter `c` to continue (stops at any \
+         exception), or `q` to quit",
         grouped(ready.step)
     ));
     ready.worker.debug(shard)?;
@@ -250,7 +251,7 @@ fn check_step(
     ensure!(
         (first..=last).contains(&step),
         UsageError(format!(
-            "--step {step}: job {id} can only replay steps {first} to {last}"
+            "--step {step}: only steps {first} to {last} of job {id} can be replayed"
         ))
     );
     Ok(())
@@ -299,7 +300,7 @@ fn compare(
         false => {
             let distance = comparison.distance.unwrap_or(f64::NAN);
             let text =
-                format!("the state differs from the checkpoint (relative difference of the weights: {distance:.1e})");
+                format!("the training state differs from the checkpoint (relative difference of the weights: {distance:.1e})");
             (false, text)
         }
     }));

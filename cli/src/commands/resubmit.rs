@@ -94,14 +94,15 @@ fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> 
     let is_web = |path: &PathBuf| is_remote(path) && path.to_string_lossy().starts_with("http");
     let masked = if !spec.env.is_empty() {
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
-        format!("the values of [env] ({})", names.join(", "))
+        format!("the values of its [env] variables ({})", names.join(", "))
     } else if spec.data_locations().iter().any(is_web) {
         "the signatures and passwords in its URLs".to_owned()
     } else {
         return Ok(());
     };
     bail!(
-        "you can't resubmit job {original}, because only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own values"
+        "you can't resubmit job {original}, because only its owner and admins may see {masked}. \
+         Ask the owner or an admin, or run `convoy submit` with a spec that has your own values"
     )
 }
 
@@ -125,7 +126,8 @@ pub(super) async fn check_uploads(
             .any(|input| input.id == id && input.nodes.is_empty())
         {
             bail!(
-                "no live node has the uploaded {} of job {original} any more, and resubmit does not upload files: run `convoy submit` with the job's spec",
+                "no live node has the uploaded {} of job {original} any more; run `convoy \
+                 submit` with the job's spec to upload the files again",
                 kind.noun(spec)
             );
         }

@@ -30,7 +30,7 @@ pub(super) async fn rotate_authority(
     ensure!(
         token.is_none_or(|token| token.kind() != TokenKind::Signed),
         UsageError(
-            "a token from `convoy token` would become invalid during the rotation: use an admin's login".to_owned()
+            "cannot rotate the certificate authority with a token from `convoy token`, which would become invalid during the rotation; use an admin's login".to_owned()
         )
     );
     let mut request = v1::RotateAuthorityRequest {
@@ -73,7 +73,12 @@ pub(super) async fn rotate_authority(
         tokio::time::sleep(POLL_PERIOD).await;
     }
     print_line(
-        "the certificate authority is rotated, and its old key no longer works. Next steps:\n  if this command resumed an interrupted rotation, rotate again: keys copied since that rotation began still work\n  take a new backup, as earlier ones hold the old key: `convoy cluster backup FILE`\n  give scripts and Prometheus the new authority.pem and a new `convoy token`\n  on Kubernetes, update the Secret: see docs/how-to/rotate-the-authority.md",
+        "the certificate authority is rotated, and its old key no longer works. Next steps:\n  \
+         if this command resumed an interrupted rotation, rotate again, because any key copied \
+         after that rotation began still works\n  take a new backup, as earlier ones hold the \
+         old key: `convoy cluster backup FILE`\n  give scripts and Prometheus the new \
+         authority.pem and a new `convoy token`\n  on Kubernetes, update the Secret: see \
+         docs/how-to/rotate-the-authority.md",
     );
     Ok(ExitCode::SUCCESS)
 }

@@ -51,7 +51,8 @@ pub(crate) fn samples(arguments: &SamplesArguments) -> anyhow::Result<ExitCode> 
     list.print(arguments.output)?;
     if list.recorded_share < MIN_QUIET_SHARE {
         eprint_line(format_args!(
-            "warning: only {} of the losses were found, so suspect samples may be missing",
+            "warning: only {} of the job's per-sample losses were found, so suspect samples may \
+             be missing",
             percent_roughly(list.recorded_share)
         ));
     }
@@ -97,7 +98,8 @@ async fn find_suspects(
     let (class_names, descriptions) = described.unwrap_or_else(|error| {
         let error = one_line(&format!("{error:#}"));
         eprint_line(format_args!(
-            "note: only indexes are shown, since names and pictures need the job's data: {error}"
+            "note: samples are shown by index only, because their names and pictures could not \
+             be read from the job's data: {error}"
         ));
         Default::default()
     });
@@ -139,7 +141,8 @@ async fn read_histories(
     let id = &job.id;
     ensure!(
         has_steps,
-        "no losses of job {id} were found in its checkpoint folder: the files were deleted or are on offline nodes, or the job ran on an older version of Convoy"
+        "no losses of job {id} were found in its checkpoint folder. The loss files were deleted \
+         or are on offline nodes, or the job ran on an older version of Convoy"
     );
     if !has_samples {
         let function = match spec.python {

@@ -94,7 +94,7 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
 
 fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.device_memory.is_some() {
-        let message = "a script's memory use can't be estimated: remove --device-memory, and validate with --gpus on a machine with that GPU to test whether a data shard fits";
+        let message = "a script's memory use can't be estimated; remove --device-memory. To test whether the script fits on a GPU, run `convoy validate` with --gpus on a machine that has that GPU";
         return Err(UsageError(message.to_owned()).into());
     }
     let checked = spec

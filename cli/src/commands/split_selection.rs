@@ -39,7 +39,8 @@ pub(super) fn write_split(
     let overrides_masks = ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks);
     if !task.is_classifier && overrides_masks {
         eprint_line(
-            "note: masks are read with [data.masks] of this spec, which differs from the one used in training",
+            "note: masks are read with this spec's [data.masks] settings, which differ from \
+             those used in training",
         );
     }
     let warnings = match spec.stream {
@@ -99,7 +100,9 @@ fn select_split(
         && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
     {
         eprint_line(
-            "warning: these masks look different from the training masks, but are read the same way; to change that, pass a job spec with its own [data.masks] to --data",
+            "warning: these masks look different from the training masks, but are read with the \
+             training job's mask settings; to use other settings, put them under [data.masks] in \
+             a job spec and pass that spec to --data",
         );
     }
     if !has_label_map {

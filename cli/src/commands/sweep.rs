@@ -55,7 +55,8 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         .is_some_and(|requested| variants.len() < requested as usize)
     {
         eprint_line(format_args!(
-            "warning: these values give only {}. A range with integer bounds yields only integers: write 0.0..1.0 to include fractions",
+            "warning: the search space has only {}, fewer than --trials. A range with integer \
+             bounds yields only integers: write 0.0..1.0 to include fractions",
             count(variants.len() as u64, "trial")
         ));
     }
@@ -103,7 +104,7 @@ impl<'a> Sweep<'a> {
             Some(DataFiles::Images(images)) if images.validation_split().is_some() => {}
             Some(DataFiles::Images(_)) => {
                 eprint_line(format_args!(
-                    "note: the spec has no validation split to rank by, so all trials use \
+                    "note: the spec has no validation split to rank the trials by, so all trials use \
                      {VALIDATION_SETTING}"
                 ));
                 sweep

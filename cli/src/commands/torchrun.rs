@@ -50,14 +50,14 @@ fn check(arguments: &TorchrunArguments) -> Result<(), String> {
         ));
     }
     if arguments.virtual_local_rank {
-        let hint = "--virtual-local-rank is not supported: to show each rank only its own GPU, use --nproc-per-node 1 and raise --nnodes";
+        let hint = "--virtual-local-rank is not supported; to let each rank see only its own GPU, use --nproc-per-node 1 and raise --nnodes";
         return Err(hint.to_owned());
     }
     let is_file = !arguments.module && !arguments.no_python;
     let script = Path::new(&arguments.script[0]);
     if is_file && script.is_relative() && (!script.exists() || script.starts_with("..")) {
         return Err(format!(
-            "{script:?} is not in the current folder, which is the folder that is copied to the nodes: run this command from the project's folder"
+            "{script:?} is not in the current folder, and only that folder is copied to the nodes; run this command from the project's folder"
         ));
     }
     Ok(())
@@ -67,7 +67,8 @@ fn print_notes(arguments: &TorchrunArguments) {
     let replaced = &arguments.replaced.names;
     if !replaced.is_empty() {
         eprint_line(format_args!(
-            "note: ignoring {}: Convoy places and starts the ranks, and keeps their logs",
+            "note: ignoring {}: Convoy schedules and starts the ranks itself, and collects their \
+             logs",
             replaced.join(", ")
         ));
     }
@@ -80,7 +81,9 @@ fn print_notes(arguments: &TorchrunArguments) {
     let flags = &arguments.flags;
     if min > 1 && (flags.max_restarts > 0 || flags.resumable) && flags.files_in.is_none() {
         eprint_line(
-            "note: each node has its own copy of this folder; if all ranks read a checkpoint that one writes there, add --files-in SHARED_FOLDER",
+            "note: each node has its own copy of this folder, so a checkpoint that one node \
+             saves there is not visible to the others; if all ranks need to read it, add \
+             --files-in SHARED_FOLDER",
         );
     }
 }
@@ -106,7 +109,8 @@ async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyh
     let smallest = nodes.get(wanted as usize - 1).with_context(|| {
         let wanted = count(wanted.into(), "whole node");
         let present = count(nodes.len() as u64, "node");
-        let cure = "set --nproc-per-node to a number";
+        let cure =
+            "lower --nnodes, or set --nproc-per-node to a number so that several of them can share a machine";
         format!("the job needs {wanted}, but can use only {present}: {cure}")
     })?;
     eprint_line(format_args!(

@@ -64,7 +64,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
                     .await?;
                 print_line(format_args!(
-                    "user {name} is revoked, with all their tokens"
+                    "user {name} is revoked, and their tokens no longer work"
                 ));
                 print_open_jobs(&caller, name).await;
             }
@@ -89,7 +89,8 @@ async fn print_open_jobs(caller: &Caller, owner: &UserName) {
             ));
         }
         Err(error) => eprint_line(format_args!(
-            "warning: their jobs continue, and can't be listed: {error}; try `convoy ps --owner {owner}`"
+            "warning: any active jobs of this user continue, but they can't be listed: {error}; \
+             try `convoy ps --owner {owner}`"
         )),
     }
 }
@@ -210,7 +211,7 @@ async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {
-        UsageError("cannot create a token because you are not logged in: run `convoy login` as an admin. If the cluster uses a shared key or no authentication, it does not support tokens: create a cluster with certificates using `convoy cluster init`".to_owned())
+        UsageError("cannot create a token because you are not logged in; run `convoy login` as an admin. A cluster that uses a shared key or no authentication does not support tokens; to create one that does, use `convoy cluster init`".to_owned())
     })?)
 }
 

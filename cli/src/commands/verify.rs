@@ -79,7 +79,8 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
         };
         if checked > 0 && bounds.is_err() && was_pruned(job, interval).await? {
             eprint_line(format_args!(
-                "note: {steps} and later ones were skipped, because the job has since replaced their checkpoints with newer ones"
+                "note: {steps} and later ones were not verified, because the job has since \
+                 replaced their checkpoints with newer ones"
             ));
             break;
         }
@@ -121,7 +122,7 @@ fn select_intervals(
     ensure!(
         history.start < step && step <= newest,
         UsageError(format!(
-            "--step {step}: the checkpoints of job {id} cover {steps}"
+            "--step {step}: the checkpoints of job {id} cover only {steps}"
         ))
     );
     let bounds = [&history.start].into_iter().chain(ends).zip(ends);
@@ -225,7 +226,8 @@ fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> St
         format!("job {id} is verified: {steps} replayed bit-identically, from {origin}")
     } else if unequal.iter().all(|one| one.result == Outcome::Close) {
         format!(
-            "job {id} is not verified: this replay can only be approximate, which does not indicate a fault"
+            "job {id} is not verified: an exact match is not expected for this replay (see \
+             above), so the differences do not indicate a fault"
         )
     } else {
         format!(

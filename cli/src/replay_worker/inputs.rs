@@ -102,8 +102,7 @@ impl LocalInputs {
         drop(bar);
         if spec.packages_file().is_some() && staged.pinned_code.is_none() {
             staged.unpinned.push(
-                "the installed package versions may differ from those that the job pinned"
-                    .to_owned(),
+                "the installed package versions may differ from those that the job used".to_owned(),
             );
         }
         if spec.python.is_some() {
@@ -129,7 +128,7 @@ impl Stager<'_> {
                 InputKind::Weights => "the file with --init",
                 InputKind::Network | InputKind::Data => "the spec's folder with --spec-folder",
             };
-            format!("the job's saved copy is not available ({reason}); specify {flag}")
+            format!("the job's saved copy is not available ({reason}); to use a local copy, specify {flag}")
         })?;
         if !is_pinned {
             let noun = kind.noun(spec);
@@ -160,7 +159,7 @@ impl Stager<'_> {
         let run_store = run_folder.map(|folder| Store::new(folder.join(INPUTS_FOLDER), None));
         let store = run_store.filter(|store| store.has(&id));
         let store = store.unwrap_or_else(Store::for_user);
-        let mut reason = "no store has it any more".to_owned();
+        let mut reason = "it is no longer in any cache".to_owned();
         let remotes = self.connect(&holders, &mut reason).await?;
         let mut list = store.list(&id)?;
         for remote in &remotes {
@@ -307,7 +306,7 @@ impl Stager<'_> {
                 let is_pinned = pinned.network_sha256().map(|sha256| sha256 == found);
                 ensure!(
                     is_pinned != Some(false),
-                    "{} is a different model",
+                    "{} is a different model from the one that the job trained",
                     path.display()
                 );
                 spec.model.file = Some(path);

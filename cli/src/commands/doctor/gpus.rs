@@ -64,7 +64,7 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
         None => report.problem(
             "training",
             "skipped: no usable GPU",
-            "see above; `convoy doctor --train` checks a machine that trains on CPUs",
+            "see the results above; to test training on CPUs instead, run `convoy doctor --train`",
         ),
     }
     let code = report.finish();
@@ -145,7 +145,7 @@ async fn check_worker_group(report: &mut DoctorReport, trial: &mut Trial, weight
         Some((_, message)) => return report.problem("kill", message, SEE_LOGS),
         None => report.ok(
             "kill",
-            "a killed worker was replaced, and each sample counted once",
+            "a killed worker was replaced, and each sample was used exactly once",
         ),
     }
     match check("weights") {

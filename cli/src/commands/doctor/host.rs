@@ -108,7 +108,7 @@ fn check_ports(report: &DoctorReport, key: &str, program: &str, [first, last]: [
         }
         Some((port, error)) => report.note(
             "ports",
-            &format!("{port} ({key}): {error}"),
+            &format!("cannot listen on port {port} ({key}): {error}"),
             &format!("set {key} above 1023"),
         ),
     }
@@ -122,11 +122,13 @@ fn check_sandbox(report: &DoctorReport) {
     match convoy_sandbox::check(&agent) {
         Ok(()) => report.ok(
             "sandbox",
-            "this user can create sandboxes for members' jobs",
+            "this user can create sandboxes for non-admin users' jobs",
         ),
         Err(error) => report.note(
             "sandbox",
-            &format!("this user can't create sandboxes for members' jobs: {error:#}"),
+            &format!(
+                "this account can't create the sandboxes that non-admin users' jobs need: {error:#}"
+            ),
             convoy_sandbox::REQUIREMENTS,
         ),
     }
@@ -164,13 +166,15 @@ fn check_disk(report: &mut DoctorReport, folder: &Path) {
     };
     let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
     let [median_ms, max_ms] = [median, slowest].map(|time| 1e3 * time.as_secs_f64());
-    let message = format!("fsync takes {median_ms:.2} ms (median; at most {max_ms:.2}) in {path}");
+    let message = format!(
+        "fsync takes {median_ms:.2} ms in {path} (median; the slowest took {max_ms:.2} ms)"
+    );
     match median <= SLOW_SYNC {
         true => report.ok("disk", &message),
         false => report.note(
             "disk",
             &message,
-            "this slows down recovery: put the coordinator's data_dir on a local SSD",
+            "slow disk writes delay recovery; put the coordinator's data_dir on a local SSD",
         ),
     }
 }

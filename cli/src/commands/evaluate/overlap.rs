@@ -28,7 +28,8 @@ pub(super) fn count_training_samples(
     results: &PredictionResults,
 ) -> anyhow::Result<u64> {
     let file = WeightsFile::open(model)?;
-    let spec = job_spec(arguments, &file)?.context("the model's job was not found")?;
+    let spec =
+        job_spec(arguments, &file)?.context("the job that trained the model was not found")?;
     ensure!(
         matches!(spec.data_files(), Some(DataFiles::Images(_))),
         "the job's data does not consist of image files"
@@ -41,14 +42,16 @@ pub(super) fn count_training_samples(
     let is_downloaded = |store: PathBuf| evaluated.iter().any(|path| path.starts_with(&store));
     ensure!(
         spec.streaming().is_none() && download_store(&spec).is_none_or(is_downloaded),
-        "the job's data would have to be downloaded"
+        "the job's training data would have to be downloaded"
     );
     let splits = open_data(
         &Files::default(),
         data_table(&spec)?,
         &file.trained_model()?.model_spec(model),
     );
-    let train = splits.context("the job's data can't be opened here")?.train;
+    let train = splits
+        .context("the job's training data can't be opened on this machine")?
+        .train;
     let training_files = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
     let shared = count_shared(&evaluated, &training_files);
     // A count of 0 is unreliable if copies were sought by name and one side is in an archive.
@@ -57,7 +60,8 @@ pub(super) fn count_training_samples(
         shared > 0
             || training_files.len() <= MAX_FILES_FOR_RENAMED_COPIES
             || (are_files(&evaluated) && are_files(&training_files)),
-        "with more than {MAX_FILES_FOR_RENAMED_COPIES} training images, duplicates are detected by file name, and archives may not preserve names"
+        "datasets of more than {MAX_FILES_FOR_RENAMED_COPIES} training images are compared by \
+         file name, which is unreliable for images in archives"
     );
     Ok(shared)
 }

@@ -211,8 +211,10 @@ fn write_confusion_matrix(
 fn write_mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
     let introduction = match review.worst.first().map(|first| first.images.len()) {
         None => "There are none.",
-        Some(1) => "As the model saw them, worst first.",
-        Some(_) => "As the model saw them, worst first: ground truth, then the prediction.",
+        Some(1) => "Images are shown after preprocessing, worst first.",
+        Some(_) => {
+            "Images are shown after preprocessing, worst first. Each pair shows the ground truth, then the prediction."
+        }
     };
     write!(
         html,

@@ -62,7 +62,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
         Err(_) if job.view.command.is_some() => {}
         Err(_) => eprint_line(format_args!(
-            "note: job {} has no checkpoint, so only its script's files are fetched",
+            "note: job {} has no checkpoint, so only the files that its script wrote are fetched",
             job.id
         )),
     }
@@ -175,7 +175,8 @@ impl Destination {
                 self.moved_files += 1;
                 if self.moved_files <= MAX_MESSAGES {
                     eprint_line(format_args!(
-                        "note: another file has the path {path:?}, so the file from node {origin} is saved as {written:?}"
+                        "note: another file has the path {path:?}, so the one from node {origin} \
+                         is saved as {written:?}"
                     ));
                 }
             }
@@ -247,7 +248,8 @@ impl Destination {
         );
         ensure!(
             listing.has_response || listing.absent_nodes.is_empty(),
-            "{folder} has none of the script's files, since all nodes of the job are offline: run the command again with --force when one is back"
+            "none of the script's files were saved in {folder}, because all nodes of the job are \
+             offline; when a node is back, run the command again with --force"
         );
         Ok(())
     }

@@ -63,18 +63,20 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         .map(|((key, _), _)| key);
     let change = match (immutable_key, toggled_key) {
         (Some("model.freeze"), _) => {
-            "change model.freeze (model.freeze_epochs unfreezes a backbone)".to_owned()
+            "change model.freeze, but it can unfreeze the backbone with model.freeze_epochs"
+                .to_owned()
         }
         (Some(key), _) => format!("change {key}"),
         (None, Some(key)) => format!("switch {key} on or off"),
         (None, None) => return Ok(()),
     };
     let hint = match parent.python {
-        Some(_) => "load the file from `convoy fetch` in the script's model()",
+        Some(_) => "download them with `convoy fetch` and load them in the script's model()",
         None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
     };
     Err(UsageError(format!(
-        "a fork can't {change}, since it continues with its parent's state: to start a new job from the weights alone, {hint}"
+        "a fork can't {change}. A fork continues from the original job's training state; to \
+         start a new job from the weights alone, {hint}"
     ))
     .into())
 }
@@ -91,7 +93,7 @@ pub(super) fn check_finished_parent(
     if !step.is_multiple_of(audit.steps_per_epoch) && (has_patience || parent.has_ranks()) {
         // The epoch can't be continued: its evaluation has already counted towards the patience, or
         // the script has already ended it.
-        return Err("ends within an epoch: fork an earlier checkpoint with --step".to_owned());
+        return Err("ended in the middle of an epoch and can't be continued; fork an earlier checkpoint with --step".to_owned());
     }
     if !has_patience {
         return Ok(());
@@ -124,7 +126,7 @@ pub(super) fn check_freeze_epochs(
     }
     Err(UsageError(match old_epoch < started_epochs {
         true => "a fork can't change model.freeze_epochs after the backbone was unfrozen: fork an earlier checkpoint with --step".to_owned(),
-        false => format!("a fork can't unfreeze the backbone before its first step: set model.freeze_epochs to {started_epochs} or more"),
+        false => format!("a fork can't unfreeze the backbone in an epoch that the original job has already started; set model.freeze_epochs to {started_epochs} or more"),
     }))
 }
 

@@ -111,7 +111,9 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
             Ok(first) => ensure!(first == admin.as_str(), UsageError(hint)),
             // Older builds did not write the file; rerunning their command must still work.
-            Err(_) => eprint_line(format_args!("warning: {hint} if there is no such user")),
+            Err(_) => eprint_line(format_args!(
+                "warning: {hint} if that user does not exist yet"
+            )),
         }
     }
     Ok(())
@@ -153,7 +155,7 @@ async fn migrate_cluster(
     let users = accounts
         .users()
         .await
-        .context("the cluster must be running, with this version on all coordinators")?;
+        .context("to migrate to certificates, the cluster must be running, with this version of Convoy on all coordinators")?;
     ensure!(
         users.iter().all(|user| user.is_revoked),
         "the cluster already has a certificate authority: run `convoy join` here, with a token from `convoy cluster token coordinator`"
@@ -208,7 +210,12 @@ fn log_in_and_print_tokens(
         (None, false) => "",
     };
     print_line(format_args!(
-        "On each additional coordinator (a cluster with three survives the loss of one), within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\nOn each host that trains, within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\nTo log in as {admin} on another machine, and again here after more coordinators have joined (shown only once):\n\n    {}\n",
+        "A cluster with three coordinators survives the loss of one.\n\
+         On each additional coordinator, run this within {JOIN_TOKEN_HOURS} hours:\n\n    \
+         {}{flag}\n\n\
+         On each host that trains, run this within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
+         To log in as {admin} on another machine, run the command below. It is shown only once.\n\
+         Run it here too after more coordinators have joined:\n\n    {}\n",
         join_line(&address, &tokens.coordinator),
         join_line(&address, &tokens.node),
         login_line(&address, &tokens.admin),

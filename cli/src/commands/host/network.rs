@@ -100,7 +100,7 @@ impl Host {
         self.save_address(&config, id, &new)?;
         if new != old {
             eprint_line(format_args!(
-                "coordinator {id} moves from {old} to {new}: run `convoy join {new}` on every \
+                "coordinator {id} is moving from {old} to {new}; run `convoy join {new}` on every \
                  other coordinator (or on every node, if this is the only coordinator)"
             ));
             let ca_fingerprint = fingerprint_in(&self.credentials);

@@ -158,7 +158,9 @@ async fn create(
     }
     if let Some((other, _)) = others.find(|(_, marker)| secret.get(marker).is_none()) {
         bail!(
-            "cannot create a new cluster until coordinator {other} reports that its volume is empty; if that volume has data, restore the Secret {}",
+            "cannot create a new cluster until coordinator {other} reports that its volume is \
+             empty; if that volume has data, a cluster already exists, and you need to restore \
+             the Secret {}",
             pod.secret
         );
     }

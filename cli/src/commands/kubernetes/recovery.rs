@@ -19,21 +19,24 @@ const USAGE: &str = "run `kubectl exec -i POD -- convoy kubernetes recover < FIL
 pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
     ensure!(
         dir.join(INBOX).is_dir(),
-        "this pod is not waiting for a backup. Only the first coordinator accepts one, and only if coordinators.recover=true and the Secret and all coordinators' volumes are empty. See its log, and \"On Kubernetes\" in docs/how-to/back-up-and-recover.md"
+        "this pod is not waiting for a backup. Only the first coordinator accepts one, and only \
+         if coordinators.recover=true and the Secret and all coordinators' volumes are empty. \
+         See the first coordinator's log, and \"On Kubernetes\" in \
+         docs/how-to/back-up-and-recover.md"
     );
     let mut bytes = Vec::new();
     if !io::stdin().is_terminal() {
         io::stdin().take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
     }
     ensure!(!bytes.is_empty(), "no backup on standard input: {USAGE}");
-    let backup = Backup::decode(&bytes).context("cannot recover from standard input")?;
+    let backup = Backup::decode(&bytes).context("cannot read the backup on standard input")?;
     ensure!(
         backup.authority.is_some(),
         "this backup has no certificate authority: the Helm chart needs a backup taken with an admin's token"
     );
     convoy_files::replace_private(&dir.join(INBOX).join(BACKUP), |file| file.write_all(&bytes))?;
     print_line(format_args!(
-        "received {}; this pod's log shows the recovery",
+        "received {}; follow the recovery in this pod's log",
         summarize_state(&backup.cluster)
     ));
     Ok(())
@@ -43,7 +46,7 @@ pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
 pub(super) fn received_backup(dir: &Path) -> anyhow::Result<PathBuf> {
     convoy_files::ensure_folder(&dir.join(INBOX))?;
     let backup = dir.join(INBOX).join(BACKUP);
-    ensure!(backup.exists(), "ready for the backup: {USAGE}");
+    ensure!(backup.exists(), "ready for the backup; to send it, {USAGE}");
     Ok(backup)
 }
 

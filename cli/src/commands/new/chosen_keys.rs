@@ -25,7 +25,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 const KEYS: [(&str, Option<&str>); 17] = [
     (
         MAIN,
-        Some("runs as __main__, up to the start of its Trainer"),
+        Some("the script runs as __main__ until its Trainer starts training"),
     ),
     (
         FORM,

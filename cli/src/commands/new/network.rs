@@ -17,7 +17,7 @@ init = \"hf://timm/resnet18.a1_in1k\"   # pretrained on ImageNet";
 const FREEZE_BACKBONE: &str = "
 freeze = \"backbone\"                   # trains the last layer only: quick without a GPU";
 const FREEZE_FIRST_STAGE: &str = "
-freeze = \"first_stage\"                # keeps the first layers: a step takes less time";
+freeze = \"first_stage\"                # freezes the first layers, so steps are faster";
 const LETTERBOX: &str = "
 letterbox = true                      # pads images of another shape, instead of stretching them";
 
@@ -113,7 +113,8 @@ impl NetworkTemplate {
         let [channels, height, width] = network.images;
         anyhow::ensure!(
             height == width,
-            "{} takes images of {height}x{width}, but image folders are loaded as square images: export it with another --size",
+            "{} takes images of {height}x{width}, but image folders are loaded as square images; \
+             export the model again with a square --size",
             file.display()
         );
         let Preprocessing {

@@ -22,6 +22,7 @@ pub(super) fn propose(draft: &JobSpec) -> anyhow::Result<String> {
         "note: to have the packages in {file} installed wherever the job runs, add --set packages.file={file}, or uncomment [packages] in the spec"
     ));
     Ok(format!(
-        "\n# [packages]   # installed on each node, instead of using the node's own\n# file = {file}\n"
+        "\n# [packages]   # installed on each node, and used instead of the node's own \
+         packages\n# file = {file}\n"
     ))
 }

@@ -164,7 +164,8 @@ impl Recipe {
                 epochs = (factor * needed_epochs.max(EPOCHS)).min(MAX_EPOCHS);
             }
             keys = format!(
-                "\ndata_shards = {shards}   # maximum number of workers; BatchNorm sees one shard"
+                "\ndata_shards = {shards}   # maximum number of workers; BatchNorm statistics \
+                 are per shard"
             );
             if workers.on_gpus {
                 keys += "\nprecision = \"bf16\"   # \"f16\" on GPUs before Ampere, such as the T4";

@@ -226,7 +226,9 @@ impl Template {
             return checked;
         }
         eprint_line(
-            "warning: the script fails as __main__ (see above), so Convoy will try its LightningModule with default arguments and without the Trainer's settings",
+            "warning: the script failed when run as __main__ (see above). Convoy will now try \
+             the script's LightningModule alone, with default arguments and without the \
+             Trainer's settings",
         );
         *self = fresh;
         self.choose_keys(arguments, out, &[MAIN]).or(checked)
@@ -375,7 +377,8 @@ fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) ->
     if let Some(first) = metrics.first().filter(|_| draft.training.best_by.is_none()) {
         let first = to_toml(&Value::from(first.as_str()));
         let names = metrics.join(", ");
-        let line = format!("best_by = {first}   # ranks the epochs; one of {names}");
+        let line =
+            format!("best_by = {first}   # the metric that picks the best epoch; one of {names}");
         if own_metric.is_some() {
             lines.push(line);
         } else if metrics.len() > 1 {

@@ -55,7 +55,8 @@ pub(super) fn classes_note(workload: &Workload) -> Option<String> {
     let classes = u64::from(numbers.collect::<Option<Vec<_>>>()?.into_iter().max()?) + 1;
     workload.is_sampled.then(|| {
         format!(
-            "note: set model.classes ({classes} or more) so that jobs can start faster by using the sample counts in _info.json"
+            "note: to make jobs start faster, set model.classes to {classes} or more; they can \
+             then take the sample counts from the dataset's _info.json"
         )
     })
 }

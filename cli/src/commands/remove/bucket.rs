@@ -37,7 +37,9 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
                 );
             };
             bail!(
-                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, but has not uploaded its own copy yet; wait for the upload, or add --force to discard that checkpoint"
+                "nothing was removed: {successor} has inherited the checkpoint of {address} \
+                 after step {step}, but has not uploaded its own copy yet. Wait for the upload, \
+                 or add --force to discard that checkpoint"
             );
         }
     }
@@ -82,7 +84,9 @@ fn checkpoints_to_keep(
     } else {
         ensure!(
             record.is_some() || arguments.force,
-            "nothing was removed: {address} has a final model, but no readable record that names its best checkpoint; try again, or add --force to keep only the final model"
+            "nothing was removed: cannot tell which checkpoint of {address} is the best one to \
+             keep, because there is no readable record of the job. Try again, or add --force to \
+             keep only the final model"
         );
         let best = record.as_ref().map(kept_best_step).transpose()?;
         KeepCheckpoints::FinalAnd(Vec::from_iter(best.flatten()))

@@ -147,8 +147,9 @@ fn check_removable(
                     format!(" (did you mean {suggestion}?)")
                 });
                 bail!(
-                    "there is no job {job}{suggestion}, so nothing was removed: add --work-dir .convoy for a job of `convoy run`, \
-                     or --forgotten for a job that the coordinators no longer list"
+                    "nothing was removed: there is no job {job}{suggestion}; if it was started \
+                     with `convoy run`, add --work-dir .convoy; if the coordinators no longer \
+                     list it, add --forgotten"
                 );
             }
         }
@@ -225,7 +226,8 @@ impl NodeCleanup<'_> {
             }
             ensure!(
                 reply.includes_output_files || !self.options.output_files,
-                "its agent or the coordinators are too old for --files: upgrade them"
+                "--files needs a newer version of Convoy on this node or on the coordinators; \
+                 upgrade them"
             );
             self.pending.drain(..cleaned.len());
         }

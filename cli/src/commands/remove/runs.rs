@@ -51,7 +51,7 @@ pub(super) fn remove(
                 .iter()
                 .find(|job| folders.iter().all(|folder| folder.job != **job))
             {
-                bail!("{path} has no job {job} of `convoy run`, so nothing was removed");
+                bail!("the work folder {path} has no job {job}, so nothing was removed");
             }
             for folder in &folders {
                 if let Removability::Blocked(reason) = check_removable(folder, options.unfinished)?

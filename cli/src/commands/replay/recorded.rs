@@ -135,7 +135,7 @@ impl RecordedLosses {
         let (_, index, usual) = rises.max_by(|a, b| a.0.total_cmp(&b.0))?;
         let reason = match losses[index] > usual {
             true => format!("the worst spike in the loss, up from about {usual:.4}"),
-            false => "the smallest decrease in the loss (there is no spike)".to_owned(),
+            false => "the step where the loss fell the least (there is no spike)".to_owned(),
         };
         Some((steps[index], reason))
     }

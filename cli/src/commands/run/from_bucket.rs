@@ -35,7 +35,7 @@ pub(super) fn read(
     }
     let listed = ListedJob::resolve(address)?;
     let stored = listed.read_furthest()?;
-    let folder = std::env::current_dir().context("the working directory no longer exists")?;
+    let folder = std::env::current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
     let spec = spec_with_settings(&stored, source, &folder)?;
     if stored.record.is_finished {
         ensure!(
@@ -72,7 +72,9 @@ fn inherited_code_warning(
         && !own.pins().contains_key(&InputKind::Network);
     is_inherited.then(|| {
         format!(
-            "warning: {address} stopped before uploading its {}, so the previous job's copy is used. If you made changes between the two jobs, stop and use `convoy run SPEC --resume`",
+            "warning: {address} stopped before uploading its {}, so the copy from the job that \
+             it continued is used. If you made changes between those two jobs, stop this run and \
+             use `convoy run SPEC --resume`",
             InputKind::Network.noun(spec)
         )
     })
@@ -101,7 +103,8 @@ fn spec_with_settings(
     ensure!(
         unknown.is_empty(),
         printable(&format!(
-            "[env] values are not stored in the bucket, and {address} had {}: set them as environment variables, or with --set env.NAME=VALUE",
+            "the values of [env] variables are not stored in the bucket, and {address} needs {}; \
+             set each one in your environment, or with --set env.NAME=VALUE",
             short_list(&unknown)
         ))
     );
@@ -109,7 +112,8 @@ fn spec_with_settings(
     let spec = parse_spec(spec_text(&recorded)?.as_bytes(), &name, &settings)?;
     ensure!(
         is_same_job(&stored.record.spec_json, &spec, folder),
-        "{address} can't be resumed with these changes: omit them, or apply them with `convoy fork {address} --set KEY=VALUE`"
+        "{address} can't be resumed with these changes to its spec; omit them, or start a new \
+         job with `convoy fork {address} --set KEY=VALUE`"
     );
     Ok(spec)
 }
@@ -121,14 +125,18 @@ fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Re
         let is_needed = keeps_input(spec, kind) && kind != InputKind::Data;
         ensure!(
             !is_needed || stored.record.inputs.contains_key(&kind),
-            "{address} lacks the job's {}, because an older release wrote it or its machines were lost before the upload; continue with the job's own files: `convoy run SPEC --resume`",
+            "{address} lacks the job's {}. Either the job ran on an older release of Convoy, or \
+             its machines were lost before the upload. To resume from your local files, run \
+             `convoy run SPEC --resume`",
             kind.noun(spec)
         );
     }
     let data = DataSource::new(spec, folder);
     if let Some(path) = data.as_ref().and_then(DataSource::missing_path) {
         bail!(printable(&format!(
-            "{address} trains on files that are not stored in the bucket, and {} does not exist: put the data there, or run this command in the folder of the job's spec",
+            "{address} trains on files that are not stored in the bucket, and {} does not exist \
+             on this machine; put the data at that path, or run this command in the folder of \
+             the job's spec",
             path.display()
         )));
     }

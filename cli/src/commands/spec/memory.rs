@@ -37,7 +37,8 @@ pub(super) fn check(
     }
     if arguments.gpus && estimate.device_bytes.is_none() {
         eprint_line(
-            "note: this machine has no GPU to compare the estimate with: add --device-memory GB",
+            "note: this machine has no GPU to compare the memory estimate with; pass your GPU's \
+             memory size with --device-memory GB",
         );
     }
     let lines =

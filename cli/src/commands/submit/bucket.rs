@@ -34,7 +34,7 @@ pub(super) async fn prepare(
     exporter: Option<&Exporter>,
 ) -> anyhow::Result<ControlFlow<ExitCode, Option<Lineage>>> {
     if spec.checkpoints.bucket.is_none() {
-        let hint = "--resume-or-start needs checkpoints.folder in a bucket; otherwise use `convoy resume JOB`";
+        let hint = "--resume-or-start needs checkpoints.folder to be in a bucket; to continue a job without a bucket, use `convoy resume JOB`";
         ensure!(!arguments.resume_or_start, UsageError(hint.to_owned()));
         return Ok(Continue(None));
     }
@@ -42,7 +42,7 @@ pub(super) async fn prepare(
     if arguments.resume_or_start {
         if let Some(job) = open_job(jobs, spec, &folder).await? {
             eprint_line(format_args!(
-                "job {job} has the same spec and is still active"
+                "job {job} has the same spec and is still active, so no new job was submitted"
             ));
             print_line(&job);
             exporter.inspect(|exporter| exporter.start(&job));

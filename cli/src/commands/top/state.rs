@@ -260,7 +260,7 @@ fn worker_text(worker: &Worker) -> String {
         text += &format!("; process {pid}");
     }
     if let Some(log) = &worker.log {
-        text += &format!("; its log is {log}, and `convoy logs` shows it");
+        text += &format!("; log file {log} (view it with `convoy logs`)");
     }
     text
 }

@@ -117,7 +117,9 @@ impl ImageMerger {
         *attempts = attempts.saturating_add(1);
         if *attempts == MAX_ATTEMPTS {
             let reason = one_line(&reason);
-            eprint_line(format_args!("warning: images may be missing: {reason}"));
+            eprint_line(format_args!(
+                "warning: some logged images may be missing from the tracker: {reason}"
+            ));
         }
         Ok((*attempts >= MAX_ATTEMPTS).then_some(listing))
     }

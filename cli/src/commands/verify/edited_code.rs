@@ -61,7 +61,8 @@ pub(super) async fn verify(
             results.describe_equality(job, &ranges)
         }
         None => format!(
-            "{}. No evaluation was compared: to compare one, set --step to the last step of an epoch",
+            "{}. No evaluation was compared; to compare evaluation results too, set --step to \
+             the last step of an epoch",
             results.describe_equality(job, &ranges)
         ),
         Some(difference) => results.describe(job, difference, &ranges, &edited),

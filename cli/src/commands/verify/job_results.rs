@@ -79,14 +79,16 @@ impl JobResults {
         // recorded results can show that different versions are harmless.
         ensure!(
             is_repeatable || changed_versions.is_empty(),
-            "job {id} is not exactly reproducible, so different package versions ({}) can't be verified against it: use --python to select the job's original Python",
+            "job {id} is not exactly reproducible, so it can't be used to verify different \
+             package versions ({}); use --python to select the Python that the job ran with",
             printable(&short_list(&changed_versions))
         );
         let may_skip = !is_repeatable || (has_other_hardware && changed_versions.is_empty());
         let skip_reason = original.inexact_reason.clone().filter(|_| may_skip);
         ensure!(
             skip_reason.is_none() || original.has_pinned_code(),
-            "there is nothing to compare with: the code of job {id} is not available, and this machine can't reproduce its results exactly"
+            "there is nothing to compare with: the code of job {id} is not available, and this \
+             machine can't reproduce the job's recorded results exactly"
         );
         Ok(Self {
             losses,
@@ -132,7 +134,9 @@ impl JobResults {
         }
         if !self.changed_versions.is_empty() {
             let versions = printable(&short_list(&self.changed_versions));
-            eprint_line(format_args!("note: this Python has {versions}"));
+            eprint_line(format_args!(
+                "note: package versions differ from the job's: this Python has {versions}"
+            ));
         }
         Ok(ranges)
     }
@@ -201,7 +205,9 @@ impl JobResults {
                 )
             }
             Reference::Record => format!(
-                "the results differ from the record of job {id} in step {step}: {tensors}. The job's original code shows the same difference on this machine. {}",
+                "the results differ from the record of job {id} in step {step}: {tensors}. Your \
+                 edit is not the cause: the job's original code shows the same difference on \
+                 this machine. {}",
                 match (&edited.inexact_reason, &self.changed_versions[..]) {
                     (_, [_, ..]) =>
                         format!("This Python has {}", short_list(&self.changed_versions)),
@@ -221,6 +227,6 @@ pub(super) async fn read_checkpoint(job: &LocatedJob, step: u64) -> anyhow::Resu
     let read = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
     let step = grouped(step);
     read.with_context(|| {
-        format!("the checkpoint after step {step} can't be read; a running job replaces its checkpoints, so pause it first")
+        format!("the checkpoint after step {step} can't be read (if the job is running, pause it first so that it stops replacing its checkpoints)")
     })
 }

@@ -113,7 +113,7 @@ async fn compare_speed(report: &mut DoctorReport, trial: &mut Trial, python: &Pa
     };
     let message = format!("{message}, and {ddp_ms:.1} ms with DDP");
     if trial.on_gpus() && own_ms > MAX_SLOWDOWN * ddp_ms {
-        let hint = "DDP's kernels are not deterministic; if training.reproducibility = \"fast\" doesn't close the gap for your job, report a bug";
+        let hint = "unlike DDP, Convoy uses deterministic kernels, which can be slower; try training.reproducibility = \"fast\", and report a bug if your job is still slower than with DDP";
         report.note("speed", &message, hint);
     } else {
         report.ok("speed", &message);
@@ -163,7 +163,7 @@ async fn check_kill(report: &mut DoctorReport, trial: &mut Trial, weights: &str)
 }
 
 async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &str) {
-    let hint = "members' jobs would fail on this node: see the logs in the report";
+    let hint = "non-admin users' jobs would fail on this node; see the logs in the report";
     match train(trial, "sandbox", &[SANDBOX_ALL_VARIABLE]).await {
         Ok(found) if found == weights => {
             report.ok("sandbox", "identical weights with and without the sandbox")
@@ -177,7 +177,7 @@ async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &s
             Some(reason) => report.note(
                 "sandbox",
                 reason,
-                "a sandbox is only needed for members' scripts",
+                "a sandbox is only needed for non-admin users' scripts",
             ),
             None => report.problem("sandbox", &format!("{error:#}"), hint),
         },

@@ -112,7 +112,7 @@ async fn update_peer(
     {
         host.save_address(config, moved.id, join_address)?;
         eprint_line(format_args!(
-            "coordinator {} is at {join_address}",
+            "saved {join_address} as the address of coordinator {}",
             moved.id
         ));
     }

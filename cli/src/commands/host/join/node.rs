@@ -42,7 +42,8 @@ pub(super) async fn join(
         Ok(reply) => Some(reply),
         Err(error) if has_certificate => {
             eprint_line(format_args!(
-                "node {name} keeps its current certificate: {error}"
+                "node {name} keeps its current certificate, because the request for a new one \
+                 failed: {error}"
             ));
             None
         }

@@ -75,7 +75,7 @@ impl StepReport {
         let remark = if samples.iter().all(|sample| sample.loss.is_none()) {
             self.heading(MAX_PAGE_SAMPLES)
         } else if samples.len() > MAX_PAGE_SAMPLES {
-            format!("the {MAX_PAGE_SAMPLES} with the highest loss, as the model saw them")
+            format!("the {MAX_PAGE_SAMPLES} samples with the highest loss, as the model saw them")
         } else {
             "as the model saw them".to_owned()
         };
