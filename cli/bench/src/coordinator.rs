@@ -232,7 +232,7 @@ async fn measure_failovers(
         if let Some(etcd) = &mut competitors.etcd {
             gaps.etcd.push(failover::measure_etcd(etcd).await?);
         }
-        eprint_line(format_args!("{number} of {kills} leaders killed"));
+        eprint_line(format_args!("leader kill {number} of {kills} done"));
     }
     Ok(gaps)
 }
@@ -297,8 +297,8 @@ fn ensure_file_limit(agents: u32) -> anyhow::Result<()> {
     let allowed = raise_open_files().context("cannot raise the open file limit")?;
     if allowed < needed {
         bail!(
-            "{agents} agents need {needed} open files in a process, but only {allowed} are \
-             allowed: raise the hard limit (`ulimit -Hn`), or lower --agents"
+            "simulating {agents} agents needs {needed} open files, but the limit is {allowed}; \
+             raise the hard limit (`ulimit -Hn`), or lower --agents"
         );
     }
     Ok(())

@@ -161,7 +161,9 @@ async fn run_pytorch_epoch(
     (loader, images): (&str, &Path),
     threads: usize,
 ) -> anyhow::Result<EpochTiming> {
-    let python = report.python().context("this competitor needs Python")?;
+    let python = report
+        .python()
+        .context("the comparison with PyTorch needs Python")?;
     let (folder, threads) = (images.display().to_string(), threads.to_string());
     let options = [
         "--folder",
@@ -174,8 +176,9 @@ async fn run_pytorch_epoch(
     let command = python.command(SCRIPT);
     let text = python::run(command, &options, StderrMode::Capture).await?;
     let last = text.lines().last().unwrap_or_default();
-    let timing: EpochTiming =
-        serde_json::from_str(last).with_context(|| format!("the script printed {text:?}"))?;
+    let timing: EpochTiming = serde_json::from_str(last).with_context(|| {
+        format!("cannot parse the output of the PyTorch benchmark script, {text:?}")
+    })?;
     ensure!(timing.images > 0, "PyTorch found no JPEG files in {folder}");
     Ok(timing)
 }

@@ -156,8 +156,10 @@ impl ElasticJob {
             .find(|worker| worker.gone.is_none() && worker.shards.contains(&shard));
         let owner = owner.with_context(|| format!("no live worker owns data shard {shard}"))?;
         let index = (0..self.agents.len()).find(|index| node_name(*index) == owner.node_id);
-        self.worker_pid(index.context("a worker is on an unknown node")?)
-            .await
+        self.worker_pid(
+            index.context("a worker is running on a node that this benchmark did not start")?,
+        )
+        .await
     }
 
     /// Waits for the job to end, and returns the SHA-256 of its weights.
@@ -187,9 +189,12 @@ impl ElasticJob {
     /// Waits until agent `index` has exactly one worker, and returns that worker's PID.
     pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
         let Some(agent) = self.agents.get(index) else {
-            bail!("there are {} agents, none at {index}", self.agents.len());
+            bail!(
+                "agent {index} does not exist; the benchmark has {} agents",
+                self.agents.len()
+            );
         };
-        let goal = "a worker in an agent's slot";
+        let goal = "an agent to start its worker";
         eventually(goal, WORKER_RESTART_TIMEOUT, async || {
             // An exiting worker and its replacement may briefly coexist.
             let workers = children(agent.pid(), &self.worker_name)?;
@@ -210,7 +215,7 @@ impl TrainingGroup for ElasticJob {
         let view = self.view().await?;
         ensure!(
             !JobState::from(view.state()).has_ended(),
-            "the job ended: {}",
+            "the benchmark's job ended early: {}",
             view.reason
         );
         Ok(())

@@ -252,7 +252,9 @@ impl RecoveryBench<'_> {
             .run_rounds(WorkerFault::Cut, fault_count, &[HEARTBEAT_TIMEOUT_MS])
             .await?;
         let title = format!(
-            "a worker's machine is cut off, with a timeout of {HEARTBEAT_TIMEOUT_MS} ms (torchrun is left out: its workers share one)"
+            "a worker's machine is cut off from the network, with a timeout of \
+             {HEARTBEAT_TIMEOUT_MS} ms (torchrun is omitted because its workers share one \
+             machine)"
         );
         print_line(table::recoveries(&title, &cut));
         Ok(cut)

@@ -99,9 +99,11 @@ async fn run_and_check(trial: &Trial<'_>, references: &mut References) -> anyhow
         };
         ensure!(
             weights == *expected,
-            "the weights differ from those of an undisturbed run"
+            "the final weights differ from those of a run without faults"
         );
-        print_line("  passed the audit, with the weights of an undisturbed run on one worker");
+        print_line(
+            "  passed the audit; the weights match those of a one-worker run without faults",
+        );
     }
     Ok(figures)
 }

@@ -130,7 +130,7 @@ def model(config):
     blocks = {"resnet18": resnet18_blocks, "resnet50": resnet50_blocks}.get(spec["name"])
     if blocks:
         return Resnet(blocks(), shape, spec["classes"], spec.get("stem", "imagenet"))
-    raise SystemExit(f"no model {spec['name']} here")
+    raise SystemExit(f"this benchmark has no PyTorch version of the model {spec['name']}")
 
 
 class Contender:

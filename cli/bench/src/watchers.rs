@@ -115,7 +115,10 @@ async fn run_turn(
 
 fn step_intervals(job: &mut ElasticJob, span: &Range<UnixMicros>) -> anyhow::Result<Vec<f64>> {
     let steps = job.timeline()?.intervals(span);
-    ensure!(!steps.is_empty(), "no step was completed in a whole turn");
+    ensure!(
+        !steps.is_empty(),
+        "the job completed no step during a measurement period"
+    );
     Ok(steps)
 }
 
@@ -148,7 +151,9 @@ fn table(baseline: &[Turn], watched: &[Turn], slowdown: ConfidenceInterval) -> S
         table.add_row([label, "-", &value]);
     }
     let ConfidenceInterval { low, median, high } = slowdown;
-    format!("{table}\nwatched steps take {median:.3} [{low:.3} - {high:.3}] of the time (aim 1.01)")
+    format!(
+        "{table}\nstep time with watchers, relative to none: {median:.3} [{low:.3} - {high:.3}] (target: 1.01)"
+    )
 }
 
 fn mean(values: impl ExactSizeIterator<Item = f64>) -> f64 {

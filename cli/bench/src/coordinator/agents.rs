@@ -67,7 +67,7 @@ pub(super) async fn measure(
     })
     .await?;
     let attach_seconds = started.elapsed().as_secs_f64();
-    eprint_line(format_args!("{agents} agents are attached"));
+    eprint_line(format_args!("{agents} simulated agents are connected"));
     // Let the leader finish processing the registrations.
     sleep(HEARTBEAT_PERIOD).await;
     let (watch_start, before) = (Instant::now(), usage(leader.pid())?);
@@ -80,7 +80,8 @@ pub(super) async fn measure(
         let Ok(Some(arrival)) = timeout(TIMEOUT, arrivals.recv()).await else {
             let reached = directive_seconds.len();
             bail!(
-                "{reached} of {agents} agents were instructed to start a worker within {TIMEOUT:?}"
+                "only {reached} of {agents} simulated agents received the request to start a \
+                 worker within {TIMEOUT:?}"
             );
         };
         let arrived_at: Instant = arrival?;
@@ -143,7 +144,8 @@ async fn attach(
     let first = first.and_then(|first| first.directive);
     ensure!(
         matches!(first, Some(Directive::Welcome(_))),
-        "agent {number} was not welcomed, but received {first:?}"
+        "simulated agent {number} expected the coordinator to accept its registration, but \
+         received {first:?}"
     );
     Ok((reports, directives))
 }
@@ -197,12 +199,16 @@ async fn listen(
 ) -> anyhow::Result<()> {
     loop {
         let message = directives.message().await;
-        let message = message.context("an agent's session broke");
+        let message = message.context("a simulated agent lost its connection to the coordinator");
         let result = match message.map(|message| message.map(|message| message.directive)) {
             Ok(Some(Some(Directive::Desired(desired)))) if desired.workers.is_empty() => continue,
             Ok(Some(Some(Directive::Desired(_)))) => Ok(Instant::now()),
-            Ok(Some(directive)) => Err(anyhow::anyhow!("an agent received {directive:?}")),
-            Ok(None) => Err(anyhow::anyhow!("the coordinator ended an agent's session")),
+            Ok(Some(directive)) => Err(anyhow::anyhow!(
+                "a simulated agent received an unexpected message: {directive:?}"
+            )),
+            Ok(None) => Err(anyhow::anyhow!(
+                "the coordinator closed a simulated agent's connection"
+            )),
             Err(error) => Err(error),
         };
         let has_failed = result.is_err();

@@ -65,7 +65,7 @@ impl EtcdBinary {
                 version: version.to_owned(),
             }),
             None => bail!(
-                "{} --version prints {line:?}, so it is not etcd",
+                "{} is not etcd: its --version output is {line:?}",
                 path.display()
             ),
         }
@@ -123,7 +123,7 @@ impl Etcd {
 
     /// Waits until a member reports that it is the leader, and returns its index.
     pub(super) async fn leader(&self) -> anyhow::Result<usize> {
-        eventually("an etcd to lead", START_TIMEOUT, async || {
+        eventually("etcd to elect a leader", START_TIMEOUT, async || {
             self.members.check()?;
             for (index, address) in self.client_addresses.iter().enumerate() {
                 let is_running = matches!(self.members.processes.get(index), Some(Some(_)));
@@ -145,17 +145,21 @@ impl Etcd {
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         self.members.processes[index] = Some(self.start_member(index)?);
         let leader = self.client_addresses[self.leader().await?];
-        eventually("an etcd to catch up", START_TIMEOUT, async || {
-            self.members.check()?;
-            let statuses = (
-                status(leader).await,
-                status(self.client_addresses[index]).await,
-            );
-            let (Ok(leader), Ok(other)) = statuses else {
-                return Ok(None);
-            };
-            Ok((other.raft_applied_index >= leader.raft_applied_index).then_some(()))
-        })
+        eventually(
+            "the restarted etcd server to catch up",
+            START_TIMEOUT,
+            async || {
+                self.members.check()?;
+                let statuses = (
+                    status(leader).await,
+                    status(self.client_addresses[index]).await,
+                );
+                let (Ok(leader), Ok(other)) = statuses else {
+                    return Ok(None);
+                };
+                Ok((other.raft_applied_index >= leader.raft_applied_index).then_some(()))
+            },
+        )
         .await
     }
 
@@ -207,7 +211,7 @@ impl Client {
         let value_bytes = self.kv.get(self.key.clone()).await?;
         ensure!(
             value_bytes == VALUE_BYTES,
-            "etcd's value has {value_bytes} bytes, {VALUE_BYTES} were written"
+            "etcd returned a value of {value_bytes} bytes, but {VALUE_BYTES} bytes were written"
         );
         Ok(())
     }

@@ -59,7 +59,9 @@ pub(super) async fn run(
         .try_collect::<()>()
         .await?;
     let filled = timeout(FILL_TIMEOUT, wait_until_full(&clusters[1])).await;
-    filled.with_context(|| format!("the cluster was not full after {FILL_TIMEOUT:?}"))??;
+    filled.with_context(|| {
+        format!("the benchmark's jobs did not fill the cluster within {FILL_TIMEOUT:?}")
+    })??;
     let turns = load::take_turns(&clusters, ONE_WRITER, arguments).await?;
     let latencies_us =
         turns.map(|turns| sorted(turns.into_iter().flat_map(|turn| turn.latencies_us)));

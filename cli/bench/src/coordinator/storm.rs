@@ -122,9 +122,9 @@ impl FakeAgents {
         match self.next().await? {
             AgentEvent::Welcomed(time) => Ok(time),
             AgentEvent::Lost(_) => {
-                bail!("an agent's session broke although no coordinator was killed")
+                bail!("a simulated agent lost its connection, although no coordinator was killed")
             }
-            AgentEvent::GaveUp(reason) => bail!("an agent gave up: {reason}"),
+            AgentEvent::GaveUp(reason) => bail!("a simulated agent gave up connecting: {reason}"),
         }
     }
 
@@ -136,7 +136,9 @@ impl FakeAgents {
             match self.next().await? {
                 AgentEvent::Welcomed(time) => welcomed.push(time),
                 AgentEvent::Lost(time) => lost.push(time),
-                AgentEvent::GaveUp(reason) => bail!("an agent gave up: {reason}"),
+                AgentEvent::GaveUp(reason) => {
+                    bail!("a simulated agent gave up reconnecting: {reason}")
+                }
             }
         }
         let (first, last) = (lost.iter().min(), welcomed.iter().max());
@@ -146,8 +148,10 @@ impl FakeAgents {
 
     async fn next(&mut self) -> anyhow::Result<AgentEvent> {
         let event = timeout(TIMEOUT, self.events.recv()).await;
-        let event = event.with_context(|| format!("no agent reported within {TIMEOUT:?}"))?;
-        event.context("all agents are gone")
+        let event = event.with_context(|| {
+            format!("no simulated agent connected or disconnected within {TIMEOUT:?}")
+        })?;
+        event.context("all simulated agents have exited unexpectedly")
     }
 }
 

@@ -63,7 +63,9 @@ pub(super) fn gaps(gaps: &FailoverGaps) -> String {
         }
     }
     let kills = count(gaps.convoy.len() as u64, "kill");
-    format!("\nthe longest time without an acknowledged write, {kills} of the leader\n{table}")
+    format!(
+        "\nthe longest time without an acknowledged write, measured over {kills} of the leader\n{table}"
+    )
 }
 
 /// The results of killing the leader of thousands of agents.
@@ -85,7 +87,9 @@ pub(super) fn storm(results: &super::storm::StormResults) -> String {
         table.add_row(cells);
     }
     let agents = grouped(results.agents as u64);
-    format!("\nthe leader of {agents} agents is killed, and all look for the next at once\n{table}")
+    format!(
+        "\nrecovery after the leader is killed and all {agents} agents reconnect at once\n{table}"
+    )
 }
 
 /// The leader's load and directive latency with thousands of agents.
@@ -102,7 +106,9 @@ pub(super) fn agents(results: &AgentLoadResults) -> String {
         table.add_row(["all", &ms(max)]);
     }
     let agents = grouped(results.directive_seconds.len() as u64);
-    format!("\nthe leader with {agents} agents, each with a heartbeat every second\n{table}")
+    format!(
+        "\nload on the leader with {agents} agents, each sending one heartbeat per second\n{table}"
+    )
 }
 
 #[cfg(test)]

@@ -22,7 +22,10 @@ impl ModelCluster {
         let (mut ended, mut commands) = (Vec::new(), Vec::new());
         let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
         for job in self.state.started_jobs().filter(|job| !job.is_command()) {
-            let run = self.runs.get_mut(&job.id).context("a job has no run")?;
+            let run = self
+                .runs
+                .get_mut(&job.id)
+                .context("the simulation has no record of a started job")?;
             // A job trains only while it has a generation whose members are all alive.
             if job.members().next().is_none()
                 || !job.members().all(|member| job.is_live(&member.worker))
@@ -96,7 +99,7 @@ impl ModelCluster {
                 .state
                 .job(&id)
                 .and_then(fence)
-                .context("a generation has no member")?;
+                .context("a simulated job started training without workers")?;
             self.apply(Command::GenerationStarted { by, start: None })?;
         }
         Ok(())
@@ -104,7 +107,10 @@ impl ModelCluster {
 
     /// Reports a clean exit of `worker`, as its agent would.
     pub fn report_worker_exit(&mut self, worker: WorkerRef) -> anyhow::Result<()> {
-        let job = self.state.job(&worker.job).context("a worker has no job")?;
+        let job = self
+            .state
+            .job(&worker.job)
+            .context("cannot find the job of a simulated worker")?;
         let departing = job.departing.iter().find(|entry| entry.worker == worker);
         let current = || {
             job.workers
@@ -114,7 +120,7 @@ impl ModelCluster {
         let node = departing
             .map(|entry| &entry.node)
             .or_else(current)
-            .context("a worker has no node")?;
+            .context("cannot find the node of a simulated worker")?;
         let exit_report = ExitReport {
             pid: 0,
             description: "exit code 0".to_owned(),

@@ -40,10 +40,10 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<TraceEntry>> {
 fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
     ensure!(
         bytes.len() as u64 <= MAX_BYTES,
-        "a trace may be at most {} MiB",
+        "the trace file exceeds the limit of {} MiB",
         MAX_BYTES >> 20
     );
-    let text = str::from_utf8(bytes).context("it is not UTF-8: save it as \"CSV UTF-8\"")?;
+    let text = str::from_utf8(bytes).context("the file is not UTF-8; save it as \"CSV UTF-8\"")?;
     let is_header = |line: &&str| line.to_lowercase().contains(COLUMNS[0]);
     let header = text.lines().find(is_header).unwrap_or_default();
     // Spreadsheets also export with semicolons or tabs; the header shows which is used.
@@ -82,7 +82,7 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
         entry.submit_minute -= first;
         ensure!(
             entry.submit_minute <= MAX_MINUTES,
-            "its submissions span more than {MAX_MINUTES} minutes: check that submit_minute is \
+            "the jobs' submission times span more than {MAX_MINUTES} minutes; check that submit_minute is \
              in minutes, not seconds"
         );
     }
@@ -105,7 +105,7 @@ fn parse_entry(
         |cell: &str| TOTAL_LABELS.contains(&cell.trim_end_matches(':').to_lowercase().as_str());
     ensure!(
         !row.iter().any(is_total),
-        "this is a total, not a job: remove the line"
+        "this row is a total, not a job; remove it"
     );
     ensure!(
         row.iter().skip(width).all(str::is_empty),
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn invalid_row_is_rejected_with_its_line_and_cause() {
         for (row, cause) in [
-            ("Total,1,2,3", "line 3: this is a total"),
+            ("Total,1,2,3", "line 3: this row is a total"),
             ("b,1,2,1,500", "line 3: the row has 5 cells"),
             ("b,1,2,\"1,5\"", "line 3: minutes is \"1,5\""),
         ] {

@@ -87,7 +87,9 @@ impl WorkerGroup {
         timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
         let runner = || {
-            let python = bench.python.context("this competitor needs Python")?;
+            let python = bench
+                .python
+                .context("the comparison with torchrun and torchft needs Python")?;
             let job = PeerJob {
                 workers: WORKERS,
                 batch: BATCH,
@@ -110,7 +112,9 @@ impl WorkerGroup {
             Self::Torchrun(torchrun) => torchrun.worker_pid(index).await,
             Self::Torchft(torchft) => {
                 let replica = torchft.replicas.get(index);
-                Ok(replica.context("there is no such replica")?.pid())
+                Ok(replica
+                    .context("the requested torchft replica does not exist")?
+                    .pid())
             }
         }
     }
@@ -159,7 +163,7 @@ impl Torchrun {
     }
 
     async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
-        eventually("the workers of torchrun", START_TIMEOUT, async || {
+        eventually("torchrun to start its workers", START_TIMEOUT, async || {
             self.launcher.check()?;
             let mut workers = children(self.launcher.pid(), &self.program)?;
             workers.sort_unstable();

@@ -52,14 +52,15 @@ pub(super) async fn measure(
         job.coordinators.members.kill(leader)?;
         sleep(WINDOW).await;
         job.coordinators.restart(leader).await?;
-        eprint_line(format_args!("{number} of {kills} leaders killed"));
+        eprint_line(format_args!("leader kill {number} of {kills} done"));
     }
     let coordinator_waits = fetch_coordinator_waits(&job).await?;
     let timeline = job.timeline()?;
     let generation = timeline.newest_group().map(|(last, _)| last.group);
     ensure!(
         timeline.shrink_count() == 0,
-        "the job lost a worker when the leader was killed (newest generation: {generation:?})"
+        "the job unexpectedly lost a worker when the lead coordinator was killed (newest \
+         generation: {generation:?})"
     );
     let (before, after) = step_times_around(&timeline, &kill_times);
     Ok(FailoverResults {

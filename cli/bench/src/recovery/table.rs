@@ -50,7 +50,8 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
         ]);
     }
     format!(
-        "\n{title}: until the others have completed their next step, minus the median step at that group size\n{table}"
+        "\n{title}\ntime lost = time until the other workers complete their next step, minus \
+         their median step time\n{table}"
     )
 }
 
@@ -83,7 +84,9 @@ pub(super) fn joins(rows: &[CompetitorResults]) -> Option<String> {
             format!("{:.2}", quantile(&ratios, 1.0)),
         ]);
     }
-    Some(format!("\na worker joins a running group\n{table}"))
+    Some(format!(
+        "\nstep times when a worker joins a running job\n{table}"
+    ))
 }
 
 /// Step times before and after the leader is killed.
@@ -103,7 +106,9 @@ pub(super) fn failovers(results: &FailoverResults) -> String {
     }
     let kills = count(u64::from(results.kills), "kill");
     let waits = count(results.coordinator_waits, "wait");
-    format!("\nsteps around {kills} of the leading coordinator; {waits} for a coordinator\n{table}")
+    format!(
+        "\nstep times before and after {kills} of the leading coordinator; training had {waits} for a coordinator\n{table}"
+    )
 }
 
 /// Compares the recovery times, including the step, of the faults from which both recovered.

@@ -155,7 +155,7 @@ async fn inject_fault(
         WorkerFault::Cut => hosts.cut(worker_index)?,
     }
     fault_times.push(at);
-    let goal = "a step of a new group";
+    let goal = "training to resume after the injected fault";
     let recovered = wait_until(group, goal, RECOVERY_TIMEOUT, |timeline| {
         let (last, step_count) = timeline.newest_group()?;
         let recovered = timeline.recovery(at).is_some() && last.at > at;

@@ -62,11 +62,13 @@ impl Baseline {
         has_shrinking_batch: bool,
     ) -> anyhow::Result<Self> {
         let [first, .., last] = steps else {
-            bail!("no whole step fits into the undisturbed period: raise --every-s");
+            bail!(
+                "the baseline period before the first fault is too short to time a step; raise --every-s"
+            );
         };
         ensure!(
             first.group == last.group,
-            "the group changed without a fault: use an idle machine, fewer --workers, or longer \
+            "the set of workers changed before any fault was injected; use an idle machine, fewer --workers, or longer \
              timeouts for torchft"
         );
         Ok(Self {
@@ -158,7 +160,8 @@ impl fmt::Display for Figures {
                 seconds,
             } => write!(
                 formatter,
-                "  after {seconds:.1} s, back at {:.0} % of the undisturbed rate ({step:.3} s a step)",
+                "  throughput returned to {:.0} % of normal after {seconds:.1} s (a normal step \
+                 takes {step:.3} s)",
                 RECOVERED_SHARE * 100.0
             ),
         }

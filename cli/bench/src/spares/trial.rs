@@ -198,7 +198,7 @@ impl<'a> Trial<'a> {
         let (_, pid) = self.target(group, 0).await?;
         let start = UnixMicros::now();
         self.set_sleep_factor(&format!("factor-{pid}"), SLOWDOWN_FACTOR)?;
-        let (goal, hold_s) = ("the rate to recover", f64::from(self.arguments.every_s));
+        let (goal, hold_s) = ("throughput to recover", f64::from(self.arguments.every_s));
         wait_until(group, goal, self.recovery_timeout(), |timeline| {
             baseline.after_slowdown(timeline.steps_from(start), start, hold_s)
         })
@@ -250,7 +250,7 @@ impl<'a> Trial<'a> {
         let folder = self.folder.join("undisturbed");
         let job = self.start_convoy(&folder, sleep_parameters(&folder, 0, 0), 1, 0);
         let weights = job.await?.audited_weights(JOB_TIMEOUT).await;
-        weights.context("the undisturbed run failed")
+        weights.context("the reference run without faults failed")
     }
 
     /// Writes a sleep factor for `sleeping.py`. The file is renamed into place, so that the script
@@ -280,8 +280,8 @@ impl fmt::Display for Trial<'_> {
         };
         write!(
             formatter,
-            "{system}: {fault}\n  {} workers that sleep {} ms for each data shard instead of \
-             computing, and load in {} s",
+            "{system}: {fault}\n  {} simulated workers, which sleep {} ms per data shard and \
+             take {} s to load",
             self.workers, arguments.step_ms, arguments.load_s
         )
     }

@@ -86,7 +86,7 @@ impl GatedJob {
         let first_timed = self.gate + u64::from(warm_up);
         self.gate = first_timed + u64::from(steps);
         fs::rename(previous, gate_file(self.folder.path(), self.gate))
-            .context("can't start the job's turn")?;
+            .context("can't unpause the benchmark's job")?;
         let mut seconds = self.wait_for_gate().await?;
         ensure!(
             seconds.len() as u64 + 1 == self.gate,

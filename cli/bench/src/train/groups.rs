@@ -40,7 +40,7 @@ impl CompetitorGroups {
         workers: u32,
         competitors: &[Competitor],
     ) -> anyhow::Result<Self> {
-        let python = || python.context("this competitor needs Python");
+        let python = || python.context("the comparison with PyTorch needs Python");
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
         let (mut groups, mut runners) = (Vec::<(Competitor, ProcessGroup)>::new(), Vec::new());
         for competitor in competitors {

@@ -15,9 +15,9 @@ use crate::confidence::format_ratio;
 pub(super) fn table(case: &BenchCase) -> String {
     let workers = count(u64::from(case.workers), "worker");
     let mode = if case.end_to_end {
-        "from file to update, with crop and flip"
+        "end to end, including image loading, crop and flip"
     } else if case.workload.script.is_some() {
-        "a job beside DDP, with data loading"
+        "a Convoy job compared with DDP, including data loading"
     } else {
         "steps on batches in memory"
     };
@@ -38,9 +38,7 @@ pub(super) fn table(case: &BenchCase) -> String {
     text.extend(case.outcomes.iter().filter_map(|one| tls_note(case, one)));
     let parts = breakdown_table(case);
     if !parts.is_empty() {
-        text += &format!(
-            "\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
-        );
+        text += &format!("\nstep time breakdown in ms, median of all rounds and workers\n{parts}");
     }
     let mut memory = competitor_table(&["peak memory of\na worker, MB"]);
     for outcome in &case.outcomes {
@@ -60,7 +58,7 @@ fn tls_note(case: &BenchCase, outcome: &CompetitorResults) -> Option<String> {
     let plaintext = competitor.with_tls(false);
     let baseline = fastest(&case.outcomes, |other| *other == plaintext)?;
     Some(format!(
-        "\n{}, micro-batches per worker {}: time over plaintext {}",
+        "\n{}, micro-batches per worker {}: step time relative to no TLS {}",
         competitor.label(),
         competitor.micro_batches(),
         format_ratio(&outcome.round_seconds, &baseline.round_seconds),
