@@ -225,7 +225,7 @@ fn merge_small_counts(
         let reason_count = per_noun.entry(noun.clone()).or_default();
         *reason_count += 1;
         if *reason_count > MAX_REASONS {
-            reason = "also skipped in other places".to_owned();
+            reason = "also skipped in other folders or for other reasons".to_owned();
         }
         let tally = merged.entry((noun, reason)).or_insert((0, examples));
         tally.0 += count;

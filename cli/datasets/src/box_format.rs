@@ -113,7 +113,7 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
     if format != BoxFormat::Xywh {
         files.audit.warn(format!(
             "boxes are being read as (left, top, width, height), but they fit their images \
-             better with data.labels.box_format = {}; check the boxes with `convoy data show`",
+             better if you set data.labels.box_format = {}; check the boxes with `convoy data show`",
             serde_json::json!(format)
         ));
     }

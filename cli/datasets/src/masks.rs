@@ -37,12 +37,14 @@ impl MaskEncoding<'_> {
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
         let palettes = self.histogram.palettes_disagree.then(|| {
             format!(
-                "the masks have inconsistent palettes: the same colour has different indexes, so it would be read as different classes; list the colour of each class in data.masks.palette (found: {})",
+                "the masks have inconsistent palettes: the same colour would be read as \
+                 different classes in different files. List the colour of each class in \
+                 data.masks.palette (found: {})",
                 format_list(self.colours().into_iter().map(Colour::from))
             )
         });
         let alpha = self.is_in_alpha().then(|| {
-            "the masks have a single value and differ only in transparency: set data.masks.alpha = true".to_owned()
+            "the masks' pixels differ only in transparency; set data.masks.alpha = true to read the classes from the alpha channel".to_owned()
         });
         palettes.into_iter().chain(alpha)
     }
@@ -155,7 +157,7 @@ impl MaskEncoding<'_> {
         let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
         if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);
-            let note = "masks are read as black and white with soft edges (data.masks.threshold)";
+            let note = "the masks appear to have blurred edges, so they are thresholded: grey values below 128 become class 0, and the rest class 1 (data.masks.threshold)";
             return Some((
                 MasksSpec {
                     threshold,
@@ -222,7 +224,7 @@ impl MaskEncoding<'_> {
                 .filter(is_far)
                 .take(MAX_LISTED)
                 .collect();
-            note += "; other colours are treated as blurred edges (data.masks.nearest)";
+            note += "; in-between colours, as at blurred edges, get the class of the nearest colour (data.masks.nearest)";
         }
         let ignore = Vec::from_iter(unlisted.into_iter().map(Colour::from));
         if !ignore.is_empty() {
@@ -270,7 +272,8 @@ impl MaskEncoding<'_> {
             false => "masks are in colour",
         };
         let note = format!(
-            "{cause}: {} are read as the classes, in this order; edit data.masks.palette if that is wrong",
+            "{cause}. The colours {} are read as classes 0, 1 and so on; edit data.masks.palette \
+             if that is wrong",
             format_list(palette.iter())
         );
         (

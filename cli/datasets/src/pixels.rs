@@ -41,7 +41,9 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         .and_then(|range| without_outliers(stats, range))
     {
         files.audit.warn(format!(
-            "the images have little contrast: apart from a few outliers, such as hot pixels or missing data, they use only a small part of data.pixels.value_range. Replace the outliers, or set the range to [{low}, {high}]"
+            "the images have little contrast, because most pixels use only a small part of \
+             data.pixels.value_range. Set the range to [{low}, {high}], or replace the few \
+             outliers, such as hot pixels or missing data"
         ));
     }
     if stats.has_more_pages {
@@ -74,7 +76,7 @@ pub(crate) fn suggest_pixels(
     };
     if let Some([black, white]) = spec.value_range {
         notes.push(format!(
-            "{}: {black} is mapped to black and {white} to white (data.pixels.value_range)",
+            "{}; {black} is mapped to black and {white} to white (data.pixels.value_range)",
             describe_levels(stats)
         ));
     }
@@ -83,7 +85,9 @@ pub(crate) fn suggest_pixels(
         spec.bands = (1..).take(channels).collect();
         notes.push(match has_unused_bands {
             true => unused_bands_warning(stats, channels),
-            false => format!("the model uses bands 1 to {channels} (data.pixels.bands)"),
+            false => {
+                format!("the model uses bands 1 to {channels} of each image (data.pixels.bands)")
+            }
         });
     }
     // A network may take alpha as a channel.

@@ -267,8 +267,7 @@ fn label_notes(labels: &LabelsSpec) -> Vec<String> {
         ));
     }
     if labels.numeric_labels {
-        let note =
-            "labels such as 1.00 are read as integers, not as names (data.labels.numeric_labels)";
+        let note = "labels such as 1.00 are read as integers, so 1.00 and 1 are the same class (data.labels.numeric_labels)";
         notes.push(note.to_owned());
     }
     notes

@@ -40,7 +40,7 @@ pub(crate) fn check(files: &Files, images: &Listing) {
     if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
         return;
     }
-    let reason = "read as input despite having the name and colours of a mask (move masks to another folder, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\")";
+    let reason = "with the name and colours of a mask will be read as input. Move masks to another folder, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\". Affected files";
     for index in suspects {
         files
             .audit

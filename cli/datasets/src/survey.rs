@@ -240,7 +240,7 @@ impl<'a> Survey<'a> {
     ) -> Option<DatasetPart> {
         let Some(location) = self.locate(names, parent(&part.path), part.role) else {
             let reason = format!(
-                "{:?} lists images such as {:?}, which are not in its folder or a subfolder",
+                "{:?} lists images such as {:?}, but they are not in the same folder as that file or in a subfolder",
                 part.path,
                 names.first()?
             );

@@ -51,9 +51,10 @@ pub(super) fn check(
         return Ok(());
     };
     let reason = format!(
-        "it lists the classes in a different order than {other:?}, so labels would be swapped; \
-         delete the outdated file. To match classes by name, give each split a folder with \
-         images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
+        "this file lists the classes in a different order than {other:?}, so labels would be \
+         swapped; delete whichever file is outdated. If both are correct, give each split a \
+         folder with images, labels and classes.txt, and use neither data.labels.class_names nor \
+         a YAML file"
     );
     files.audit.reject_if_new_job(unusable(&file, reason))
 }

@@ -75,8 +75,8 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
     let first_shards = Vec::from_iter(series.values().map(|shards| &shards[0]));
     first_names.extend(first_shards.iter().map(|shard| shard.file.clone()));
     let message = format!(
-        "{} series of shard files are read as one split (their first files are \
-         {}); remove the outdated ones, or select one series with a pattern",
+        "{} series of shard files are read as one split. They begin with {}; remove any outdated \
+         series, or select one with a glob pattern",
         first_names.len(),
         format_names(&first_names)
     );
@@ -146,7 +146,8 @@ fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
     let info: Value = serde_json::from_str(&text).unwrap_or_default();
     if !info["splits"].is_object() {
         files.audit.warn(format!(
-            "{path:?} is ignored, since it is not JSON with a `splits` object. Without it, a missing last shard can't be detected; correct or delete the file"
+            "{path:?} is ignored, since it is not JSON with a `splits` object. Convoy therefore \
+             can't tell whether the last shard is missing; correct or delete the file"
         ));
     }
     let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));

@@ -323,7 +323,9 @@ pub(crate) fn embedded_parts(
     // `TaskFit` is ordered best first, so a fit above `LastResort` means that the part is unusable.
     if table.types.has_images() && parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
-            "the split {} is skipped, because it has no labels or the same label in every row. If that label is correct, set data.test to this split and remove data.test_share, or pass the split to `convoy evaluate --data`",
+            "the split {} is skipped, because it has no labels or the same label in every row. \
+             If every image really has that label, pass the split to `convoy evaluate --data`, \
+             or replace data.test_share with a data.test that points to it",
             quote_path(&template.path)
         ));
     }

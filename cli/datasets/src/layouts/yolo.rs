@@ -78,7 +78,7 @@ fn read_config(survey: &Survey<'_>, path: &Path) -> Option<YoloConfig> {
         survey
             .notes
             .borrow_mut()
-            .push(format!("a YAML file is not used: {error}"));
+            .push(format!("ignoring a YAML file: {error}"));
     }
     survey.ok_or_record(path, config)
 }

@@ -129,7 +129,7 @@ fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpret
         .find(|candidate| candidate.train.labels.is_some());
     let mut interpretation = paired.unwrap_or(first).clone();
     let note = format!(
-        "the data can be read in several ways; using this one: {}; pass a job spec as --data to choose another",
+        "the data can be read in several ways. Convoy chose the layout in which {}; pass a job spec as --data to choose another",
         interpretation.train.evidence
     );
     interpretation.train.notes.push(note);
@@ -323,14 +323,12 @@ fn other_task_error(
         true => "but the model predicts one class per image".to_owned(),
         false => {
             let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
-            format!(
-                "but the model needs other fields ({})",
-                format_names(&fields)
-            )
+            format!("but the model needs the fields {}", format_names(&fields))
         }
     };
     let reason = format!(
-        "it has {} ({}), {mismatch}; run `convoy new` with --network for your own model, or choose a built-in one with --task {}{alternative}",
+        "the dataset has {} ({}), {mismatch}. Run `convoy new` with --network for your own \
+         model, or choose a built-in one with --task {}{alternative}",
         labels.describe(),
         interpretation.train.evidence,
         labels.task()

@@ -62,7 +62,7 @@ pub(super) fn find(
             // Other files with such names are often tables of labels.
             let is_class_list = has_extension(path, &["json"]) && stem(path) != "labels";
             if let Some(error) = list.as_ref().err().filter(|_| is_class_list) {
-                notes.push(format!("a class list is not used: {error}"));
+                notes.push(format!("ignoring a file of class names: {error}"));
             }
             let list = list.ok()?;
             let covers_indexes = indexes
@@ -123,7 +123,8 @@ fn choose(
             return None;
         }
         notes.push(format!(
-            "{path:?} and {other:?} list different classes; using the first file ({}); to use the other, set data.labels.class_names",
+            "{path:?} and {other:?} list different classes; using the first file, which lists \
+             {}. To use the other, set data.labels.class_names",
             format_names(&list.names)
         ));
     }

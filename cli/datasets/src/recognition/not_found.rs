@@ -34,7 +34,7 @@ pub(super) fn not_found_message(survey: &Survey<'_>) -> String {
         unknown_file.map(|file| format!(", and {} {}", quote_path(file), why_unused(survey, file)));
     let plural = if survey.images.len() == 1 { "" } else { "s" };
     format!(
-        "no labels were found for its {} image{plural}, such as {}{}; {hint}",
+        "no labels were found for the dataset's {} image{plural}, such as {}{}; {hint}",
         survey.images.len(),
         quote_path(first),
         unknown_file.unwrap_or_default()

@@ -173,7 +173,8 @@ impl TaskStats {
             masks.levels.remove(class);
             self.classes -= 1;
             let note = format!(
-                "the grey value {} is ignored instead of being used as a class",
+                "mask pixels with the grey value {} are ignored instead of being treated as a \
+                 class",
                 requested.unwrap_or_default()
             );
             dataset.notes.push(note);

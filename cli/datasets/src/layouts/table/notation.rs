@@ -182,7 +182,7 @@ pub(super) fn guess_object_list_format(
             part.labels_spec.normalized_boxes,
         ) = (Some(guess.format), guess.is_normalized);
         for other in guess.alternatives {
-            part.notes.push(format!("the boxes are ambiguous: they fit their images just as well with data.labels.box_format = {}", serde_json::json!(other)));
+            part.notes.push(format!("the box format is ambiguous: the boxes fit their images just as well with data.labels.box_format = {}", serde_json::json!(other)));
         }
     }
 }
@@ -237,7 +237,7 @@ pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
             .any(|columns| columns.len() <= 2);
     let boxes = labels_spec.box_format.filter(|_| is_guess).map(|format| {
         format!(
-            "boxes are read as {} (data.labels.box_format)",
+            "boxes are read as {}, a guessed format (data.labels.box_format)",
             serde_json::to_value(format).unwrap_or_default()
         )
     });
@@ -247,7 +247,7 @@ pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
     let add_hint = |guess| format!("{guess}; check that with `convoy data show`");
     let mut notes = Vec::from_iter(boxes.into_iter().chain(runs).map(add_hint));
     if labels_spec.blank_is_absent {
-        let note = "an empty cell is assumed to mean that the class is absent (data.labels.blank_is_absent)";
+        let note = "an empty cell in a class's column is assumed to mean that the image does not have that class (data.labels.blank_is_absent)";
         notes.push(note.to_owned());
     }
     notes

@@ -121,7 +121,7 @@ fn masks_among_images_are_reported() {
             let output = messages(test_dataset, "", None);
             assert!(
                 output.contains(
-                    "33 images read as input despite having the name and colours of a mask"
+                    "33 images with the name and colours of a mask will be read as input"
                 ),
                 "{output}"
             );

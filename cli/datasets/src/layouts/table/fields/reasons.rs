@@ -23,7 +23,7 @@ pub(super) fn no_column_reason(
     }
     let hint = multi_label_hint(survey, table, labels_spec);
     format!(
-        "{} has no column for {:?}; its columns are {}; name one with --column{}",
+        "{} has no column for {:?}; its columns are {}. Choose one with --column{}",
         quote_path(&table.path),
         field.name,
         format_names(&table.header),
@@ -74,5 +74,7 @@ pub(crate) fn multi_label_hint(
         return None;
     }
     let names = format_names(&Vec::from_iter(flags.into_iter().cloned()));
-    Some(format!("--task multi_label: one class for each of {names}"))
+    Some(format!(
+        "--task multi_label to treat each of the columns {names} as a class"
+    ))
 }
