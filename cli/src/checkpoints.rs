@@ -169,7 +169,7 @@ pub(crate) fn select_manifest(
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,
-            "{display_path} belongs to a different job that is also named {job}: select that job with --work-dir or --cluster"
+            "{display_path} belongs to a different job that is also named {job}; use --work-dir or --cluster to select the job that wrote this folder"
         );
     }
     Ok(path)
@@ -177,7 +177,8 @@ pub(crate) fn select_manifest(
 
 fn single_model_error(source: &Path) -> UsageError {
     UsageError(format!(
-        "{} holds one model, so --best and --step do not apply: specify its job instead",
+        "{} holds one model, so --best and --step do not apply; to choose among checkpoints, \
+         pass a job id instead",
         source.display()
     ))
 }

@@ -65,7 +65,8 @@ impl Archive {
     pub(crate) async fn start(runs: Vec<Backup>, work_dir: Option<&Path>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot create a temporary folder")?;
         let mut settings = CoordinatorSettings::embedded_reopened(data.path().join("log"));
-        let key = ClusterKey::generate().context("cannot generate a key")?;
+        let key = ClusterKey::generate()
+            .context("cannot generate a temporary access key for reading past runs")?;
         settings.access = Access::Keyed(key.clone());
         if let Some(work_dir) = work_dir {
             let work_dir = work_dir.to_owned();

@@ -58,7 +58,8 @@ impl ListedJob {
             .unwrap_or_default();
         let hint = || {
             format!(
-                "{address} is not a job's folder, such as s3://BUCKET/FOLDER/JOB: append the job's id, which is NAME-1 for a spec's first job"
+                "{address} is not a job's folder; append the job's id, as in \
+                 s3://BUCKET/FOLDER/JOB. The first job of a spec named NAME has the id NAME-1"
             )
         };
         let (name, _) = last
@@ -141,7 +142,8 @@ impl ListedJob {
             let address = bucket.address_of(&other.name);
             let context = || {
                 format!(
-                    "cannot read the record of {address}, which may still need checkpoints of {job}; try again, or add --force"
+                    "cannot check whether the job at {address} still needs checkpoints of {job}; \
+                     try again, or add --force"
                 )
             };
             let Some(other_job) = StoredJob::read(bucket, other, all).with_context(context)? else {
@@ -191,7 +193,8 @@ fn stored_jobs(
             let address = bucket.address_of(&folder.name);
             let context = || {
                 format!(
-                    "a job record in the bucket can't be read; if it is damaged, use `convoy rm {address} --unfinished`"
+                    "a job's metadata in the bucket can't be read; if it is damaged, delete that \
+                     job with `convoy rm {address} --unfinished`"
                 )
             };
             jobs.extend(StoredJob::read(bucket, folder, &folders).with_context(context)?);
@@ -292,7 +295,7 @@ impl StoredJob {
             job
         });
         same.map(Some).with_context(|| {
-            format!("{other} can't be resumed: it was started with a different spec; undo the changes, choose another name, or apply the changes with `convoy fork {other} --set KEY=VALUE`")
+            format!("{other} can't be resumed: it was started with a different spec; undo your changes to the spec, rename the job to start over, or apply the changes with `convoy fork {other} --set KEY=VALUE`")
         })
     }
 

@@ -101,7 +101,7 @@ pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
     }
     let mut memory = Finding::new("memory", format!("{} of RAM per {slot}", size(bytes)));
     if on_gpus && bytes < MIN_BYTES_PER_GPU {
-        memory = memory.note("workers may be killed: ask Slurm for --mem-per-gpu=32G, raise the container's memory limit, or use fewer GPUs");
+        memory = memory.note("workers may run out of memory and be killed; ask Slurm for --mem-per-gpu=32G, raise the container's memory limit, or use fewer GPUs");
     }
     [cpu, memory]
 }

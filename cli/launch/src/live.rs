@@ -101,9 +101,14 @@ impl LiveRun {
         let Some((lock, file)) = lock.zip(open_address(work_dir, job)) else {
             return Ok(None);
         };
-        let address: RunAddress =
-            serde_json::from_reader(BufReader::new(file.take(MAX_ADDRESS_BYTES)))
-                .with_context(|| format!("the address file of run {job} is damaged"))?;
+        let address: RunAddress = serde_json::from_reader(BufReader::new(
+            file.take(MAX_ADDRESS_BYTES),
+        ))
+        .with_context(|| {
+            format!(
+                "cannot connect to run {job}, because the file that stores its address is damaged"
+            )
+        })?;
         let key = address.key_file.as_deref().map(ClusterKey::read);
         let endpoints: Endpoints = address.coordinators.parse()?;
         let endpoints = endpoints.with_key(key.transpose()?).with_fail_fast();

@@ -159,7 +159,7 @@ pub async fn follow_cluster_job(
     started: Instant,
     spec: Option<&JobSpec>,
 ) -> anyhow::Result<ExitCode> {
-    let folder = std::env::current_dir().context("the working directory no longer exists")?;
+    let folder = std::env::current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
     let mut screen = Screen::new(style, folder.clone(), started);
     let warnings = spec.and_then(|spec| ScriptWarnings::for_job(&jobs, &job, spec, &screen));
     let host = WorkerHost::Cluster;

@@ -105,7 +105,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return format!("not exactly once: {first}{more}");
     }
     if audit.proven_epochs == 0 {
-        return "nothing is proven yet: no epoch is complete; no violations so far".to_owned();
+        return "nothing is proven yet: no epoch is complete, but no sample has been lost or repeated so far".to_owned();
     }
     let sample_count = if ledger.is_resampled {
         // With class balancing, an epoch repeats samples of small classes.

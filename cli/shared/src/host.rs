@@ -29,7 +29,8 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
     match addresses[..] {
         [only] => Ok(only),
         _ => Err(UsageError(format!(
-            "cannot choose an address for this host, which has no default route (found {addresses:?}): set --advertise to an address that other hosts can reach"
+            "cannot choose an address for this host, which has no default route; set --advertise \
+             to an address that other hosts can reach. Addresses found: {addresses:?}"
         ))
         .into()),
     }

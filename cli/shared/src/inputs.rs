@@ -240,7 +240,7 @@ impl Submission<'_> {
             return Ok(true);
         }
         self.print_line(&format!(
-            "{kind}: using the files on the nodes, {} on node {}",
+            "{kind}: using the files on the nodes, found {} on node {}",
             reply.found,
             node.node()
         ));

@@ -30,9 +30,9 @@ pub fn final_warnings(view: &v1::JobView) -> Vec<String> {
     let steps = progress.position.map_or(0, |position| position.step);
     let guess = match explained.is_empty() {
         true => {
-            ": training may be diverging; try a lower optimizer.learning_rate, a higher \
-             schedule.warmup_epochs, or setting optimizer.clip_norm; for a Python script, \
-             lower its learning rate or set python.clip_norm"
+            "; training may be diverging. Try a lower optimizer.learning_rate, a higher \
+             schedule.warmup_epochs, or setting optimizer.clip_norm. For a Python script, lower \
+             its learning rate or set python.clip_norm"
         }
         false => "",
     };

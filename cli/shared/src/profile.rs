@@ -39,7 +39,8 @@ impl fmt::Display for SavedLogin {
             true => write!(f, "{name} is the default cluster in {file}"),
             false => write!(
                 f,
-                "add --cluster {name} to commands, or make it the default in {file}"
+                "to use this cluster, add --cluster {name} to commands, or make it the default \
+                 in {file}"
             ),
         }
     }

@@ -111,13 +111,16 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         (None, 1, "true") => vec![flag],
         (None, 2, "true" | "false") if !is_boolean(&words[option.words.start + 1]) => {
             return Err(format!(
-                "cannot tell whether the word after {flag} is its value or another argument: set the whole list in python.arguments"
+                "cannot tell whether the word after {flag} is its value or another argument; set \
+                 python.arguments to the complete list of arguments instead"
             ));
         }
         (None, 1 | 2, _) => vec![flag, value.to_owned()],
         (None, count, _) => {
             return Err(format!(
-                "{flag} is followed by {} words, so its value is ambiguous: write it as {flag}=VALUE in python.arguments, or set the whole list",
+                "{flag} is followed by {} words, so its value is ambiguous; write it as \
+                 {flag}=VALUE in the spec, or set python.arguments to the complete list of \
+                 arguments",
                 count - 1
             ));
         }

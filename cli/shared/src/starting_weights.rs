@@ -56,7 +56,7 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
     if has_other_classes && model.init.is_none() && !data.class_names.is_empty() && !data.is_sampled
     {
-        summary += "; warning: the model was trained for other classes than this dataset has: set model.init to this file, and model.file to the untrained model";
+        summary += "; warning: the model was trained for other classes than this dataset has. To fine-tune it, move its path from model.file to model.init, and set model.file to the untrained model";
     }
     let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
     if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
@@ -127,7 +127,8 @@ fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Resul
 fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
     match *direction == BestIs::Lowest && metric != metrics::LOSS {
         true => Err(UsageError(format!(
-            "training.best_is: higher is always better for {metric}; remove this key"
+            "training.best_is can't be \"lowest\", because higher is always better for {metric}; \
+             remove this key"
         ))),
         false => Ok(()),
     }
@@ -177,7 +178,9 @@ fn check_init(
     let mut file = WeightsFile::open(&path).context(unusable)?;
     let mismatch = match file.metadata(SCRIPT_KEY) {
         Some(_) => {
-            "model.init was trained by a Python script and does not match this model: continue its job with `convoy fork`, or load the file from `convoy fetch` in a script's model()"
+            "model.init was trained by a Python script and does not match this model. Continue \
+             the original job with `convoy fork`, or download its weights with `convoy fetch` \
+             and load them in a script's model()"
         }
         None => unusable,
     };

@@ -66,7 +66,9 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
             ),
         };
         warnings.push(format!(
-            "warning: the data is sorted by class, and a window of {window} is too small to shuffle it well (at least {MIN_SORTED_BLOCKS} are needed); {setting}, or rewrite the data in random order or with smaller row groups"
+            "warning: the data is sorted by class and will be poorly shuffled. The shuffle \
+             buffer holds only {window}, but at least {MIN_SORTED_BLOCKS} are needed; {setting}, \
+             or rewrite the data in random order or with smaller row groups"
         ));
     }
     if all_blocks * block_bytes > cache {
@@ -82,12 +84,13 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
     }
     let (bytes, cache) = (size(per_window * block_bytes), size(cache));
     let index = match train.has_deferred_labels() {
-        true if is_lazy(spec) => "; the index is lazy, so labels are checked during training",
+        true if is_lazy(spec) => "; data.lazy_index is set, so labels are checked during training",
         true => "; sample counts come from _info.json, so labels are checked during training",
         false => "",
     };
     let line = format!(
-        "streaming: each data shard shuffles windows of {bytes} ({window}); each node caches up to {cache}{index}"
+        "streaming: each data shard shuffles {bytes} at a time ({window}); each node caches up \
+         to {cache}{index}"
     );
     Some((line, warnings))
 }
@@ -119,12 +122,14 @@ fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
     let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
     if bytes > MAX_LIST_BYTES && train.needs_sample_list(images) {
         return Some(format!(
-            "warning: each worker and each agent needs {} or more of memory to list the samples. To avoid this, use tar shards, point data.test to separate shards, and remove test_share, validation_share and missing_values",
+            "warning: each worker and each agent needs {} or more of memory to list the samples. \
+             To avoid this, use tar shards, point data.test to separate shards, and remove the \
+             spec keys test_share, validation_share and missing_values",
             size(bytes)
         ));
     }
     (images.lazy_index && !train.has_deferred_labels()).then(|| {
-        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files from `convoy data index` and model.classes, and Parquet files need column statistics and data.test; see docs/reference/streaming.md for all conditions".to_owned()
+        "warning: data.lazy_index does not apply to this dataset, so the whole index is read before the first step. For a lazy index, labels must be class numbers starting at 0, and balance_classes, missing_values and numeric_labels must be unset. For tar shards, also run `convoy data index` and set model.classes. Parquet files need column statistics and data.test. See docs/reference/streaming.md for all conditions".to_owned()
     })
 }
 
@@ -167,7 +172,9 @@ fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
     );
     (cache < shards * window_bytes).then(|| {
         format!(
-            "warning: a cache of {} holds the shuffle windows of only {} of the {shards} data shards ({} each). A node that trains more shards will download blocks repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
+            "warning: a cache of {} is enough for only {} of the {shards} data shards, which \
+             each need {} for shuffling. A node that trains more shards will download the same \
+             data repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
             size(cache),
             cache / window_bytes,
             size(window_bytes),
@@ -200,7 +207,9 @@ fn share_warning(
     (path.is_none() && !takes_whole_shards && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(|| {
         let (bytes, samples) = (size(bytes), count(split.len() as u64, "sample"));
         format!(
-            "warning: each evaluation downloads {bytes} again for the {samples} of data.{name}_share, which are spread over most blocks; set data.{name} to separate files"
+            "warning: each evaluation downloads {bytes} again, because the {samples} held out by \
+             data.{name}_share are scattered across most of the training data; set data.{name} \
+             to separate files"
         )
     })
 }

@@ -87,7 +87,8 @@ impl SchedulingFlags {
             let other = request.required_labels.insert(key.clone(), value.clone());
             if let Some(other) = other.filter(|other| other != value) {
                 return Err(UsageError(format!(
-                    "conflicting values for the label {key}: require either {other} or {value}"
+                    "conflicting values for the label {key}: a node can't have both {other} and \
+                     {value}; pass only one to --require"
                 )));
             }
         }

@@ -124,7 +124,7 @@ fn warn_unless_best(view: &v1::JobView) {
     }
     if let Some(note) = convoy_status::Job::from(view.clone()).best_not_kept {
         eprint_line(format_args!(
-            "warning: this is only the best kept checkpoint: {note}"
+            "warning: using the best checkpoint that was kept; {note}"
         ));
     }
 }
@@ -179,7 +179,8 @@ fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Resul
         format!("; use --step {step} for the newest remaining checkpoint")
     });
     bail!(
-        "job {}: {}. The checkpoint becomes available again if a node with that name returns with its files{hint}",
+        "job {}: {}. The checkpoint becomes available again if the lost node rejoins with the \
+         same name and its files intact{hint}",
         view.job_id,
         one_line(lost)
     )

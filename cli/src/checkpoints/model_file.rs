@@ -46,8 +46,10 @@ impl ModelFile {
             && let Some(script) = file.metadata(SCRIPT_KEY)
         {
             bail!(
-                "this model was trained by {}, so Convoy has its weights but no graph to run or export. Get them with `convoy fetch JOB --out model.safetensors`, and continue in Python: \
-                 build the script's model(), and call load_state_dict(safetensors.torch.load_file(\"model.safetensors\")) on it",
+                "this model was trained by {}, so Convoy has its weights but no graph to run or \
+                 export. Download the weights with `convoy fetch JOB --out model.safetensors`. \
+                 Then, in Python, build the script's model() and call \
+                 load_state_dict(safetensors.torch.load_file(\"model.safetensors\")) on it",
                 printable(script)
             );
         }
@@ -133,7 +135,7 @@ pub(crate) fn resolve_init(
         Err(error) if !path.exists() => {
             // It may be a file on the nodes; if not, that is reported when it is needed.
             eprint_line(format_args!(
-                "note: model.init is treated as a file: {}",
+                "note: model.init is treated as a file, since it could not be loaded as a job: {}",
                 error_line(&error)
             ));
             return Ok(());
@@ -151,12 +153,14 @@ pub(crate) fn resolve_init(
         checkpoint.export(init, true)?;
     }
     eprint_line(format_args!(
-        "model.init: {checkpoint}, kept as {}",
+        "model.init: {checkpoint}, saved to {}",
         init.display()
     ));
     if !checkpoint.manifest.is_final {
         eprint_line(
-            "warning: the job in model.init may continue training; to resume the new job or sweep later, set model.init to the file above",
+            "warning: the job in model.init may continue training, which would change these \
+             starting weights. To be able to resume the new job or sweep later, set model.init \
+             to the file above",
         );
     }
     Ok(())

@@ -108,7 +108,7 @@ fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
     let mut lines = Vec::from_iter(ledger.fork.iter().map(parent));
     if omitted > 0 {
         lines.push(format!(
-            "{omitted} older not shown; use `-o json` to list all"
+            "{omitted} older entries not shown; use `-o json` to list all"
         ));
     }
     lines.extend(contributions[omitted..].iter().map(|contribution| {
@@ -127,7 +127,7 @@ fn format_rework(audit: &Audit) -> String {
         return "only steps in flight when workers joined or left".to_owned();
     }
     format!(
-        "{} in {} to a checkpoint, plus steps in flight when workers joined or left",
+        "{} repeated after {} to a checkpoint, plus steps in flight when workers joined or left",
         count(audit.rework_steps, "step"),
         count(audit.restores, "rollback")
     )
@@ -144,7 +144,8 @@ fn format_skipped(ledger: &Ledger) -> String {
         .map(|index| index.0.saturating_add(1).to_string())
         .collect();
     format!(
-        "{} whose gradients were not finite: their samples count, but their updates were skipped; first affected steps: {}",
+        "{} whose gradients were not finite. The weight updates were skipped, but the samples \
+         still count as seen; first affected steps: {}",
         count(ledger.skipped, "step"),
         first.join(", ")
     )

@@ -53,7 +53,8 @@ pub(super) fn check_images(source: &Files, spec: &JobSpec) -> anyhow::Result<Spl
         return Ok(splits);
     }
     let empty = broken.empty_split.filter(|_| on_broken == OnBroken::Skip);
-    let empty = empty.map(|split| format!("skipping them would leave the {split} split empty"));
+    let empty =
+        empty.map(|split| format!("skipping the broken files would leave the {split} split empty"));
     anyhow::bail!(Vec::from_iter(causes.into_iter().chain(empty)).join("\n"))
 }
 
@@ -155,7 +156,7 @@ impl BrokenSamples {
                 Defect::Mask(_) => ("mask", "can't be decoded"),
                 Defect::Size(_) => (
                     "image",
-                    "can't be used with annotations for a different image size",
+                    "can't be used, because the annotations are for a different image size",
                 ),
                 Defect::UnknownClass { .. } => ("mask", "can't be used with the model's classes"),
             };

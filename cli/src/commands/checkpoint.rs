@@ -154,7 +154,9 @@ pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
         print_line(table(&rows(&path, &manifest)));
         verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
     }
-    print_line("every slice is present and matches the length and BLAKE3 in the manifest");
+    print_line(
+        "every checkpoint file is present and matches the size and BLAKE3 hash in the manifest",
+    );
     Ok(ExitCode::SUCCESS)
 }
 

@@ -100,7 +100,8 @@ async fn test_webhooks(client: &CoordinatorsClient) -> anyhow::Result<()> {
     let failed = results.iter().filter(|one| one.error.is_some()).count();
     ensure!(
         failed == 0,
-        "{failed} of {} webhooks failed: check their url_file and format on coordinator {leader}, and that it can reach them",
+        "{failed} of {} webhooks failed: check their url_file and format settings on coordinator \
+         {leader}, and that their URLs are reachable from there",
         results.len()
     );
     Ok(())
@@ -123,7 +124,8 @@ async fn replace(
         }
         if started.elapsed() > timeout {
             bail!(
-                "after {} s the replacement is still waiting for {waiting_for}; run this command again to continue it",
+                "the coordinator replacement is still waiting after {} s for {waiting_for}; run \
+                 this command again to continue it",
                 timeout.as_secs()
             );
         }

@@ -78,7 +78,8 @@ pub(super) fn warnings(
 fn uniform_masks_warning(findings: &ContentFindings, masks: &str) -> String {
     match findings.uniform_masks.count == findings.with_mask {
         true => format!(
-            "warning: {masks} masks have a single value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
+            "warning: {masks} masks have a single value in every pixel, so there is no outline \
+             to learn; each pixel's grey value or palette index must be its class"
         ),
         false => format!(
             "note: {masks} masks have a single value, which is expected for images without an object"
@@ -124,7 +125,8 @@ fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> St
 fn similar_names_warning(names: &[String], counts: &[u64]) -> Option<String> {
     let pairs = similar_classes(names, counts);
     let mut text = format!(
-        "warning: nearly identical names for {} of classes; if they are the same class, use the same spelling",
+        "warning: nearly identical names for {} of classes; if two names mean the same class, \
+         use the same spelling",
         count(pairs.len() as u64, "pair")
     );
     for pair in pairs.iter().take(MAX_PAIRS) {

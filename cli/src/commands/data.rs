@@ -87,7 +87,8 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
         return Err(error);
     }
     eprint_line(
-        "note: the images do not have exactly one class each, so labels are not checked; to check them, run `convoy validate` on a job spec",
+        "note: Convoy did not find exactly one class per image, so labels are not checked; to \
+         check them, run `convoy validate` on a job spec",
     );
     let mut images = ImagesSpec::new(folder.clone(), None);
     (images.layout, images.folders[0].labels) =
@@ -185,7 +186,8 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     }
     if *recognised.images.pixels != PixelsSpec::default() {
         eprint_line(
-            "note: these images also need [data.pixels]; run `convoy new` on the original folder to get its values",
+            "note: these images also need [data.pixels] in the job spec; run `convoy new` on the \
+             original folder to generate that section",
         );
     }
     Ok(ExitCode::SUCCESS)

@@ -23,13 +23,15 @@ pub(super) enum ChannelError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(
-        "another program, or a different version of Convoy, is using that port: choose another port in --rdzv-endpoint"
+        "another program, or a different version of Convoy, is using the rendezvous port; choose \
+         another port in --rdzv-endpoint"
     )]
     ProtocolMismatch,
     #[error("the cluster keys don't match: pass the same --cluster-key file on all nodes")]
     WrongKey,
     #[error(
-        "another user's run (uid {0}) is using that port: choose another port in --rdzv-endpoint"
+        "another user's run (uid {0}) is using the rendezvous port; choose another port in \
+         --rdzv-endpoint"
     )]
     OtherUser(u32),
     #[error("received a malformed message ({0}): install the same version of Convoy on all nodes")]

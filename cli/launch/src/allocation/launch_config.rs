@@ -17,7 +17,9 @@ use super::slurm::{SlurmStep, StepFiles};
 static CAN_RECOGNISE_OWNER: LazyLock<bool> = LazyLock::new(|| {
     let probe = probe_owner_lookup().inspect_err(|error| {
         convoy_output::eprint_line(format_args!(
-            "warning: all users of this machine can control this run, because the owner of a connection can't be identified ({error}); use --cluster-key FILE to restrict access"
+            "warning: all users of this machine can control this run; use --cluster-key FILE to \
+             restrict access. Convoy normally accepts only your own processes, but here it can't \
+             tell which user is connecting: {error}"
         ));
     });
     probe.is_ok()
@@ -89,7 +91,8 @@ impl LaunchConfig {
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
             convoy_output::eprint_line(
-                "warning: an `srun --pty` shell is a single task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
+                "warning: an `srun --pty` shell is a single task, so only this node is used; to \
+                 use all nodes, run `srun convoy ...` under salloc",
             );
         }
         let key_file = match (&rendezvous_point, flags.cluster_key) {

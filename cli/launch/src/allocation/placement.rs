@@ -74,10 +74,10 @@ fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
     let name = resources.interfaces.get(&hello.address).unwrap_or(&address);
     let message = match (&resources.nccl_interface, hello.gpus.is_empty()) {
         (Some(chosen), _) => format!(
-            "RDMA if NCCL finds it, or else {}={chosen}",
+            "RDMA if NCCL finds it, or else the interface set by {}={chosen}",
             nccl::INTERFACE
         ),
-        (None, false) => format!("RDMA if NCCL finds it, or else {name}"),
+        (None, false) => format!("RDMA if NCCL finds it, or else the network interface {name}"),
         (None, true) => name.clone(),
     };
     let finding = Finding::new(NETWORK, format!("gradients use {message}"));
@@ -88,7 +88,7 @@ fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
         .find(|name| name.starts_with("ib"))
     {
         Some(infiniband) if !is_chosen && !name.starts_with("ib") => finding.note(&format!(
-            "InfiniBand is up: add --local-addr {infiniband} to use it"
+            "InfiniBand is available; add --local-addr {infiniband} to use it"
         )),
         _ => finding,
     }

@@ -214,7 +214,8 @@ pub async fn collect_findings(
     match result {
         Err(_) if !launch.has_endpoint() => {
             anyhow::bail!(
-                "this Slurm task could not reach task 0, so its node is missing from the report"
+                "this Slurm task could not reach task 0, so this node is missing from the report \
+                 that task 0 prints"
             )
         }
         role => match role.context("no node responds at --rdzv-endpoint")?? {

@@ -62,7 +62,8 @@ impl Hello {
         let (own_host, other_host) = (&self.host, &other.host);
         if other.work_hash != self.work_hash {
             return Some(format!(
-                "{other_host} has a different spec or command than {own_host}: use the same on all nodes, or choose another port in --rdzv-endpoint"
+                "{other_host} has a different spec or command than {own_host}: use the same on \
+                 all nodes. If these are separate jobs, give each its own port in --rdzv-endpoint"
             ));
         }
         (other.data_hash != self.data_hash).then(|| format!("{other_host} has different data or starting weights than {own_host}: copy them again, for example with `rsync -a --checksum --delete`"))

@@ -54,7 +54,9 @@ impl Lineage {
                 let now = data_digest.get_or_insert_with(|| before.clone());
                 ensure!(
                     *now == *before,
-                    "{0} can't be resumed: it was started with different data; restore the data, choose another name, or, if the number of samples is unchanged, continue on the new data with `convoy fork {0}`",
+                    "{0} can't be resumed: it was started with different data. Restore the data, \
+                     or rename the job to start over. If the number of samples is unchanged, you \
+                     can also continue on the new data with `convoy fork {0}`",
                     job.address
                 );
             }
@@ -122,13 +124,15 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     // Ignore a listing error: the nodes may have other credentials than this machine.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "Added objects are ignored, but a replaced object makes the job fail."
+        "New files are ignored, but an overwritten file makes the job fail."
     } else {
         "They may cause the job to fail."
     };
     (!objects.is_empty()).then(|| {
         format!(
-            "warning: dataset objects were written after the job started: {}. {effect} In that case, `convoy fork {}` continues with the current data if the number of samples is unchanged; otherwise start a new job with model.init",
+            "warning: dataset objects were written after the job started: {}. {effect} If it \
+             fails, `convoy fork {}` continues with the current data. If the number of samples \
+             has changed, start a new job with model.init instead",
             short_list(&objects),
             job.address
         )

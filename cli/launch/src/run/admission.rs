@@ -87,7 +87,9 @@ pub(super) async fn by_rendezvous(
     // roster.
     let mut reserved = None;
     let reserve = |newest| {
-        let setup = setup.as_ref().context("this node can't join the run")?;
+        let setup = setup
+            .as_ref()
+            .context("this node can't join the multi-node run")?;
         let reservation = reserve_new_job(options, setup, newest)?;
         let number = reservation.number();
         reserved = Some(reservation);
@@ -101,7 +103,7 @@ pub(super) async fn by_rendezvous(
             RendezvousOutcome::Exit(code) => return Ok(ControlFlow::Break(code)),
         };
     let (setup, roster) = (
-        setup.context("this node can't join the run")?,
+        setup.context("this node can't join the multi-node run")?,
         &admission.roster,
     );
     let spares = setup.spec.elastic.spares;
@@ -128,7 +130,7 @@ fn listen_for_interrupts(options: &RunOptions) -> anyhow::Result<Interrupts> {
     if let Some(cloud) = options.spot {
         let on_warning = |warning| convoy_output::eprint_line(format_args!("warning: {warning}"));
         convoy_stores::spot::watch(cloud, on_warning, interrupts.spot_notice_handler())
-            .context("cannot watch for a spot notice")?;
+            .context("cannot watch for the cloud's spot interruption notice")?;
     }
     Ok(interrupts)
 }

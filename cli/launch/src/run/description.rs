@@ -73,7 +73,8 @@ fn code(prepared: &PreparedRun<'_>) -> Option<String> {
     };
     if prepared.is_resume {
         return Some(format!(
-            "code: as saved when the job started, run by {python}; to continue with later edits, use `convoy fork {job}`"
+            "code: as saved when the job started, run by {python}; to pick up your later edits, \
+             use `convoy fork {job}`"
         ));
     }
     if prepared.setup.stored.is_some() {
@@ -124,7 +125,8 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
     let fitting = roster.slots.saturating_sub(spares).max(1);
     if prepared.spares < spares {
         lines.push(format!(
-            "warning: only {} of {} can start without taking slots from workers; add {}, or write a spec with `convoy new --workers {fitting}`",
+            "warning: only {} of {} can start, because the workers need the other slots; add {}, \
+             or write a spec for fewer workers with `convoy new --workers {fitting}`",
             prepared.spares,
             count(spares.into(), "spare"),
             count((spares - prepared.spares).into(), slot),

@@ -42,7 +42,7 @@ pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
         writeln!(file, "{}", serde_json::to_string_pretty(&finished)?)
     });
     if let Err(error) = &written {
-        tracing::warn!(%error, "keeping the coordinator's log as the record that the job finished");
+        tracing::warn!(%error, "cannot write the file that marks the job as finished; keeping the coordinator's log instead");
     }
     written.is_ok()
 }

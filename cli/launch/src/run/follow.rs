@@ -311,7 +311,7 @@ impl<'a> JobFollower<'a> {
                 if stop.outcome == Outcome::Interrupted {
                     return self.finish_stop(stop);
                 }
-                format!("{reason}, and killed before the shutdown completed")
+                format!("{reason}; the workers were killed before the shutdown completed")
             }
             None => format!(
                 "{reason}, without waiting for the job to end: `convoy describe {}` shows its state",

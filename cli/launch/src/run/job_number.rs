@@ -89,7 +89,8 @@ pub(crate) fn reserve(
     loop {
         let number = newest.checked_add(1).with_context(|| {
             format!(
-                "cannot assign a job number, because {name}-{newest} has the largest possible one: remove its folder in {} or {}",
+                "cannot assign a job number, because {name}-{newest} already has the largest \
+                 possible number; remove that job's folder in {} or {}",
                 checkpoint_root.display(),
                 work_dir.display()
             )
@@ -320,7 +321,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             format!(
-                "cannot assign a job number, because fashion-18446744073709551615 has the largest possible one: remove its folder in {} or {}",
+                "cannot assign a job number, because fashion-18446744073709551615 already has the largest possible number; remove that job's folder in {} or {}",
                 checkpoints.path().display(),
                 work.path().display()
             )

@@ -156,7 +156,7 @@ pub(super) fn inspect(
         workload,
         weights_summary,
         network,
-        folder: current_dir().context("the working directory no longer exists")?,
+        folder: current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?,
         work_dir,
     })
 }
@@ -188,7 +188,8 @@ fn check_local_slots(options: &RunOptions, spec: &JobSpec) -> Result<(), UsageEr
         .map_or(0, |workers| local_slots(spec, workers));
     if slots > MAX_SLOTS {
         return Err(UsageError(format!(
-            "workers and spares need {slots} slots, but one machine has at most {MAX_SLOTS}: lower --workers or --spares, or use several nodes"
+            "workers and spares need {slots} slots, but Convoy supports at most {MAX_SLOTS} per \
+             machine; lower --workers or --spares, or use several nodes"
         )));
     }
     Ok(())

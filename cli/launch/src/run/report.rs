@@ -69,7 +69,7 @@ impl<'a> Reporter<'a> {
 
     /// Reports the stored summary of a run that had already finished.
     pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
-        let folder = current_dir().context("the working directory no longer exists")?;
+        let folder = current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
         let job = finished.job.as_ref().map_or("the job", JobId::as_str);
         eprint_line(format_args!("{job} has already finished: nothing to do"));
         print_line(table(&self.rows(finished, &folder)));

@@ -149,7 +149,10 @@ async fn poll(
     let mut failing_since: Option<Instant> = None;
     loop {
         let view = jobs.describe(job).await?;
-        let newest = view.checkpoints.last().context("the checkpoint was lost")?;
+        let newest = view
+            .checkpoints
+            .last()
+            .context("the checkpoint was lost before it could be uploaded")?;
         let note = uploaded_note(newest.generation, newest.step, is_finished);
         let noted = view.annotations.get(UPLOADED_ANNOTATION);
         if let Some(noted) = noted.filter(|noted| noted.ends_with(&note)) {

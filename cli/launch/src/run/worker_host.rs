@@ -113,7 +113,7 @@ impl WorkerHost<'_> {
             Self::Node(node) => {
                 let timeout = node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
                 (waited >= timeout).then(|| {
-                    format!("job {job} has waited for {} s: {reason}; use --resume to continue on other nodes", timeout.as_secs())
+                    format!("job {job} has been unable to train for {} s: {reason}; use --resume to continue on other nodes", timeout.as_secs())
                 })
             }
             Self::Cluster => None,

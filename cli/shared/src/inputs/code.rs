@@ -66,7 +66,7 @@ fn omission_note(list: &FileList) -> Option<String> {
         !is_hidden && !copied.contains(name.as_os_str())
     });
     let names = short_list(omitted.iter().map(|name| format!("{name:?}")));
-    let cure = "to include an ignored name, add a line !NAME to .convoyignore";
+    let cure = "to include an ignored file or folder, add a line !NAME to .convoyignore";
     (!omitted.is_empty())
         .then(|| format!("note: excluded from the job's copy of this folder: {names}; {cure}"))
 }

@@ -46,7 +46,8 @@ pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
     before_signal_exit(|interrupt: Interrupt| {
         if IS_UPLOADING.load(Ordering::SeqCst) {
             eprint_line(format_args!(
-                "\n{}: no job was submitted; run the same command to resume the upload, or ask an admin to free its space with `convoy prune`",
+                "\n{}: no job was submitted. Run the same command to resume the upload, or ask \
+                 an admin to delete the partial upload with `convoy prune`",
                 interrupt.reason()
             ));
         }

@@ -10,7 +10,9 @@ pub(super) fn adapt(job: &mut Job, address: &str) {
     job.unsaved = None;
     if job.state == JobState::Paused {
         job.reason = format!(
-            "unfinished at its last upload; if it is no longer running, resume with `convoy run {address} --resume --workers N`, adding --trust for a script"
+            "unfinished at its last upload to the bucket. If the job is no longer running, \
+             resume with `convoy run {address} --resume --workers N`; add --trust if it runs a \
+             script"
         );
         // Omit these values, since they may come from a different step than the checkpoint.
         if let Some(progress) = &mut job.progress {

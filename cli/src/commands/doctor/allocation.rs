@@ -56,7 +56,7 @@ pub(super) fn check(
     if let Err(error) = convoy_files::probe_writable(work_dir) {
         findings.push(Finding::new("disk", error.to_string()).problem("choose another --work-dir"));
     }
-    let hint = "a first load from a network disk can take minutes: run this again, or `convoy doctor --gpus`, which waits longer";
+    let hint = "loading libtorch from a network disk can take minutes the first time; try again, or run `convoy doctor --gpus`, which waits longer";
     let on_libraries_timeout = |_| {
         vec![
             Finding::new(

@@ -16,7 +16,7 @@ use super::DoctorReport;
 const SLOW_BYTES_PER_S: f64 = 12.5e6;
 /// With more clock skew than this, events from different hosts are hard to correlate.
 const MAX_SKEW_MS: u64 = 5_000;
-const FIREWALL_HINT: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
+const FIREWALL_HINT: &str = "open the agent's copy_port and data_port_range in the firewall, and check the keys `interface` and `advertised_address` in the agent's configuration";
 
 /// Checks the leader, the jobs and each node, and then the links between all pairs of nodes.
 pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
@@ -24,7 +24,7 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
         Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "no coordinator is reachable on this machine", "to check a cluster, specify it with --coordinator"),
-        Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, your credentials and this machine's clock"),
+        Err(error) => return report.problem("cluster", &error.to_string(), "make sure that a majority of the coordinators is running, and check their addresses, your credentials and this machine's clock"),
     };
     report.ok(
         "cluster",
@@ -68,7 +68,8 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
                 Ok((_, message)) => report.note(
                     "link",
                     &message,
-                    "this will slow down training: set interface to the fastest network of both nodes",
+                    "this will slow down training; set `interface` in both agents' \
+                     configurations to their fastest network interface",
                 ),
                 Err(reason) => report.problem("link", &format!("{link}: {reason}"), FIREWALL_HINT),
             }
@@ -84,7 +85,9 @@ async fn check_lost_checkpoints(report: &mut DoctorReport, jobs: &JobsClient) {
     for job in all_jobs.iter().filter(|job| job.has_lost_checkpoints) {
         let (id, loss) = (&job.job_id, job.warnings.first().map_or("", String::as_str));
         let hint = format!(
-            "restore the node's disk; if it is permanently lost, restart a waiting job with `convoy resume {id} --from-start`, or remove an ended job with `convoy rm {id} --models`"
+            "restore the node's disk. If that is impossible, restart the job with `convoy resume \
+             {id} --from-start`; if the job has already ended, remove it with `convoy rm {id} \
+             --models`"
         );
         report.problem("job", &format!("{id}: {}", one_line(loss)), &hint);
     }
@@ -107,7 +110,8 @@ fn withheld_hint(node: &v1::NodeView) -> String {
         let name = &node.node_id;
         return format!("repair the fault, then run `convoy drain {name} --undo`");
     }
-    "run `convoy doctor` on that node; if libtorch is missing, a service needs `convoy setup --system`"
+    "run `convoy doctor` on that node; if libtorch is missing and the agent runs as a service, \
+     run `convoy setup --system` there"
         .to_owned()
 }
 
@@ -127,7 +131,7 @@ fn check_node(
         );
     }
     if node.is_revoked {
-        let hint = format!("join it with a new token, or remove it with `convoy forget {name}`");
+        let hint = format!("rejoin it with a new token, or remove it with `convoy forget {name}`");
         report.note("node", &format!("{name} is revoked"), &hint);
         return false;
     }

@@ -245,7 +245,7 @@ async fn wait_for_vacancy(
     let mut has_notified = false;
     loop {
         let Ok(mut nodes) = jobs.list_nodes().await else {
-            bail!("the run ended before this node could join it");
+            bail!("the run on the other nodes ended before this node could join it");
         };
         nodes.retain(|node| node.lost.is_none());
         if nodes.len() < launch.nodes.max as usize {
@@ -263,7 +263,8 @@ async fn wait_for_vacancy(
         if !has_notified {
             has_notified = true;
             eprint_line(format_args!(
-                "the run already has its maximum number of nodes ({}); this node will join if another is lost",
+                "the job already has its maximum number of nodes ({}); this node will join if \
+                 another is lost",
                 nodes.len()
             ));
         }

@@ -28,7 +28,8 @@ pub(super) async fn try_join(
         RendezvousPoint::Slurm(files) => (
             files.read_endpoints(),
             format!(
-                "task 0 has not written {}; if the nodes don't share that folder, set --work-dir to a shared one, or use --rdzv-endpoint and --cluster-key",
+                "Slurm task 0 has not written its address to {}; if the nodes don't share that \
+                 folder, set --work-dir to a shared one, or use --rdzv-endpoint and --cluster-key",
                 files.endpoints.display()
             ),
         ),

@@ -169,7 +169,8 @@ pub(super) async fn collect_findings(
     let hellos = sorted_hellos(&own_hello, &mut guests);
     let dismiss = |guest: Guest| {
         guest.respond(HostResponse::Aborted(
-            "this rendezvous belongs to `convoy doctor`, not to a training run".to_owned(),
+            "the node at the rendezvous address is running `convoy doctor`, not a training run"
+                .to_owned(),
         ))
     };
     join_all(guests.into_iter().map(dismiss)).await;
@@ -284,14 +285,15 @@ fn plan_start(
         .find(|hello| hello.code_hash != own_hello.code_hash);
     if let Some(other) = other_code.filter(|_| !roster.is_resume()) {
         bail!(
-            "{} has different Python or YAML files in the script's folder than {}: copy them again, for example with `rsync -a --checksum --delete`",
+            "the Python or YAML files in the script's folder differ between the nodes {} and {}; \
+             copy them again, for example with `rsync -a --checksum --delete`",
             other.host,
             own_hello.host
         );
     }
     if roster.slots == 0 && own_hello.slots_per_worker > 1 {
         bail!(
-            "no node has the {} slots that one worker needs: give each task more GPUs, or lower training.gpus_per_worker",
+            "no node has the {} slots (GPUs) that one worker needs; give each task more GPUs, or lower training.gpus_per_worker",
             own_hello.slots_per_worker
         );
     }
