@@ -151,7 +151,7 @@ test('two jobs are chosen and compared', async () => {
 
 test('arrow keys read a chart', async () => {
   await page.goto(`/jobs/${JOB}`);
-  const chart = page.getByRole('group', { name: 'Loss: arrow keys read values' });
+  const chart = page.getByRole('group', { name: 'Loss: use the arrow keys to read values' });
   await chart.locator('canvas').waitFor();
   await chart.press('Home');
   await page.locator('.chart-at', { hasText: 'step 21' }).first().waitFor();

@@ -196,7 +196,7 @@ fn long_faults_outlast_the_agent_until_an_admin_returns_the_node() {
     fs::remove_file(broken).unwrap();
     let returned = cluster.run("drain a --undo");
     assert!(
-        returned.contains("slots that pass its checks"),
+        returned.contains("except in slots that fail its health checks"),
         "{returned}"
     );
     cluster.wait_for_node("3 of 3 slots free");

@@ -187,7 +187,7 @@ class Slurm(unittest.TestCase):
         write_job(self.path, 1)
         with slurm_cluster.second_network("ib0"):
             default, chosen = (run(f"srun -N3 convoy run job.toml {flags} 2>&1", cwd=self.path) for flags in ("", "--local-addr ib0"))
-        self.assertIn("warning: gradients use eth0 [n1, n2, n3]; InfiniBand is up: add --local-addr ib0", default)
+        self.assertIn("warning: gradients use eth0 [n1, n2, n3]; InfiniBand is available; add --local-addr ib0", default)
         self.assertIn("gradients use ib0 [n1, n2, n3]\n", chosen)
 
     def test_doctor_reports_once_on_what_the_flags_grant(self):

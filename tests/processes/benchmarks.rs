@@ -109,7 +109,7 @@ fn long_benchmarks_compare_tls_with_plaintext() {
     let outcomes = &report["cases"][0]["outcomes"];
     assert_eq!(outcomes[1]["contender"]["tls"], true);
     assert_eq!(outcomes[0]["loss"], outcomes[1]["loss"]);
-    assert!(text.contains("time over plaintext"), "{text}");
+    assert!(text.contains("step time relative to no TLS"), "{text}");
 }
 
 #[test]

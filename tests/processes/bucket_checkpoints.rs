@@ -132,7 +132,7 @@ fn expect_removal_to_keep_what_job_2_may_need(bucket: &MockBucket, bench: &TestB
     });
     bucket.put(&records[0].0, b"unreadable".into());
     let remove = "rm s3://b/runs/tiny-2 --unfinished";
-    expect_exit(bucket, bench, remove, 1, "names its best checkpoint");
+    expect_exit(bucket, bench, remove, 1, "is the best one to keep");
     expect_exit(bucket, bench, &format!("{remove} --force --dry-run"), 0, "");
     for (key, bytes) in inherited.into_iter().chain(records) {
         bucket.put(&key, bytes);
@@ -160,7 +160,7 @@ fn old_disk_that_returns_notices_the_run_that_came_further() {
     let mut command = bench.command(&endless);
     command.envs(bucket.variables());
     let mut run = Run::start(command, bench.folder.path());
-    run.wait_for_line_with("another run is continuing the same training in s3://b/runs/tiny-7.");
+    run.wait_for_line_with("another job is continuing the same training in s3://b/runs/tiny-7.");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
     }
     let resume = "run s3://b/runs/train-1 --workers 1";
     second.expect(resume, 2, &["add --resume"]);
-    second.expect(&format!("{resume} --resume"), 1, &["had TEAM"]);
+    second.expect(&format!("{resume} --resume"), 1, &["needs TEAM"]);
     let resume = format!("{resume} --resume --set env.TEAM=a");
     second.expect(&resume, 1, &["add --trust"]);
     let changed = format!("{resume} --trust --set training.seed=5");
@@ -193,7 +193,7 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
         key.contains("train-2.") && key.contains("/input-")
     });
     fs::remove_dir_all(second.path(".convoy")).unwrap();
-    let inherited = ["continuing job train-2", "the previous job's copy is used"];
+    let inherited = ["continuing job train-2", "the copy from the job that it continued is used"];
     second.expect(&format!("{resume} --trust"), 0, &inherited);
     second.expect("audit train-3", 0, &["4 of 4 proven"]);
     second.expect(&resume, 1, &["train-3", "has finished"]);

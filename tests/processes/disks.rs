@@ -30,7 +30,7 @@ struct Corruption {
 }
 
 const REPLACE_HINT: &str =
-    "or replace this replica with a new one that has a new id and an empty data folder";
+    "or replace this coordinator with one that has a new id and an empty data folder";
 
 const CORRUPTIONS: &[Corruption] = &[
     Corruption {
@@ -66,8 +66,8 @@ const CORRUPTIONS: &[Corruption] = &[
         apply: |folder| hide(folder, "births.bin"),
         undo: |folder| unhide(folder, "births.bin"),
         expected: (
-            "this folder holds a log up to entry ",
-            ", but births.bin is missing: restore the file, or replace this replica with a new one",
+            "the data folder holds a Raft log up to entry ",
+            ", but births.bin is missing; restore the file, or replace this coordinator with a new one",
         ),
     },
     Corruption {
@@ -88,7 +88,7 @@ const CORRUPTIONS: &[Corruption] = &[
         },
         expected: (
             "is empty. If this is the first start of a new cluster, start each of its coordinators once with --create-cluster. ",
-            "then start it with the new id and `join = true`",
+            "then start the coordinator with the new id and `join = true`",
         ),
     },
 ];
@@ -188,11 +188,11 @@ fn coordinator_that_lost_its_folder_is_rejected_and_rejoins_under_a_new_id() {
         .coordinators
         .run_to_exit(old_id, &["--create-cluster"]);
     let last_line = output.lines().last().unwrap_or_default();
-    assert!(last_line.starts_with("error: replica "), "{output}");
+    assert!(last_line.starts_with("error: coordinator "), "{output}");
     // The error depends on what a peer notices first: the missing entries or the new storage id.
     let reasons = [
         "the disk lost synced writes. Empty the data folder and rejoin under a new id",
-        "A replica whose disk was lost must rejoin under a new id",
+        "A coordinator whose disk was lost must rejoin under a new id",
     ];
     assert!(
         reasons.iter().any(|reason| last_line.ends_with(reason)),
@@ -289,7 +289,7 @@ fn coordinator_on_a_full_disk_rejects_writes_and_serves_reads() {
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),
     });
-    let prefix = "changes can't be committed right now: ";
+    let prefix = "the cluster's state can't be changed right now: ";
     let suffix =
         " bytes are free on the disk of the data folder; writes are refused below 268435456 bytes";
     assert!(

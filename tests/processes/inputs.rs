@@ -207,8 +207,8 @@ fn upload_over_the_cache_limit_is_rejected_early_and_ended_jobs_are_evicted() {
     assert_contains_all(
         &error,
         &[
-            "node a: 2.1 MB don't fit",
-            "its limit is 3.0 MB",
+            "node a: 2.1 MB of job files don't fit",
+            "is limited to 3.0 MB",
             "input_limit_mb",
         ],
     );
@@ -322,7 +322,7 @@ fn interrupted_upload_prints_a_resume_hint_and_is_pruned_only_once_abandoned() {
     assert_contains_all(&output, &["may be in use"]);
     signal(submit.pid(), "INT");
     signal(submit.pid(), "CONT");
-    assert_contains_all(&submit.wait().text, &["run the same command to resume"]);
+    assert_contains_all(&submit.wait().text, &["Run the same command to resume"]);
     site.convoy("prune --older-than 1h").unwrap();
     site.convoy("prune --older-than 0s --dry-run").unwrap();
     assert!(stored_bytes() > 1 << 20);

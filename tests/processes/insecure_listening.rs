@@ -102,7 +102,7 @@ fn worker_rejects_an_external_address_without_authentication() {
     let stderr = expect_failure(worker, 1);
     assert_eq!(
         stderr,
-        format!("error: cannot listen for other workers: {FLAG_ERROR}\n")
+        format!("error: cannot start the worker: {FLAG_ERROR}\n")
     );
 }
 

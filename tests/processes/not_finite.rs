@@ -138,7 +138,7 @@ fn long_script_tells_bad_data_from_failing_code_and_from_divergence() {
         &found[2],
         "bad_sample",
         &[
-            "the model fails on pictures/29.png",
+            "the model gives NaN or infinity on pictures/29.png",
             "softmax after head",
             "unmasked",
         ],

@@ -111,7 +111,7 @@ fn local_run_answers_its_owner_without_a_key_and_refuses_other_users() {
     let Some(response) = get_as(&runtime, Some(OTHER_UID), address, path) else {
         return report_forbidden(NEEDS_ROOT);
     };
-    let refusal = format!("the connection belongs to uid {OTHER_UID}");
+    let refusal = format!("you connected as uid {OTHER_UID}");
     assert!(response.starts_with("HTTP/1.0 403"), "{response}");
     assert!(response.contains(&refusal), "{response}");
     for arguments in [
@@ -183,7 +183,7 @@ fn unlisted_operator_of_another_user_runs_only_with_trust() {
         let arguments = format!("{arguments} --work-dir work");
         expect_exit(&bucket, &bench, &arguments, code, phrase);
     };
-    let refusal = "operator aten::as_strided would be used with your permissions: add --trust";
+    let refusal = "operator aten::as_strided would be used with your permissions; add --trust";
     let fork = "--set training.epochs=2 --set name=fork";
     expect("run tiny.toml --workers 1", 0, "finished");
     expect("export tiny-1 --out own.safetensors", 0, "own.safetensors");

@@ -256,10 +256,10 @@ fn old_coordinators_are_fenced_from_the_recovered_cluster_and_its_nodes() {
     cluster.coordinators.kill(&[1]);
     signal(agent.pid(), "KILL");
     agent.wait();
-    let rejections = count_in_old_logs(&cluster, "its recovered replacement");
+    let rejections = count_in_old_logs(&cluster, "by a recovered cluster");
     let _agent = start_agent(&cluster, &bench, 1);
     cluster.eventually("the restarted agent to meet the old leader", || {
-        (count_in_old_logs(&cluster, "its recovered replacement") > rejections).then_some(())
+        (count_in_old_logs(&cluster, "by a recovered cluster") > rejections).then_some(())
     });
     assert_eq!(cluster.block_on(old_client.list_nodes()).unwrap(), []);
     cluster.coordinators.restart(1);

@@ -48,7 +48,7 @@ fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
         (is_next && view.reason.contains("queued after step")).then(|| view.clone())
     });
     assert!(
-        paused.reason.contains("job tiny-3 needs its slots"),
+        paused.reason.contains("job tiny-3 needs this job's slots"),
         "{}",
         paused.reason
     );

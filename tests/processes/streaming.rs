@@ -145,7 +145,7 @@ fn job_outlasts_an_outage_of_its_store_and_the_loss_of_a_node_meanwhile() {
     for node in NODES {
         let log = fs::read_to_string(streamed.site.node(node).with_extension("log")).unwrap();
         assert!(
-            log.contains("listed") || log.contains("scans for another node"),
+            log.contains("listed") || log.contains("indexing a dataset shard for another node"),
             "{log}"
         );
     }

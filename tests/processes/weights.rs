@@ -139,7 +139,7 @@ fn check_best_was_not_kept(cluster: &Cluster, root: &std::path::Path, spec: &std
     assert!(listing.contains("of-kept"), "{listing}");
     for text in [listing, cli(&["fetch", "tiny-2", "--best"])] {
         assert!(
-            text.contains("was not kept; checkpoints.keep_best"),
+            text.contains("was not kept; next time, set checkpoints.keep_best"),
             "{text}"
         );
     }

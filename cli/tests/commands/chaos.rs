@@ -47,7 +47,7 @@ fn unknown_scenario_error_lists_the_built_in_ones() {
         // Reaching the last check before a cluster is used proves that the scenario is valid.
         let output = dir.convoy(&["chaos", name, "--attach"]);
         assert!(
-            output.stderr.contains("names no job"),
+            output.stderr.contains("does not specify a job"),
             "{name}: {}",
             output.stderr
         );

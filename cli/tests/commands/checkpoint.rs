@@ -143,7 +143,7 @@ fn corrupt_slice_fails_export_and_show() {
     assert_eq!(output.code, Some(1));
     assert!(
         output.stderr.starts_with(
-            "error: checksum mismatch: slice checkpoints/shapes-1/step-00000010/slice-"
+            "error: checksum mismatch: checkpoint file checkpoints/shapes-1/step-00000010/slice-"
         ),
         "{}",
         output.stderr
@@ -183,7 +183,7 @@ fn checkpoint_is_shown_with_its_slices() {
     }
     assert!(
         output.stdout.ends_with(
-            "every slice is present and matches the length and BLAKE3 in the manifest\n"
+            "every checkpoint file is present and matches the size and BLAKE3 hash in the manifest\n"
         )
     );
 }

@@ -66,7 +66,7 @@ fn new_writes_a_spec_and_never_overwrites_one() {
     assert!(
         output
             .stderr
-            .starts_with("warning: model.init is not downloaded")
+            .starts_with("warning: could not download the initial weights (model.init)")
     );
     assert!(
         output.stdout.contains("2 classes: ants, bees"),

@@ -160,7 +160,7 @@ fn spec_that_is_too_long_for_its_workers_starts_nothing() {
         assert!(
             output
                 .stderr
-                .contains("start at most 6 workers, or shorten it"),
+                .contains("start at most 6 workers, or shorten the spec"),
             "{}",
             output.stderr
         );

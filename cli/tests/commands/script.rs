@@ -168,7 +168,7 @@ fn new_says_that_mae_without_accuracy_ranks_lowest_in_any_case() {
 
 #[test]
 fn spec_without_a_direction_for_the_scripts_own_metric_gets_a_warning() {
-    let warning = "(assuming that higher is better): set training.best_is to";
+    let warning = "(assuming that higher is better); to be explicit, set training.best_is to";
     for name in ["quality", "neg_loss", "error_or_accuracy"] {
         let project = Project::with_metrics(&[name, "other"]);
         project.expect("new train.py", 0, warning);

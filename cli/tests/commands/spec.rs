@@ -145,8 +145,8 @@ fn more_workers_than_shards_are_rejected_with_both_numbers() {
     TestDir::new().assert_fails(
         &["validate", "job.toml", "--workers", "3"],
         2,
-        "error: more workers than data shards: 3 workers cannot share 2 data shards, since each worker needs at least one; \
-         use at most 2 workers or raise training.data_shards and elastic.max_workers",
+        "error: more workers than data shards: 3 workers cannot share 2 data shards, since each worker needs at least one. \
+         Use at most 2 workers, or raise training.data_shards and elastic.max_workers",
     );
 }
 
@@ -396,7 +396,7 @@ fn unreadable_starting_weights_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: {path} is not readable as safetensors: file size mismatch: its header describes {full_length} \
+            "error: model.init can't be used\n  because: {path} is not a usable safetensors file: file size mismatch: its header describes {full_length} \
              bytes, but the file has {truncated_length} bytes"
         ),
     );

@@ -153,7 +153,7 @@ fn sorted_shards_are_sampled_without_false_counts_or_errors() {
     lab.expect(
         &format!("validate job.toml --set training.class_weights=[{weights}]"),
         0,
-        &[sizes, "shuffles windows of"],
+        &[sizes, "each data shard shuffles "],
     );
     lab.expect("data show job.toml", 0, &["of about 400 training"]);
     lab.assert_fetched_under(100);
@@ -168,7 +168,7 @@ fn number_of_classes_lets_timm_shards_be_counted() {
     }
     let info = json!({"splits": {"train": {"filenames": names, "shard_lengths": vec![20; 20]}}});
     lab.bucket.put("pets/_info.json", info.to_string().into());
-    lab.expect("new s3://lab/pets", 0, &["set model.classes (3 or more)"]);
+    lab.expect("new s3://lab/pets", 0, &["set model.classes to 3 or more"]);
     lab.write_spec(
         "classes = 3",
         "train = 's3://lab/pets/train-*.tar'\ntest = 's3://lab/pets/train-00.tar'",

@@ -59,7 +59,7 @@ async fn incompatible_coordinator_is_rejected_with_both_values() {
     assert_eq!(
         rejection_message(&group, |introduction| introduction.cluster = other_cluster).await,
         format!(
-            "cluster name mismatch: two coordinators have different cluster names (name hashes: receiver {cluster:016x}, sender {other_cluster:016x}); set the same `cluster` in both configurations, or correct the addresses in `peers`"
+            "cluster name mismatch between two coordinators; set the same `cluster` in both configurations, or correct the addresses in `peers` (name hashes: receiver {cluster:016x}, sender {other_cluster:016x})"
         )
     );
     let build = env!("CARGO_PKG_VERSION");
@@ -89,7 +89,7 @@ async fn stream_without_an_introduction_is_refused() {
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     assert_eq!(
         status.message(),
-        "protocol error: a stream must begin with an introduction"
+        "protocol error: a stream between coordinators must begin with a handshake message"
     );
 }
 

@@ -98,7 +98,7 @@ async fn leadership_is_transferred_to_the_requested_voter() {
         .await;
     assert_mentions(
         &result.unwrap_err().message(),
-        &["replica 9", "must be a voter"],
+        &["coordinator 9", "must be a voter"],
     );
 }
 

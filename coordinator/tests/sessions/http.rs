@@ -197,7 +197,7 @@ async fn errors_are_problem_json_with_a_helpful_detail() {
         ("GET", "/v1/jobs/talk-9?wait=1&stale=ok", "", 400, "leader"),
         ("GET", "/v1/nothing", "", 404, "/openapi.json"),
         ("DELETE", "/v1/jobs", "", 405, "method"),
-        ("POST", "/v1/jobs", "{", 400, "the body is invalid"),
+        ("POST", "/v1/jobs", "{", 400, "the request body is invalid"),
         (
             "POST",
             "/v1/jobs/talk-9/cancel",

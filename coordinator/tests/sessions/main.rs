@@ -441,7 +441,7 @@ async fn port_in_use_fails_with_a_hint() {
     let error = error.to_string();
     for setting in [
         "`listen` in the coordinator's configuration file",
-        "--listen of `convoy run`",
+        "`convoy run --listen`",
     ] {
         assert!(error.contains(setting), "{error}");
     }

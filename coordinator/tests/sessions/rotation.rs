@@ -124,7 +124,7 @@ async fn login_follows_five_missed_rotations_and_then_distrusts_the_old_key() {
     assert_eq!(whoami(&cluster, &soon).await.unwrap(), "bo");
     assert_contains(
         whoami(&cluster, &late).await.unwrap_err(),
-        "ask its admin for a token",
+        "ask that cluster's admin for a token",
     );
 }
 
@@ -200,7 +200,7 @@ async fn coordinator_refuses_the_keys_of_a_step_that_it_is_not_at_and_new_peers(
     let refused = v1::accounts_client::AccountsClient::new(cluster.connect(&peer).await)
         .install_authority(v1::InstallAuthorityRequest { authority })
         .await;
-    assert_contains(refused.unwrap_err(), "not at the same stage");
+    assert_contains(refused.unwrap_err(), "not yet at the same stage");
     let accounts = AccountsClient::new(cluster.caller(&peer));
     assert_contains(
         accounts.reserve_coordinator().await.unwrap_err(),
@@ -215,7 +215,7 @@ async fn rotation_is_refused_without_tls_or_with_a_cluster_key() {
     assert_contains(refused, "no certificate authority");
     let cluster = SecuredCluster::start(true).await;
     let refused = advance(cluster.caller(&cluster.user("ann", "admin").await), true).await;
-    assert_contains(refused.unwrap_err(), "removing `cluster_key`");
+    assert_contains(refused.unwrap_err(), "remove `cluster_key`");
 }
 
 #[tokio::test(flavor = "multi_thread")]

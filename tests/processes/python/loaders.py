@@ -145,7 +145,7 @@ def loaders_have_their_own_offsets():
 
     with mock.patch.object(open_files, "reopen", side_effect=PermissionError(13, "Permission denied")):
         load(None, lambda self, index: index)
-        assert_refused(open("records", "rb"), lambda self, index: read_at(self.data, index), "/records, as they can't open it again")
+        assert_refused(open("records", "rb"), lambda self, index: read_at(self.data, index), "/records, so their reads interfere")
 
 
 def logs_keep_the_lines_of_all_loaders():
@@ -321,7 +321,7 @@ def pools_and_subprocesses_that_loaders_would_share_are_named():
 
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper, multiprocessing.Pool(1) as pool, ThreadPoolExecutor() as executor:
         for data in (helper, [pool], executor):
-            assert "if they use dataset.data:" in warnings(data)[0]
+            assert "dataset.data can't be shared" in warnings(data)[0]
     assert not warnings([helper, pool, executor, threading.Lock()])
 
 

@@ -74,8 +74,8 @@ fn pinned_files_are_read_however_they_are_opened_and_writes_reach_the_original()
     symlink("sub", job.path("link")).unwrap();
     job.run_python("import os, reads; reads.create('pinned'); os.chdir('edited'); reads.create('a later edit')");
     let warnings = [
-        "updated.db has changed since the job pinned it, and the script opens it for writing",
-        "word.txt has changed since the job pinned it, and a program",
+        "updated.db has changed since the job was created, and the script sees the change",
+        "word.txt has changed since the job was created, and a program",
     ];
     job.expect(RUN, 0, &warnings);
     assert!(job.logs().contains("the loader has read the pinned files"));
@@ -100,7 +100,7 @@ assert Path('control.txt').read_text() == 'pinned'";
     let run = format!("{RUN} --set python.parameters.samples=800");
     job.expect(&format!("{run} --pause-after-epoch 1"), 0, &[]);
     job.write("control.txt", "edited");
-    let warning = "control.txt has changed since the job pinned it, and the job keeps reading";
+    let warning = "control.txt has changed since the job was created, and the job keeps reading";
     job.expect(&format!("{run} --resume"), 0, &[warning]);
     assert_eq!(fs::read_to_string(job.path("starts.txt")).unwrap(), "xx");
 }
@@ -185,7 +185,7 @@ def after_step(model, progress):
         .bench
         .command("run train.toml --workers 2 --set training.epochs=200");
     let mut run = harness::Run::start(command, job.bench.folder.path());
-    run.wait_for_line_with("can't join the others: late.py");
+    run.wait_for_line_with("can't join the other workers: late.py");
     fs::remove_file(job.path("brake")).unwrap();
     let outcome = run.wait();
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
@@ -204,8 +204,8 @@ def after_step(model, progress):
         return;
     };
     let phrases = [
-        "computed.py is outside the job's code snapshot and is imported too late",
-        "late.py is outside the job's code snapshot and has changed",
+        "computed.py, because it is outside the job's code snapshot and is imported after startup",
+        "late.py has changed since this worker started, and the job has no saved copy",
     ];
     job.expect(RUN, 1, &phrases);
 }

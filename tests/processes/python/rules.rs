@@ -40,7 +40,7 @@ fn attribute_that_changes_each_epoch_is_named_by_the_fresh_process() {
     let code = "
 def after_step(model, progress):
     model.gain *= 0.5 if progress.ends_epoch else 1";
-    assert_refused(code, &["in a fresh process", "model.gain", "`progress`"]);
+    assert_refused(code, &["and a fresh process", "model.gain", "`progress`"]);
 }
 
 #[test]
@@ -85,14 +85,14 @@ def set_epoch(self, epoch):
         self.noise = 0
 Points.set_epoch = set_epoch
 dataset = lambda: torch.utils.data.Subset(Points(80, 0.1), range(70))";
-    assert_refused(one_way, &["returns to epoch 0", "dataset.dataset.noise"]);
+    assert_refused(one_way, &["set_epoch(0) is called", "dataset.dataset.noise"]);
     let by_epoch = "
 def erased(self, index):
     self.points[index][self.epoch] = 0
     return self.points[index], 0, index
 Points.__getitem__, Points.epoch = erased, 0
 Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
-    assert_refused(by_epoch, &["returns to epoch 0", "dataset.points"]);
+    assert_refused(by_epoch, &["set_epoch(0) is called", "dataset.points"]);
     let entropy = "
 def factor(model, progress):
     return random.Random().random()";
@@ -198,7 +198,7 @@ fn long_late_switch_is_blamed_when_the_job_resumes() {
     assert_script_is_blamed(
         &job,
         &format!("{flags} --resume"),
-        &["before the checkpoint"],
+        &["before and after restoring the checkpoint"],
     );
 }
 

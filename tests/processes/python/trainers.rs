@@ -64,7 +64,7 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
          --set python.arguments.max_grad_norm=0 --set python.arguments.--bf16=true";
     let warnings = [
         "training.epochs = 7, but the spec has 6",
-        "does not use python.clip_norm = 0.05",
+        "python.clip_norm = 0.05, which the script's Trainer does not use",
         "implies training.precision = \"bf16\"",
     ];
     job.expect(changed, 0, &warnings);

@@ -39,7 +39,7 @@ fn other_encodings_are_rejected_with_location_and_hint() {
     let hint = || Some("save it as UTF-8".to_owned());
     let latin = VALID.replace("[model]", "# Gr\u{f6}\u{df}e\n[model]");
     let latin: Vec<u8> = latin.chars().map(|character| character as u8).collect();
-    let reason = "the byte 0xf6 is not UTF-8: the file has another encoding, such as Windows-1252";
+    let reason = "the byte 0xf6 is not UTF-8; the file has another encoding, such as Windows-1252";
     assert_eq!(only_problem(&latin), (3, 5, reason.to_owned(), hint()));
 
     let without_bom = &utf16(VALID, u16::to_le_bytes)[2..];
@@ -67,7 +67,7 @@ fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
         let error = parse(&replaced("epochs = 5", line))
             .unwrap_err()
             .to_string();
-        let note = format!("= this line contains the Unicode character {description}: retype it");
+        let note = format!("= this line contains the Unicode character {description}; retype that character");
         assert!(error.contains(&note), "{error}");
     }
 }

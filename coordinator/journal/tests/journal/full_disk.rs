@@ -50,7 +50,7 @@ fn full_disk_uses_the_reserve_then_fails_until_space_is_freed() {
     assert!(
         space
             .to_string()
-            .contains("the emergency reserve of 512 bytes has 0 bytes left"),
+            .contains("the 512 bytes reserved for emergencies are down to 0"),
         "{space}"
     );
 

@@ -34,7 +34,7 @@ fn third_oom_fails_the_job_with_a_hint_and_resume_resets_the_count() {
 fn worker_over_a_limit_fails_the_job_at_once_and_resume_starts_it_again() {
     let mut fleet = Fleet::training(numerics_class(1), false);
     kill_repeatedly(&mut fleet, ExitCause::OverLimit, 1, 1);
-    (fleet.fixture).assert_failed_with(&["worker 0 on node old was ended"]);
+    (fleet.fixture).assert_failed_with(&["worker 0 on node old was stopped"]);
     fleet.resume(false);
     fleet.advance_s(1);
     assert_eq!(fleet.training_node(), Some("old"));

@@ -44,7 +44,7 @@ def setup(device):
     job.train(&format!("{flags} --set training.steps=12"));
     let reference = job.train(&format!("{flags} --set training.steps=20"));
     let fork = "fork train-1 --set training.steps=20";
-    job.expect(fork, 2, &["ends within an epoch"]);
+    job.expect(fork, 2, &["ended in the middle of an epoch"]);
     job.expect(&format!("{fork} --step 5"), 0, &["finished"]);
     assert_eq!(job.bench.weights("train-3"), reference["weights_sha256"]);
 }

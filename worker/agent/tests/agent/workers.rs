@@ -318,7 +318,7 @@ async fn confined_job_that_sets_a_loader_variable_is_not_started_and_leaves_no_f
     assigned.is_confined = true;
     session.set_workers(vec![assigned]).await;
     let description = session.exited().await.how;
-    let expected = "could not be started: members may not set \"LD_PRELOAD\"";
+    let expected = "could not be started: non-admin users may not set \"LD_PRELOAD\"";
     assert!(description.starts_with(expected), "{description}");
     assert!(!agent.folder.path().join("work/toy-1").exists());
 }

@@ -221,7 +221,7 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment was swapped with another replica's",
         || with_file_from(standard_log(), &other_replica_log(), &segment_file(2)),
-        "log-00000000000000000002.wal is damaged at byte 32: it belongs to a different replica than the previous segment",
+        "log-00000000000000000002.wal is damaged at byte 32: it belongs to a different coordinator than the previous segment",
     ),
     case(
         "a segment was put back from an older copy",

@@ -110,12 +110,12 @@ pub(super) const CASES: &[Case] = &[
     case(
         "all snapshots are missing and the log was compacted",
         || without_files(compacted_log(), &[snapshot_file(3, 1), snapshot_file(6, 1)]),
-        "no readable snapshot covers the log up to entry 6 (there is none)",
+        "no readable snapshot covers the Raft log up to entry 6 (there is none at all)",
     ),
     case(
         "the newest snapshot is missing and the log was compacted",
         || without_files(compacted_log(), &[snapshot_file(6, 1)]),
-        "no readable snapshot covers the log up to entry 6 (the newest is \
+        "no readable snapshot covers the Raft log up to entry 6 (the newest is \
          snapshot-00000000000000000003-00000000000000000001.bin)",
     ),
     case(

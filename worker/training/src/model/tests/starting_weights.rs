@@ -238,7 +238,7 @@ fn truncated_or_missing_file_is_reported() {
     fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
     let text = build_error(&small_cnn(CLASSES, Some(path)));
     assert!(
-        text.starts_with("model.init: ") && text.contains("is not readable as safetensors"),
+        text.starts_with("model.init: ") && text.contains("is not a usable safetensors file"),
         "{text}"
     );
     let text = build_error(&small_cnn(CLASSES, Some(folder.path().join("none"))));
