@@ -95,7 +95,9 @@ fn tasks_of_a_step_get_one_worker_for_each_gpu_and_share_the_cpus() {
     assert_eq!(text.contains("--cpus-per-gpu"), cpus < 3, "{text}");
     let (logs, threads) = (logs(bench.folder.path()), cpus.clamp(2, 17) - 1);
     assert!(
-        logs.contains(&format!("starting the data loader threads threads={threads}\n")),
+        logs.contains(&format!(
+            "starting the data loader threads threads={threads}\n"
+        )),
         "{logs}"
     );
 }
@@ -111,7 +113,10 @@ fn data_threads_take_all_but_one_of_the_cpus_of_a_slot() {
     let outcome = bench.run_with(command, &spec, 1, &["--gpus"]).wait();
     assert!(!outcome.text.contains("--cpus-per-gpu"), "{}", outcome.text);
     let logs = logs(bench.folder.path());
-    assert!(logs.contains("starting the data loader threads threads=5\n"), "{logs}");
+    assert!(
+        logs.contains("starting the data loader threads threads=5\n"),
+        "{logs}"
+    );
 }
 
 #[test]

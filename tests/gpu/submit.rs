@@ -33,7 +33,8 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
     let built_in = "name = \"small_cnn\"";
     for model in [built_in, "file = \"net.graph\""] {
         let output = submit(&site, model, 8);
-        let expected = "4 samples per shard, too few for BatchNorm, which computes its statistics per shard";
+        let expected =
+            "4 samples per shard, too few for BatchNorm, which computes its statistics per shard";
         assert!(output.contains(expected), "{output}");
     }
     let output = submit(&site, built_in, 16);

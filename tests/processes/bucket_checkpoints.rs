@@ -193,7 +193,10 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
         key.contains("train-2.") && key.contains("/input-")
     });
     fs::remove_dir_all(second.path(".convoy")).unwrap();
-    let inherited = ["continuing job train-2", "the copy from the job that it continued is used"];
+    let inherited = [
+        "continuing job train-2",
+        "the copy from the job that it continued is used",
+    ];
     second.expect(&format!("{resume} --trust"), 0, &inherited);
     second.expect("audit train-3", 0, &["4 of 4 proven"]);
     second.expect(&resume, 1, &["train-3", "has finished"]);

@@ -43,7 +43,13 @@ fn long_new_job_trains_from_the_cache_if_the_hub_is_unresponsive() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let unresponsive_hub = format!("http://{}", listener.local_addr().unwrap());
     let warning = convoy(&bench, &unresponsive_hub, "new photos --out first.toml");
-    assert_contains_all(&warning, &["warning: could not download the initial weights", "convoy validate"]);
+    assert_contains_all(
+        &warning,
+        &[
+            "warning: could not download the initial weights",
+            "convoy validate",
+        ],
+    );
     let run = format!("run --workers 1 {QUICK_SETTINGS}");
     convoy(
         &bench,

@@ -106,7 +106,11 @@ checkpoints = {{ folder = "checkpoints" }}
     assert!(!page.contains("<script>") && !page.contains("<i>"));
 
     bench.expect("replay photos-1", 0, "the worst spike");
-    bench.expect("replay photos-1 --step 9", 2, "only steps 1 to 8 of job photos-1 can be replayed");
+    bench.expect(
+        "replay photos-1 --step 9",
+        2,
+        "only steps 1 to 8 of job photos-1 can be replayed",
+    );
 }
 
 #[test]
@@ -118,7 +122,11 @@ fn long_forks_and_fine_tuned_jobs_are_verified_and_fast_ones_are_only_close() {
     let fork = "fork tiny-1 --step 7 --set optimizer.learning_rate=0.01";
     bench.expect(fork, 0, "finished");
     assert_verified(&bench.json("verify tiny-2 --all"), 7, 20);
-    bench.expect("replay tiny-2 --step 7", 2, "only steps 8 to 20 of job tiny-2 can be replayed");
+    bench.expect(
+        "replay tiny-2 --step 7",
+        2,
+        "only steps 8 to 20 of job tiny-2 can be replayed",
+    );
 
     bench.expect("fetch tiny-1 --out init.safetensors", 0, "");
     let fine_tune = "run tiny.toml --workers 1 --set model.init=init.safetensors";

@@ -188,7 +188,11 @@ fn disks_of_an_existing_cluster_are_never_replaced() {
     let arguments = ["--job", "calm-1", "--coordinators", &endpoints];
     let outcome = start("disks-replaced", folder.path(), &arguments).wait();
     assert_eq!(outcome.code, Some(2), "{}", outcome.text);
-    assert!(outcome.text.contains("a cluster that the scenario starts"), "{}", outcome.text);
+    assert!(
+        outcome.text.contains("a cluster that the scenario starts"),
+        "{}",
+        outcome.text
+    );
 }
 
 #[test]

@@ -100,7 +100,9 @@ fn log_in_through_a_follower(team: &Team, login: &str) {
 /// the member's job `tiny-1` to be finished.
 fn check_job_permissions(team: &Team) {
     let expect_error = |host, line| team.try_run(host, line).unwrap_err();
-    assert!(expect_error(LAPTOP, "convoy drain gpu-4").contains("the request needs the role admin"));
+    assert!(
+        expect_error(LAPTOP, "convoy drain gpu-4").contains("the request needs the role admin")
+    );
     assert!(expect_error(1, "convoy user revoke admin").contains("lock yourself out"));
     assert!(expect_error(1, "convoy resubmit tiny-1").contains("--as-admin"));
     team.run(1, "convoy resubmit tiny-1 --as-admin");

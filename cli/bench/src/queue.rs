@@ -63,7 +63,14 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         MAX_DATA_SHARDS
     };
     if largest_job > max_workers.into() {
-        return Err(UsageError(format!("the largest job has {largest_job} workers, but the limit is {max_workers}: lower --scale, or raise --slots")).into());
+        let cure = if largest_job > MAX_DATA_SHARDS.into() {
+            "lower --scale"
+        } else {
+            "lower --scale, or raise --slots"
+        };
+        let problem =
+            format!("the largest job has {largest_job} workers, but the limit is {max_workers}");
+        return Err(UsageError(format!("{problem}: {cure}")).into());
     }
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);

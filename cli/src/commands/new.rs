@@ -32,16 +32,14 @@ use super::spec::found_classes;
 use crate::arguments::NewArguments;
 use crate::shards::{SampleCost, TargetWorkers, loss_note, min_shard};
 
-/// With fewer images than this, the test split would be empty or the training split would not fill
-/// a batch.
+/// With fewer images, the test split would be empty or the training split would not fill a batch.
 const MIN_IMAGES: usize = 40;
 /// How deep to search for archives. A dataset repository may have a preview image at its root and
 /// its shards in `config/train`.
 const ARCHIVE_DEPTH: u32 = 2;
 /// Used when the recipe needs a worker count and `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
-/// A checkpoint may pause training for 6 s, which is enough to copy several GB from each worker.
-/// That is 1% of this interval.
+/// Copying several GB per worker pauses training for at most 6 s, which is 1% of this interval.
 const CHECKPOINT_INTERVAL: &str = "every_minutes = 10   # also in the middle of an epoch";
 /// Job names derived from longer folder names are truncated.
 const MAX_NAME_BYTES: usize = 40;
@@ -59,8 +57,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let data = path_in_spec(folder, &out)?;
     let source = streaming::choose_source(&data, arguments)?;
     let (mut dataset, network) = detect_layout(&source, &data, exported, arguments)?;
-    // The batch size and epochs depend on the number of samples, so first open the data with a
-    // draft spec that has default values for them.
+    // The batch size and epochs depend on the sample count, so open the data with a draft spec.
     let text = render_spec(&name, &dataset.images, &network, None)?;
     let (draft, workload) =
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
@@ -114,8 +111,7 @@ fn is_in_cwd(file: &Path) -> bool {
     file.parent() == Some(Path::new(""))
 }
 
-/// Returns `path` as it must be written in the spec file `out`, whose relative paths are resolved
-/// against the spec's own folder.
+/// Returns `path` as the spec file `out` must write it: relative paths start at its own folder.
 fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     match is_in_cwd(out) {
         true => Ok(path.to_owned()),
@@ -123,8 +119,7 @@ fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     }
 }
 
-/// Detects the dataset's layout. Uses the `exported` network if there is one, and otherwise chooses
-/// a built-in network that suits the data.
+/// Detects the dataset's layout. Without an `exported` network, also chooses a built-in one.
 fn detect_layout(
     source: &Files,
     data: &Path,

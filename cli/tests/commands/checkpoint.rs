@@ -181,11 +181,9 @@ fn checkpoint_is_shown_with_its_slices() {
     ] {
         assert!(output.stdout.contains(part), "{part} in {}", output.stdout);
     }
-    assert!(
-        output.stdout.ends_with(
-            "every checkpoint file is present and matches the size and BLAKE3 hash in the manifest\n"
-        )
-    );
+    assert!(output.stdout.ends_with(
+        "every checkpoint file is present and matches the size and BLAKE3 hash in the manifest\n"
+    ));
 }
 
 #[test]

@@ -85,7 +85,10 @@ def set_epoch(self, epoch):
         self.noise = 0
 Points.set_epoch = set_epoch
 dataset = lambda: torch.utils.data.Subset(Points(80, 0.1), range(70))";
-    assert_refused(one_way, &["set_epoch(0) is called", "dataset.dataset.noise"]);
+    assert_refused(
+        one_way,
+        &["set_epoch(0) is called", "dataset.dataset.noise"],
+    );
     let by_epoch = "
 def erased(self, index):
     self.points[index][self.epoch] = 0

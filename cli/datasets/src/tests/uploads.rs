@@ -247,7 +247,10 @@ fn moved_pinned_data_ignore_added_files_and_reject_changed_ones() {
     assert_eq!(dump(&splits), expected);
     moved.write("set/b/2.png", "", 7);
     let error = splits.train.get(1, None).unwrap_err().to_string();
-    assert!(error.contains("b/2.png\": the file has changed since"), "{error}");
+    assert!(
+        error.contains("b/2.png\": the file has changed since"),
+        "{error}"
+    );
 }
 
 #[test]

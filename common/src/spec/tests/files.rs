@@ -67,7 +67,9 @@ fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
         let error = parse(&replaced("epochs = 5", line))
             .unwrap_err()
             .to_string();
-        let note = format!("= this line contains the Unicode character {description}; retype that character");
+        let note = format!(
+            "= this line contains the Unicode character {description}; retype that character"
+        );
         assert!(error.contains(&note), "{error}");
     }
 }

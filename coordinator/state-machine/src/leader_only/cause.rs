@@ -13,6 +13,7 @@ use crate::member_losses::hint_suffix;
 use crate::suspicion::Suspicion;
 use crate::text::first_line;
 use crate::time::{MonotonicTime, Seconds};
+use crate::worker_set::format_workers;
 
 /// One reported problem of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -293,11 +294,9 @@ impl Cause {
                 let on_node = job
                     .current_workers()
                     .filter(|(_, worker)| worker.node == *node);
-                let ids: Vec<String> = on_node.map(|(id, _)| id.to_string()).collect();
-                format!(
-                    "node {node}, which ran workers {} of this job, was lost: {reason}",
-                    ids.join(", ")
-                )
+                let ids: Vec<WorkerId> = on_node.map(|(id, _)| *id).collect();
+                let workers = format_workers(&ids);
+                format!("node {node}, which ran {workers} of this job, was lost: {reason}")
             }
             Self::Silent { worker, silent_ms } => {
                 let silent = Seconds { ms: *silent_ms };

@@ -121,7 +121,10 @@ def factor(state, batch, progress):
         (view, "average shares memory"),
         (object, "into prior"),
         (group, "size or type of sgd"),
-        (flag, "vary but are not saved with the job's state: model.gain"),
+        (
+            flag,
+            "vary but are not saved with the job's state: model.gain",
+        ),
     ] {
         if let Some(job) = ScriptJob::linear(code) {
             job.expect("validate train.toml", 1, &[phrase]);

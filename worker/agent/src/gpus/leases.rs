@@ -48,13 +48,19 @@ impl Gpus {
         // The slot's own GPU first, then the others in order.
         free.sort_by_key(|(index, _)| (*index != preferred, *index));
         let Some(leased) = free.get(..count as usize) else {
+            let reasons = state.unusable_reasons(&self.all).join("; ");
+            let faults = if reasons.is_empty() {
+                String::new()
+            } else {
+                format!(" ({reasons})")
+            };
             return Err(GpuLeaseError::TooFew {
                 how_many: match count {
                     1 => "1 GPU".to_owned(),
                     _ => format!("{count} GPUs"),
                 },
                 gpus: self.all.len(),
-                faults: state.unusable_reasons(&self.all).join("; "),
+                faults,
             });
         };
         let (indexes, uuids): (Vec<usize>, Vec<&str>) = leased.iter().copied().unzip();
@@ -98,11 +104,12 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GpuLeaseError {
     #[error(
-        "not enough free, healthy GPUs: the worker needs {how_many}, and this node has {gpus} in total ({faults})"
+        "not enough free, healthy GPUs: the worker needs {how_many}, and this node has {gpus} in total{faults}"
     )]
     TooFew {
         how_many: String,
         gpus: usize,
+        /// Why GPUs are unusable, in parentheses. Empty if all are healthy.
         faults: String,
     },
     #[error(
