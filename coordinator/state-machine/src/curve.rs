@@ -166,6 +166,7 @@ impl<P: Point> Curve<P> {
             [first, .., last] => (last.step().0 - first.step().0) / (self.points.len() as u64 - 1),
             [] | [_] => 0,
         };
+        // `min_gap` starts at 0, so doubling alone would never raise it.
         self.min_gap = (2 * self.min_gap).max(mean_gap);
     }
 }

@@ -17,6 +17,7 @@ impl Job {
             self.unless_rolled_back(Some(progress)),
             self.last_rollback(),
         ) {
+            // `unless_rolled_back` returned `None`, so a rollback has made the report obsolete.
             (None, Some(rollback)) => {
                 // The report predates the last rollback, so scale its sample count to the step that
                 // the job went back to. All steps have almost the same number of samples.
@@ -36,8 +37,9 @@ impl Job {
         concat_accounts(self.time_until(newest), newest)
     }
 
-    /// The time breakdown before account `next` started. A restore starts a new account even if no
-    /// step was lost, for example when the job continues after all of its workers left.
+    /// The total of all accounts before the account `next`. If `next` is a new account, that
+    /// includes the one in the recorded progress. A restore starts a new account even if no step
+    /// was lost, for example when the job continues after all of its workers left.
     fn time_until(&self, next: Option<&TimeAccount>) -> Option<TimeAccount> {
         if !self.is_new_account(next) {
             return self.time_before;
@@ -66,6 +68,8 @@ impl Job {
             .as_deref()
     }
 
+    /// Whether `next` is another account than the recorded one. An account is identified by its
+    /// start time.
     fn is_new_account(&self, next: Option<&TimeAccount>) -> bool {
         let start_time = |account: &TimeAccount| account.began_unix_ms;
         next.is_some() && next.map(start_time) != self.recorded_account().map(start_time)
@@ -73,6 +77,8 @@ impl Job {
 
     /// Ends the current account before a rollback to step `start`.
     pub(crate) fn close_account(&mut self, start: StepIndex) {
+        // The job has reached the step of its last report or, if there was no report since the
+        // previous rollback, the step of that rollback.
         let restored = self.last_rollback().map(|rollback| rollback.start);
         let newest = self.unless_rolled_back(self.progress.as_ref());
         let reached = newest.map(|progress| progress.position.step).or(restored);

@@ -39,6 +39,7 @@ impl Job {
         let mut history: Vec<_> = history
             .filter(|generation| generation.restored.is_none())
             .collect();
+        // Search from the oldest generation for the first one that ran on another kind.
         history.reverse();
         let initial_moves = moves_before(history.first()?.number);
         let mut later = history.into_iter();
@@ -51,6 +52,8 @@ impl Job {
         let since = self.hardware.moves.last().copied().unwrap_or_default();
         let newest_first = self.generations.iter().rev();
         let since_last_move = newest_first.take_while(move |generation| generation.number >= since);
+        // Only current incarnations have a known node. The nodes of replaced members were saved in
+        // `hardware.nodes` by `remember_nodes`.
         let workers = self.workers.keys().filter_map(|id| self.worker_ref(*id));
         let members = workers.filter(move |worker| {
             since_last_move
@@ -66,6 +69,7 @@ impl Job {
     pub(crate) fn remember_nodes(&mut self) {
         let mut known: BTreeSet<NodeId> = self.known_nodes().cloned().collect();
         let nodes = &mut self.hardware.nodes;
+        // Append the nodes that are new, and then drop the oldest ones beyond the limit.
         known.retain(|node| !nodes.contains(node));
         nodes.extend(known);
         nodes.drain(..nodes.len().saturating_sub(MAX_KNOWN_NODES));

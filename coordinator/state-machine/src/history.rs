@@ -124,6 +124,8 @@ impl Job {
             return;
         };
         let has_same_sums = (current.samples, current.hash_sum) == (next.samples, next.hash_sum);
+        // Only a gapless prefix of epochs can be forgotten. Epochs count from 0, so the next one
+        // that can be forgotten has the number `forgotten_epochs`.
         let follows =
             current.epoch.0 == self.forgotten_epochs && next.epoch == current.epoch.next();
         if has_same_sums && follows {
@@ -134,6 +136,7 @@ impl Job {
     /// Lowers `forgotten_epochs` for a rollback to step `start`, since later epochs will run again.
     pub(crate) fn rewind_compacted_epochs(&mut self, start: StepIndex) {
         if start == StepIndex(0) {
+            // Only a fork has epochs before step 0: those of its parent.
             self.forgotten_epochs = self.spec.inherited_epochs().unwrap_or(0);
             return;
         }
@@ -200,6 +203,7 @@ impl Job {
             reached: record.reached,
             nodes: self.generation_nodes(record),
         };
+        // An evaluation is listed only if it has the sums of an epoch that is not forgotten.
         let end = |record: &Evaluation| {
             Some(LedgerEpoch {
                 step: record.step,

@@ -348,6 +348,8 @@ impl Job {
         if self.is_command() {
             return 0;
         }
+        // The final checkpoint (`key.last`) records the number of trained epochs. If it is gone,
+        // that number is in its lost copy, or in the record of the job's removal.
         let lost = self.lost_copies.last().map(|lost| &lost.checkpoint);
         let last = self
             .final_checkpoint()

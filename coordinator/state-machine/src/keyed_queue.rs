@@ -18,6 +18,7 @@ pub trait Keyed {
 pub struct KeyedQueue<T: Keyed> {
     /// The items, keyed by a sequence number that gives their order.
     items: BTreeMap<u64, T>,
+    /// The key and sequence number of each item.
     index: BTreeSet<(T::Key, u64)>,
 }
 

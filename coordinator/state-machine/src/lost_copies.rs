@@ -71,6 +71,7 @@ impl Job {
     /// Stops counting `node` as a holder of the checkpoint at `index`.
     pub(crate) fn mark_copy_lost(&mut self, index: usize, node: &NodeId, reason: &str) {
         let retained = &mut self.checkpoints[index];
+        // A checkpoint in a shared folder lists no holders, so make an entry for the node.
         let holder = retained
             .holder(node)
             .cloned()
@@ -88,6 +89,7 @@ impl Job {
         if retained.holders.is_empty() {
             self.checkpoints.remove(index);
         }
+        // A checkpoint without a manifest was never complete, so its loss is not recorded.
         if checkpoint.manifest_written {
             let reason = truncate_text(reason.to_owned(), MAX_EVENT_BYTES);
             self.lost_copies.push(LostCopy { checkpoint, reason });
@@ -113,6 +115,7 @@ impl Job {
         holder.is_shared &= records
             .find_map(|entry| entry.holder(&node))
             .is_none_or(|before| before.is_shared);
+        // The checkpoint is retained, lost or unknown. A lost one comes back with this single copy.
         let mut copy_count = 1;
         if let Some(retained) = self
             .checkpoints
@@ -122,9 +125,11 @@ impl Job {
             let is_recorded = retained
                 .holder(&node)
                 .is_some_and(|entry| entry.manifest_written);
+            // Ignore a copy from another generation with the same step, and one that is known.
             if retained.id() != id || is_recorded {
                 return false;
             }
+            // The first real copy replaces the placeholder that stands for the bucket.
             if retained.awaits_download() {
                 retained.holders.clear();
                 retained.key.folder.clone_from(&holder.folder);

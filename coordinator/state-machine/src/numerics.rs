@@ -62,8 +62,9 @@ impl NumericsClass {
         if !self.is_script() {
             return format!("{self}, {conjunction} {other}");
         }
-        // The state holds only the start of a long description. If one was truncated, compare only
-        // as many items as it still has in full.
+        // A description is a list of items, separated by commas. The state holds only the start of
+        // a long one. If one was truncated, `whole_items` is the number of items that it still has
+        // in full, and only so many are compared.
         let cut = [self, other].map(|class| class.declared.strip_suffix(ELLIPSIS));
         let whole_items = cut
             .iter()
@@ -76,6 +77,7 @@ impl NumericsClass {
             Vec::from_iter(own).join(", ")
         };
         match (&*only_in(self, other), &*only_in(other, self)) {
+            // Any difference lies in the truncated part, so show both classes whole.
             ("", "") if whole_items.is_some() => format!("{self}, {conjunction} {other}"),
             ("", "") => format!("{}, {conjunction} the same; {SCRIPT_HINT}", self.declared),
             ("", theirs) => format!("no {theirs}, {conjunction} {theirs}"),

@@ -95,6 +95,7 @@ impl GenerationRecord {
     /// Whether this generation was inherited from an earlier job, which this job continues from a
     /// bucket.
     pub(crate) fn is_inherited(&self) -> bool {
+        // `Job::record` resets the attempts of the generations that it passes on.
         self.attempt == Attempt::default()
     }
 }

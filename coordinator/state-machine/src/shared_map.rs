@@ -79,6 +79,7 @@ impl<K: Ord, V> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let first = self.chunk_index(key);
+        // The number of smaller keys in the first chunk.
         let skipped = self
             .chunks
             .get(first)
@@ -117,6 +118,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     pub fn insert(&mut self, key: K, value: V) {
         let index = self.chunk_index(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
+        // There is no such chunk only if the map is empty.
         let Some(chunk) = chunks.get_mut(index) else {
             chunks.push(Arc::new(vec![(key, Arc::new(value))]));
             self.len += 1;
@@ -174,6 +176,8 @@ where
 
 /// Merges a small chunk with a neighbour if both fit into one. Removes an empty chunk.
 fn merge<K: Clone, V>(chunks: &mut Vec<Arc<Chunk<K, V>>>, index: usize) {
+    // The chunks `left` and `left + 1` are this one and the next, or the previous one and this one
+    // if it is the last.
     let left = if index + 1 < chunks.len() {
         index
     } else {

@@ -67,6 +67,7 @@ pub fn startup_failure(job: &Job) -> Option<String> {
     if !job.current_workers().all(|(id, _)| is_out_of_starts(*id)) {
         return None;
     }
+    // Report the failure of the worker that was started last.
     let (id, last) = job
         .current_workers()
         .max_by_key(|(_, worker)| worker.incarnation)?;

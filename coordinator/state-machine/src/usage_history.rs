@@ -111,6 +111,7 @@ impl UsageHistory {
         let jobs = merged(days.flat_map(|(_, entries)| entries.iter().cloned()));
         UsageReport {
             since_unix_ms: first_day * DAY_MS,
+            // Keeping 0 jobs leaves one sum for each user.
             users: with_largest_jobs(jobs.clone(), 0),
             jobs: with_largest_jobs(jobs, MAX_REPORTED_JOBS),
         }

@@ -53,6 +53,7 @@ impl<S> Limited<S> {
                 self.remaining -= bytes as u64;
                 Ok(bytes)
             }
+            // Callers retry after an interruption, so it is not recorded as a failure.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
             Err(source) => {
                 let (subject, kind) = (self.subject, source.kind());

@@ -19,6 +19,7 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn impact(&self) -> CommandImpact {
         match self {
+            // Unlike the other account changes below, this one changes the state of a node.
             Self::ChangeAccounts(AccountChange::RevokeNode { .. }) => CommandImpact::Decisions,
             Self::AnnotateJob { .. }
             | Self::RemoveJob { .. }

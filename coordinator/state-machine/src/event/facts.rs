@@ -180,6 +180,8 @@ pub(crate) fn from_command(
             (Fact::GenerationStarted { workers }, subject)
         }
         Command::AdoptCheckpoint(found) => {
+            // Adopting a checkpoint is recorded as a rollback: an empty generation that starts at
+            // the checkpoint's step, and whose `restored` field holds the reason.
             let Outcome::Formed(rollback) = outcome else {
                 return None;
             };
@@ -232,6 +234,7 @@ pub(crate) fn from_command(
             (Fact::NodeLost { reason }, EventSubject::node(&agent.node))
         }
         Command::RecordNodeFault { agent, fault } => {
+            // A fault that has cleared creates no event.
             let reason = summary(fault.as_deref()?);
             (Fact::NodeFaulty { reason }, EventSubject::node(&agent.node))
         }
@@ -260,6 +263,7 @@ pub(crate) fn from_command(
             )
         }
         Command::RecordNotFinite { worker, step } => {
+            // The event gets the explanation as the job has stored it, not the one in the command.
             let (job, assigned) = cluster.current_worker(worker).ok()?;
             let mut steps = job.not_finite_steps.iter();
             let recorded = steps.find(|recorded| recorded.step == step.step)?;
@@ -269,6 +273,7 @@ pub(crate) fn from_command(
         Command::WorkerSlow(slow) => {
             let (_, assigned) = cluster.current_worker(&slow.worker).ok()?;
             (
+                // A worker that is fast again creates no event.
                 Fact::WorkerSlow(slow.slowness?),
                 EventSubject::worker(&slow.worker, &assigned.node),
             )
@@ -331,6 +336,7 @@ fn account_fact(change: &AccountChange) -> Option<EventContent> {
         AccountChange::RevokeNode { node } => {
             return Some((Fact::NodeRevoked, EventSubject::node(node)));
         }
+        // Completing `Sign` begins the last step, which retires the old authority.
         AccountChange::CompleteRotationStep(rotation) if rotation.step == RotationStep::Sign => {
             Fact::AuthorityRotated
         }

@@ -12,6 +12,8 @@ use convoy_common::units;
 use super::{EventSubject, Fact};
 use crate::text::{describe_slow_worker, pluralize};
 
+/// The message for `fact`. `format_workers` formats a list of workers; it is a parameter because
+/// stored messages list every worker, while others shorten the list.
 #[expect(clippy::too_many_lines, reason = "one arm for each fact")]
 pub(super) fn describe(
     fact: &Fact,
@@ -155,6 +157,7 @@ pub(super) fn describe(
         Fact::CheckpointLost { reason } => format!(
             "job {job} lost the last copy of its checkpoint of step {step}, on node {node}: {reason}"
         ),
+        // The iterator yields at most one job, so this is a single description.
         Fact::StepNotFinite(found) => subject.job.iter().map(|job| found.describe(job)).collect(),
         Fact::WorkerSlow(slowness) => describe_slow_worker(worker, node, *slowness),
         Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),

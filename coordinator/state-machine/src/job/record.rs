@@ -165,6 +165,7 @@ impl Job {
         self.forgotten_epochs = record.forgotten_epochs;
         self.numerics = record.numerics.map(NumericsClass::truncated);
         self.hardware.moves = record.hardware_moves;
+        // The new job measures its own time, so the old time breakdown is dropped.
         let progress = record.progress.map(without_values);
         self.progress = progress.map(|last| Progress { time: None, ..last });
         for point in record.curve {

@@ -93,6 +93,7 @@ impl Job {
         let runs = &mut self.runs;
         runs.number += 1;
         runs.master_port = None;
+        // A pid of 0 means that the worker's process is not known to have started.
         for (id, worker) in self.workers.iter().filter(|(_, worker)| worker.pid() != 0) {
             let past = PastWorker {
                 incarnation: worker.incarnation,
@@ -103,6 +104,7 @@ impl Job {
         runs.nodes
             .extend(nodes.map(|node| (node.clone(), runs.number)));
         if runs.nodes.len() > MAX_NODES {
+            // Forget the nodes that were used longest ago.
             let oldest = runs.nodes.values().min().copied();
             runs.nodes.retain(|_, number| Some(*number) != oldest);
         }

@@ -107,6 +107,9 @@ impl Job {
 
     /// The job's turn in the round robin among users that hold equally many slots; lower goes
     /// first. It is fixed at the job's first start, so that one preemption can't cause another.
+    ///
+    /// Until then, it is the later of the time when the job was queued and the time when its owner
+    /// was last served.
     pub(crate) fn turn_unix_ms(&self, owner_served_unix_ms: u64) -> u64 {
         let next = owner_served_unix_ms.max(self.scheduling.queued_unix_ms);
         self.scheduling.turn_unix_ms.unwrap_or(next)
@@ -144,7 +147,9 @@ impl Job {
             Some(last) if last.position.generation == next.position.generation => {
                 (totals(last), totals(next))
             }
+            // Reports of different generations can't be compared.
             Some(_) => return,
+            // The first report is measured from the start of the job.
             None => ((0, 0.0), totals(next)),
         };
         let (steps, seconds) = (to_step.saturating_sub(from_step), to_seconds - from_seconds);

@@ -65,11 +65,13 @@ pub fn healthy_holders<'a>(
 /// The checkpoints of a job that need another copy.
 #[must_use]
 pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> {
+    // The job is blocked if it must restore a checkpoint, and no holder can take a worker.
     let is_blocked = !is_idle(job) && !blocked_restore_nodes(cluster, job).is_empty();
     let blocking_checkpoint = job
         .restorable_checkpoint(None)
         .filter(|_| is_blocked)
         .map(Checkpoint::id);
+    // A checkpoint without holders is in a folder that all nodes share, and needs no copies.
     let tracked = job
         .checkpoints
         .iter()
@@ -87,6 +89,7 @@ pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> 
         // List the newest first, since the job restores the first checkpoint that becomes available
         // again.
         let lost = job.bucket_checkpoints().into_iter().rev();
+        // Of the bucket's checkpoints, keep those that the job knows only as lost.
         let lost = lost.filter(|checkpoint| !job.checkpoints.contains(checkpoint));
         all.extend(lost.map(|checkpoint| Shortfall {
             cluster,
@@ -162,6 +165,7 @@ impl<'a> Shortfall<'a> {
         // Prefer a stable node, unless the job waits for the copy: it then needs the copy on a node
         // where it can run.
         let prefers_stable = !self.blocks_job && !self.is_lost && self.is_only_on_ephemeral_nodes();
+        // If there are enough copies and only a stable one is missing, ephemeral nodes don't help.
         let may_be_ephemeral = !prefers_stable || self.copies < COPIES;
         let (node_filter, busy) = (NodeFilter::new(cluster, job), job.busy_nodes());
         let others = cluster.nodes().filter(move |(id, node)| {

@@ -225,6 +225,7 @@ impl Evidence {
                 suspicion.record_failure(unreachable.iter().copied());
             }
         }
+        // The predicate makes every worker eligible.
         let (worker, _) = suspicion.top_suspect(|_| true)?;
         Some(worker)
     }

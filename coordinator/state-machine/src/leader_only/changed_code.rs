@@ -67,8 +67,9 @@ fn list_names(files: &[ChangedFile<'_>]) -> Option<String> {
     (!files.is_empty()).then(|| short_list(names))
 }
 
-/// Whether nothing suggests that the same code would give different results. Many CPU models give
-/// identical results, so the model names are compared only if the code is unchanged.
+/// Whether both classes come from equivalent hardware and libraries, so that the same code should
+/// give the same results. Many CPU models give identical results, so the model names are compared
+/// only if the code is unchanged.
 fn is_same_platform(before: &NumericsClass, now: &NumericsClass) -> bool {
     let Some((before, now)) = before.script.as_ref().zip(now.script.as_ref()) else {
         return false;
@@ -125,9 +126,10 @@ pub fn explain_results(
 /// Why the job must not move to the kind of `node`, if the difference is not in the hardware.
 pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass) -> Option<String> {
     let own = job.numerics.as_ref()?;
-    // A job without a fingerprint has only a text description of its platform, which misses some
-    // differences between CPUs. The description is trusted only if the job continues an earlier job
-    // from a bucket, and so has recorded its code again.
+    // Normally `is_same_platform` compares the fingerprints. A script's job without a fingerprint
+    // has only a text description of its platform (`declared`), which misses some differences
+    // between CPUs. The description is trusted only if the job continues an earlier job from a
+    // bucket, and so has recorded its code again.
     let seems_alike = own.script.is_none()
         && own.is_script()
         && job.is_untrained_continuation()
@@ -141,6 +143,7 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
         return None;
     };
     let id = &job.id;
+    // Name the changed files if there are any, and otherwise list the possible causes.
     explain_results(job, node, own, kind).or(Some(format!(
         "job {id} gives different results than before on node {node}, although the hardware and \
          library versions are the same. Either the script is not deterministic, which `convoy \

@@ -50,6 +50,8 @@ impl Job {
         };
         let writes_for_node = || is_first_on_node() || self.is_substitute_writer(worker, node);
         let unwritten = self.checkpoints.iter().filter(|checkpoint| {
+            // For local copies, `is_responsible` checks the manifest flag of this node's holder
+            // instead.
             let is_written = checkpoint.holders.is_empty() && checkpoint.manifest_written;
             !is_written
                 && is_responsible(checkpoint, &writes_for_node, |holder| {
@@ -59,6 +61,7 @@ impl Job {
         let unwritten =
             unwritten.map(|checkpoint| WorkerAction::WriteManifest(checkpoint.for_manifest()));
         let released = self.released.iter();
+        // A node that has deleted its copy is no longer a holder, so no listed holder is done.
         let released =
             released.filter(|checkpoint| is_responsible(checkpoint, &is_first_on_node, |_| false));
         let released =

@@ -30,6 +30,7 @@ impl DigestMismatch {
         reports: impl IntoIterator<Item = (WorkerLocation, &'a Digest)>,
     ) -> Option<Self> {
         let mut groups: Vec<(Digest, Vec<WorkerLocation>)> = Vec::new();
+        // The index of each digest in `groups`. A new digest gets the index after the last group.
         let mut indexes = BTreeMap::new();
         for (reporter, digest) in reports {
             let index = *indexes.entry(digest).or_insert(groups.len());

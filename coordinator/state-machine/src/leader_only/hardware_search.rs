@@ -48,10 +48,12 @@ impl<'a> HardwareSearch<'a> {
         if !is_stopped || job.is_suspended() || cluster.version() < ClusterVersion::HARDWARE_MOVES {
             return None;
         }
+        // The nodes that were excluded for being of another kind, each with that kind.
         let excluded = job.excluded_nodes.iter();
         let excluded =
             excluded.filter_map(|excluded| Some((&excluded.node, excluded.numerics.as_ref()?)));
-        // Slots are counted in workers, each of which may take several.
+        // Despite their names, `slots_on` and `slots_of` count the workers that fit. A worker may
+        // take several slots.
         let slots_on = |id: &NodeId| {
             let node = cluster
                 .node(id)
@@ -71,11 +73,13 @@ impl<'a> HardwareSearch<'a> {
             *total = slots_on(id).saturating_add(*total);
         }
         let slots_of = |kind: &NumericsClass| totals.get(&kind.canary).copied().unwrap_or(0);
-        // Nodes of the job's kind are useless until its checkpoint can be copied to them.
+        // `holder_kinds` is not empty if only excluded nodes have the job's checkpoint. Nodes of
+        // the job's own kind are then useless until the checkpoint can be copied to them.
         let holder_kinds = foreign_holder_kinds(cluster, job);
         if slots_of(own_kind) >= min_members && holder_kinds.is_empty() {
             return None;
         }
+        // Count the workers that the job could have if all untried nodes were of its own kind.
         let untried = cluster.nodes().filter(|(id, node)| {
             node.is_in_service()
                 && job.request.matches(&node.offer.labels)
@@ -194,7 +198,8 @@ impl Job {
     }
 }
 
-/// Whether a worker is still loading the job, or a slot is free for a lost worker.
+/// Whether a worker is still loading the job, or a slot is free for a lost worker. `reported` is
+/// the number of live workers that have loaded the job and reported their numerics class.
 fn is_trying_a_node(cluster: &Cluster, job: &Job, reported: usize) -> bool {
     let live = job.live_workers().count();
     live > reported || (live < job.size() as usize && replacement_slot_count(cluster, job) > 0)

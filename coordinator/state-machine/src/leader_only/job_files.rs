@@ -28,6 +28,7 @@ impl Job {
     /// and those before cluster version 6 never had one.
     #[must_use]
     pub fn has_unrecorded_nodes(&self) -> bool {
+        // The markers of rollbacks and the generations inherited from a bucket never ran here.
         self.generations.iter().any(|record| {
             record.nodes.is_empty() && record.restored.is_none() && !record.is_inherited()
         })
@@ -43,6 +44,7 @@ impl Job {
                 && copy.generation >= last_generation
                 && copy.holder.as_ref().is_none_or(is_alive)
         };
+        // Files that a drain copied to `node` are not covered by the copies of its own files.
         !self.holds_file_copies(node) && self.file_copies.iter().any(is_complete)
     }
 
@@ -74,6 +76,7 @@ impl Job {
                 && cluster.node(holder).is_some()
             {
                 let folder = holders.entry(holder.clone()).or_default();
+                // The newest copy that names an output folder wins.
                 *folder = copy.output_folder.clone().or(folder.take());
             }
         }

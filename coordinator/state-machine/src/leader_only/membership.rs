@@ -42,11 +42,14 @@ pub struct FormationAttempt {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
+    /// Stop was sent. Holds the replies so far.
     Stopping(BTreeMap<WorkerId, WorkerState>),
     Preparing {
         plan: Box<FormationPlan>,
+        /// The state digest of each worker that has reported Ready.
         ready: BTreeMap<WorkerId, Digest>,
     },
+    /// The attempt has ended in the proposal of a generation or of a rollback.
     Proposed,
 }
 
@@ -148,6 +151,7 @@ impl FormationAttempt {
         attempt: Attempt,
         worker_state: WorkerState,
     ) -> Result<FormationStep, Box<FormationError>> {
+        // The error is built in advance, because `self.stage` is borrowed mutably below.
         let stale = self.stale("Stopped", worker, attempt);
         let is_current = attempt == self.attempt && self.has_candidate(worker);
         let (true, Stage::Stopping(worker_states)) = (is_current, &mut self.stage) else {

@@ -35,6 +35,8 @@ impl<T> Poll<T> {
         let reports = self.open.entry(key).or_default();
         reports.insert(worker, report);
         if reports.len() >= member_count {
+            // `split_off` moves this step and all later ones into `later`. The older ones are
+            // dropped.
             let mut later = self.open.split_off(&key);
             let complete = later.remove(&key);
             self.open = later;

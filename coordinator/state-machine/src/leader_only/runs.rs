@@ -29,6 +29,8 @@ pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
         }
         return leave_draining_node(cluster, job);
     }
+    // A worker has failed. Stop the others, and wait until all have exited before deciding what
+    // follows.
     if job.live_entries().next().is_some() {
         return Some(change_run(job, RunChange::Stop));
     }

@@ -91,6 +91,7 @@ pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
     let (mut claims, pools) = claims::collect(cluster, &reservations, context);
     let mut shares = shares::allocate(cluster, &mut claims, &pools, context);
     spares::allocate(&mut claims, &mut shares, &pools, context);
+    // `plans` is parallel to `claims`, and `shares.order` holds indexes into both.
     let mut plans = Vec::from_iter(claims.iter().map(|claim| JobPlan {
         number: claim.number,
         constraint: claim.constraint,
@@ -98,10 +99,12 @@ pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
         position: None,
         expected_start_unix_ms: None,
         reached_cap: claim.slot_cap.filter(|_| claim.is_capped),
+        // For a queued job, `needed` is 0 if its eligible nodes could never hold it.
         never_fits: claim.is_queued
             && (claim.needed == 0 || claim.exceeds_cap())
             && !claim.job.has_leaving_workers(),
     }));
+    // Go through the queued jobs in allocation order, to give each its position and start time.
     let mut queue_heads = vec![None; pools.constraint_count()];
     let unused = shares.ungranted.unused();
     let mut forecast = forecast::Forecast::new(&claims, &unused, context.now_unix_ms);

@@ -270,6 +270,7 @@ fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
         messages.iter().map(format_warning).collect::<Vec<_>>()
     };
     let warnings = live.write_errors.iter().flat_map(worker_warnings);
+    // If many workers fail, show one warning in full, and only name the other workers.
     if live.write_errors.len() <= MAX_LISTED {
         return warnings.collect();
     }

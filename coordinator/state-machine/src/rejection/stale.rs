@@ -7,6 +7,7 @@ impl Rejection {
     #[must_use]
     pub fn is_stale(&self) -> bool {
         if let Self::WrongAttempt { given, formed, .. } = self {
+            // A report from an earlier attempt is late. One from a later attempt is an error.
             return given < formed;
         }
         if let Self::CheckpointOutside { step, end, .. } = self {

@@ -30,6 +30,7 @@ impl<'a, 'b> Items<'a, 'b> {
 
     /// Leaves the list or map, and fails if the visitor did not read all of its items.
     pub(super) fn end(self) -> Result<(), Error> {
+        // The decoder raised its nesting depth when it entered this list or map.
         self.decoder.depth -= 1;
         match self.remaining {
             0 => Ok(()),

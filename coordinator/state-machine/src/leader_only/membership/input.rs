@@ -83,6 +83,8 @@ impl FormationInput {
             Ok(start) => start,
             Err(rollback) => return Ok(Err(rollback)),
         };
+        // A member gets the state from elsewhere if it is a receiver. If the source restores a
+        // checkpoint, that holds for all members.
         let receives = |rank: Rank| {
             let source = start.source.as_ref();
             source.is_some_and(|source| {
@@ -114,6 +116,7 @@ impl FormationInput {
             unreachable!("an attempt has at least one candidate");
         };
         let job = &self.job;
+        // Compare the first candidate with the job's dataset, and then the others with the first.
         let pinned = self.dataset.as_ref();
         if let Some(pinned) = pinned.filter(|pinned| **pinned != worker_state.dataset) {
             return Err(Box::new(FormationError::OtherDataset {

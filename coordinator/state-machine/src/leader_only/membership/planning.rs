@@ -74,6 +74,7 @@ pub fn next_workers(
         return Some(Vec::new());
     }
     if staying_members == 0 {
+        // Keep the leaving members beside the joiners, since only they hold the state.
         let with_holders = worker_set.present.iter();
         let with_holders =
             with_holders.filter(|worker| members.contains(worker) || !is_leaving(worker));
@@ -106,11 +107,13 @@ impl SwitchAttempt {
         Self {
             attempt,
             job: job.id.clone(),
+            // Nobody is ready yet.
             participants: participants.map(|worker| (worker.clone(), false)).collect(),
             ready_count: 0,
             next_generation: NextGeneration {
                 parent: job.current_generation(),
                 members,
+                // There is no source if all workers leave. The value is then unused.
                 source: source.unwrap_or_default(),
                 receivers,
             },
@@ -169,6 +172,7 @@ impl SwitchAttempt {
         let was_ready = *is_ready;
         *is_ready = true;
         self.ready_count += usize::from(!was_ready);
+        // Only the reply that completes the set proposes the command; a duplicate never does.
         if was_ready || !self.is_complete() {
             return Ok(None);
         }

@@ -52,6 +52,7 @@ impl ShardPlanner {
             worker: candidate.worker.clone(),
             rank,
             data_address: candidate.data_address.clone(),
+            // A candidate that is not an owner gets no shards, which makes it a spare.
             shards: shards.remove(id).unwrap_or_default(),
         });
         members.collect()
@@ -69,12 +70,15 @@ impl ShardPlanner {
             let spare_order = (candidate.is_on_slow_node, candidate.worker.incarnation);
             (
                 candidate.is_leaving,
+                // A previous owner has `None` here, which sorts before every `Some`.
                 is_new(candidate).then_some(spare_order),
             )
         });
         candidates.truncate(self.active_size as usize);
         let chosen = BTreeMap::from_iter(candidates.iter().map(|owner| (&owner.worker, *owner)));
         if chosen.len() != self.owners.len() {
+            // With another number of owners the shards are divided anew, in the order of worker
+            // ids.
             return chosen.into_values().collect();
         }
         let mut successors = candidates.into_iter().filter(|owner| is_new(owner));

@@ -112,6 +112,7 @@ impl HistorySummary {
         let never_member = position.generation == Generation(0);
         match self.last_rollback {
             None => !never_member || self.newest == Generation(0),
+            // `rollback` is the step that the job went back to.
             Some((_, rollback)) if never_member => {
                 rollback == StepIndex(0) && self.just_rolled_back()
             }

@@ -55,6 +55,7 @@ impl Backfill {
         ungranted: &UngrantedSlots,
         pools: &Pools<'_>,
     ) {
+        // Only the first waiting job of each placement constraint is protected.
         if !self.is_needed || self.constraints.contains(&waiting.constraint) {
             return;
         }
@@ -73,6 +74,7 @@ impl Backfill {
             return;
         }
         self.constraints.insert(waiting.constraint);
+        // Each pool that the job may use gets the earliest start of any job that waits for it.
         for pool in pools.allowed(waiting.constraint).iter().flatten() {
             let deadline = self.deadlines_unix_ms.entry(*pool).or_insert(start);
             *deadline = start.min(*deadline);
@@ -84,6 +86,7 @@ impl Backfill {
         if claim.is_preemptible {
             return Vec::new();
         }
+        // A job without a time limit has no known `end`, so it misses every deadline.
         let time_ms = claim.job.time_to_limit_ms(self.now_unix_ms);
         let end = time_ms.map(|time_ms| self.now_unix_ms.saturating_add(time_ms));
         let deadlines = self.deadlines_unix_ms.iter();

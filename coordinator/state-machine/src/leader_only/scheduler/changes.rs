@@ -64,6 +64,7 @@ pub(super) fn commands<'a>(
         let stranded = claims
             .iter()
             .filter(|claim| claim.is_queued && claim.needed == 0);
+        // A queued claim has `needed == 0` if it can't use any slot.
         // Readmit queued jobs that can't use any slot. They then wait like jobs that lost their
         // workers, and so start to search for other hardware.
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
@@ -100,8 +101,8 @@ fn resize(job: &Job, resize: Resize) -> Command {
     }
 }
 
-/// The command that restarts a preempted job. `None` if the job never trained, or its workers are
-/// still saving its state.
+/// The command that restarts a preempted job with `workers` workers, but at least its minimum.
+/// `None` if the job never trained, or its workers are still saving its state.
 fn readmit(job: &Job, workers: u32) -> Option<Command> {
     let workers = workers.max(job.worker_range().min_workers());
     (job.phase == JobPhase::Training && !job.has_leaving_workers())
@@ -152,6 +153,7 @@ impl CommandBuilder<'_, '_> {
                 && excess(&other.granted, &other.held).any(|(pool, _)| surplus.contains(&pool))
         });
         let first_recipient = recipients.clone().next();
+        // If only spares would leave, the job is not slowed down, so they leave at once.
         if !claim.spares.is_empty() && claim.retained() >= job.active_size() {
             let reason = match first_recipient {
                 Some(other) => format!(
@@ -214,6 +216,8 @@ impl CommandBuilder<'_, '_> {
     /// Releases the workers that exceed the grant, choosing those that the job needs least.
     fn release(&self, claim: &Claim<'_>, reason: String) -> Option<Command> {
         let job = claim.job;
+        // Go through the workers, most needed first. A worker stays while both `capacity` (the
+        // number of workers that may still stay) and the grant in its pool last.
         let mut capacity = claim.retained().min(job.max_size());
         let mut granted = claim.granted.clone();
         let mut released = Vec::new();
@@ -223,6 +227,7 @@ impl CommandBuilder<'_, '_> {
                 // The grant in this worker's pool is used up.
                 Some(0) => released.push(*id),
                 Some(_) | None if capacity == 0 => released.push(*id),
+                // The worker stays, and uses up one worker of its pool's grant.
                 Some(left) => (*left, capacity) = (*left - 1, capacity - 1),
                 // The worker is lost or outside all pools, so it uses no granted slot.
                 None => capacity -= 1,
@@ -243,6 +248,7 @@ impl CommandBuilder<'_, '_> {
     /// granted slots that are free are set aside, so that later jobs don't take them.
     fn start_or_grow(&mut self, claim: &Claim<'_>) -> Option<Command> {
         let job = claim.job;
+        // For each pool, the granted workers that fit into its free slots.
         let mut available = PoolCounts::new();
         for (pool, count) in excess(&claim.granted, &claim.held) {
             let slots = (count * claim.slots_per_worker).min(self.free[pool]);
@@ -250,6 +256,7 @@ impl CommandBuilder<'_, '_> {
             available.insert(pool, slots / claim.slots_per_worker);
         }
         let size = job.size();
+        // Add only as many workers as shorten the step, but at least the minimum, plus the spares.
         let possible = size + available.values().sum::<u32>();
         let useful = job.useful_size(possible).max(claim.needed) + claim.granted_spares;
         let count = useful.min(possible).checked_sub(size)?;
@@ -318,6 +325,9 @@ impl CommandBuilder<'_, '_> {
     ) -> bool {
         let free = self.pools.free();
         let mut allowed = self.pools.allowed(claim.constraint).iter().flatten();
+        // A pool is at risk if the job's workers could take more of its free slots than are this
+        // job's own or set aside for nobody. `free` counts all free slots; `self.free` only those
+        // that are not set aside.
         allowed.any(|pool| {
             let own = available
                 .get(pool)

@@ -159,6 +159,7 @@ pub(super) fn collect<'a>(
         claims.push(new_claim(job, owner, constraint, context.now_unix_ms));
     }
     let pools = Pools::new(cluster, &constraints, reservations);
+    // For each job, the pool of each slot that is reserved for its lost workers.
     let mut reserved: BTreeMap<&JobId, Vec<usize>> = BTreeMap::new();
     for (node, job) in reservations.firm() {
         reserved.entry(job).or_default().extend(pools.pool(node));
@@ -178,6 +179,8 @@ pub(super) fn collect<'a>(
             count_held(claim, cluster, &pools, reserved);
             set_running_demand(claim, capacity, context);
         }
+        // A job claims nothing if it holds no slot, and its state is out of reach or its old
+        // workers are overdue to leave.
         if claim.held.is_empty() && (is_stranded(cluster, job) || is_stuck_leaving(job, context)) {
             (claim.needed, claim.shortfall) = (0, 0);
         }
@@ -197,7 +200,8 @@ fn new_claim(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Cl
         false if since_ms < AGED_PRIORITY_MS => scheduling.waited_ms,
         false => 0,
     };
-    // From the job's own priority upwards, one level per `AGEING_MS` of waiting.
+    // The priority rises by one level per `AGEING_MS` of waiting, up to `High`. `Priority::ALL`
+    // begins with the highest, so this yields the job's own level first.
     let mut own_and_higher = Priority::ALL
         .into_iter()
         .rev()
@@ -260,6 +264,8 @@ pub(super) fn workers_by_need<'a>(
     let is_spare = BTreeMap::from_iter(members);
     let mut workers = Vec::from_iter(job.current_workers());
     workers.sort_by_cached_key(|(id, worker)| {
+        // `Some(false)` for an owner of data shards, `Some(true)` for a spare, and `None` for a
+        // worker that is not a live member. In the key below, `false` and `None` sort first.
         let is_spare = is_spare.get(*id);
         let is_idle = worker.is_live() && is_spare != Some(&false);
         (
@@ -300,16 +306,19 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
         match (pool, worker.is_live()) {
             (Some(pool), true) => live.push(pool),
             (Some(pool), false) => evicted.push(pool),
+            // A worker outside all pools counts only if it will keep running.
             (None, is_live) => {
                 claim.outside_pools += u32::from(is_live && !is_draining(cluster, worker))
             }
         }
     }
     // One entry per worker, up to the job's size: live ones, then reserved, then evicted.
+    // `reserved` has one entry per slot, hence `step_by`.
     let all = live
         .iter()
         .chain(reserved.iter().step_by(claim.slots_per_worker as usize))
         .chain(&evicted);
+    // The workers outside all pools take the first indexes. Those from `active_size` on are spares.
     for (index, pool) in (claim.outside_pools..size).zip(all) {
         *claim.held.entry(*pool).or_default() += 1;
         if has_spares && index >= active_size {
@@ -325,8 +334,8 @@ fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerCo
     let job = claim.job;
     let (min_workers, size) = (job.worker_range().min_workers(), job.size());
     let (held, outside_pools) = (claim.held_total(), claim.outside_pools);
-    // Never need more than the job would need when queued, or it could be started and paused over
-    // and over.
+    // `reachable` is the job's minimum, lowered to what the cluster can hold. Never need more than
+    // the job would need when queued, or it could be started and paused over and over.
     let mut reachable = min_workers.min(capacity.max(held) + outside_pools);
     if size < min_workers && job.phase == JobPhase::Training {
         reachable = match job.scheduling.has_fallen {
@@ -334,6 +343,8 @@ fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerCo
             false => job.useful_size(reachable),
         };
     }
+    // `wanted` is the part of that minimum that must be in pools. What the job already holds of it
+    // is `needed`, and the rest may become its `shortfall`.
     let wanted = reachable.saturating_sub(outside_pools);
     claim.needed = wanted.min(held - claim.spares.values().sum::<u32>());
     // The workers of a command are never replaced one by one.

@@ -63,6 +63,7 @@ impl<'a> NodeFilter<'a> {
             ..any_kind
         };
         let min_workers = job.min_members();
+        // Checking this one node first usually avoids a scan of all nodes.
         let node_suffices = node.accepts_workers() && own_kind.capacity_of(node) >= min_workers;
         match node_suffices || own_kind.has_capacity(min_workers) {
             true => own_kind,
@@ -74,6 +75,7 @@ impl<'a> NodeFilter<'a> {
     /// run, and must wait for those nodes.
     fn on_previous_nodes(self) -> Option<Self> {
         let job = self.job;
+        // A pid of 0 means that the worker's process is not known to have started.
         let has_run = || {
             !job.runs.past_workers.is_empty()
                 || job.workers.values().any(|worker| worker.pid() != 0)
@@ -176,6 +178,7 @@ pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<Slo
     // The node reports only how many of its slots are unusable, not which, because the agent gives
     // a worker whichever device is usable.
     let free_count = node.usable_slots().saturating_sub(cluster.slots_held(id)) as usize;
+    // `holders_on` yields the slots in ascending order, so `taken` is sorted.
     let free = slots.filter(|slot| taken.binary_search(slot).is_err());
     free.take(free_count).collect()
 }

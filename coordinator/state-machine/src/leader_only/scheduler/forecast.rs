@@ -32,6 +32,7 @@ impl Forecast {
             now_unix_ms,
         };
         for claim in claims {
+            // The pool of each slot that the claim was granted.
             let mut pools = claim
                 .granted
                 .iter()
@@ -50,6 +51,7 @@ impl Forecast {
     /// queued claims in queue order.
     pub(super) fn estimate_start(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
         let start = match claim.target() {
+            // The job was granted nothing, so it has to wait for slots.
             0 => self.take_earliest_slots(claim, pools)?,
             _ => self.now_unix_ms,
         };
@@ -59,6 +61,8 @@ impl Forecast {
     /// When the job could start if it were first in the queue. Each worker needs all its slots in
     /// one pool.
     pub(super) fn earliest_start(&self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+        // Within one group of pools (one hardware kind), a worker can start when the last of its
+        // slots is free, and the job when `needed` workers can.
         let start_in = |group: &Vec<usize>| {
             let mut worker_starts = Vec::new();
             for pool in group {
@@ -96,7 +100,9 @@ impl Forecast {
             .max_by_key(capacity)?;
         let mut start = self.now_unix_ms;
         let mut taken = Vec::new();
-        // The heaps hold `Reverse` times, so the maximum is the earliest. The last pool wins a tie.
+        // `heads` holds for each pool when it has room for the next worker, with the pool's index
+        // in `group`. The times are `Reverse`, so the maximum is the earliest. The last pool wins a
+        // tie.
         let heads = group
             .iter()
             .map(|pool| peek_worker(&mut heaps[*pool], width));
@@ -138,7 +144,8 @@ impl Forecast {
     }
 }
 
-/// When the pool will have `width` free slots, enough for one worker. `times` is left unchanged.
+/// When the pool will have `width` free slots, enough for one worker: the `width`-th earliest of
+/// `times`. `times` is left unchanged.
 fn peek_worker(times: &mut BinaryHeap<Reverse<u64>>, width: usize) -> Option<Reverse<u64>> {
     let earlier = Vec::from_iter((1..width).map_while(|_| times.pop()));
     let last = times.peek().copied();

@@ -34,7 +34,8 @@ pub(super) struct Pools<'a> {
     slow: BTreeSet<(&'a JobId, usize)>,
     /// Sorted by node id.
     nodes: Vec<PoolNode<'a>>,
-    /// For each constraint, the pools that it allows, grouped by kind.
+    /// For each constraint, the pools that it allows, grouped by kind. For example, `[[0, 2], [1]]`
+    /// allows pools 0 and 2 of one hardware kind, and pool 1 of another.
     allowed: Vec<Vec<Vec<usize>>>,
     /// For each constraint, the number of slots per worker.
     worker_slot_counts: Vec<u32>,
@@ -80,9 +81,11 @@ impl<'a> Pools<'a> {
                 .iter()
                 .map(|filter| filter.job.spec.slots_per_worker()),
         );
+        // `pools` maps each distinct `key` below to the index of its pool.
         let mut pools = BTreeMap::new();
         let (mut slots, mut nodes, mut with_slow_jobs) = (Vec::new(), Vec::new(), Vec::new());
         for (id, node) in cluster.nodes().filter(|(_, node)| node.accepts_workers()) {
+            // For each constraint, whether it allows this node.
             let allowed = Vec::from_iter(filters.iter().map(|filter| filter.allows(id, node)));
             let needs_own_pool = allowed
                 .iter()
@@ -98,6 +101,7 @@ impl<'a> Pools<'a> {
             if !node.slow_jobs.is_empty() {
                 with_slow_jobs.push(id);
             }
+            // A new key gets the next index, and `slots` grows to match.
             let pool = *pools.entry(key).or_insert(slots.len());
             slots.resize(pools.len(), 0);
             slots[pool] += node.usable_slots();
@@ -264,6 +268,7 @@ fn slow_pools<'a>(cluster: &'a Cluster, nodes: &[PoolNode<'a>]) -> BTreeSet<(&'a
 pub(super) struct Constraints<'a> {
     filters: Vec<NodeFilter<'a>>,
     indexes: BTreeMap<ConstraintKey<'a>, usize>,
+    /// The result of the previous call of `intern`.
     last: Option<(ConstraintKey<'a>, usize)>,
 }
 

@@ -220,6 +220,8 @@ impl Plan {
         if free < wanted {
             return Some(self.shortage_reason(cluster, job, wanted, free));
         }
+        // Enough slots are free. Either they are spread over several hardware kinds, or other jobs
+        // get them.
         let may_need_several_nodes = filter
             .nodes()
             .any(|(_, node)| filter.capacity_of(node) < wanted);
@@ -247,7 +249,8 @@ impl Plan {
         let no_nodes = eligible
             .is_empty()
             .then(|| no_nodes_reason(cluster, job, wanted));
-        // `Excluded` is also the fallback if all nodes are too small.
+        // If workers take several slots, the likely cause is that no node has enough. That includes
+        // `Excluded`, which `no_nodes_reason` also returns if all nodes are too small.
         if slots_per_worker > 1 && matches!(no_nodes, None | Some(WaitReason::Excluded { .. })) {
             let workers = wanted.saturating_sub(free).max(1);
             let sizes = cluster.nodes().map(|(_, node)| node.offer.slots);

@@ -45,7 +45,8 @@ impl Plan {
             return Vec::new();
         }
         let mut free = replacement_slots(cluster, job, &self.reserved);
-        // After a failed start, a slow node may be the only one that works.
+        // Avoid slow nodes, unless the job needs a node with its checkpoint, or a start has failed:
+        // a slow node may then be the only one that works.
         let has_failed = due.iter().any(|id| job.failed_starts_after(*id) > 0);
         if !has_failed && required_nodes(job).is_empty() {
             // Drop the slots of slow nodes, but keep enough slots for all workers that are due.

@@ -71,6 +71,7 @@ impl Reservations {
         }
         for job in &mut jobs {
             if !reservations.is_starved(job.job) {
+                // The result is ignored, since the job already has what it needs to continue.
                 reservations.reserve(job, job.missing, &free);
             }
         }
@@ -127,6 +128,7 @@ impl Reservations {
             }
         }
         let workers = chosen.len() / slots_per_worker;
+        // An earlier successful call has already reserved a slot on a restore node.
         let can_restore = job.restore_nodes.is_empty()
             || already_reserved > 0
             || chosen.iter().any(is_on_restore_node);
@@ -137,6 +139,7 @@ impl Reservations {
         for (index, (node, slot)) in chosen.into_iter().enumerate() {
             let owner = Owner {
                 job: job.job.id.clone(),
+                // Only as many workers as are likely to start get firm reservations.
                 is_firm: already_reserved + index / slots_per_worker < job.likely_to_start,
             };
             self.slots
@@ -220,6 +223,7 @@ impl<'a> RecoveringJob<'a> {
         let mut previous_slots = Vec::new();
         for (id, worker) in job.current_workers() {
             let is_usable = filter.accepts(&worker.node);
+            // A worker is present if it is live, or if its exit will free a usable slot.
             if worker.is_live() || (worker.holds_slot() && is_usable) {
                 present += 1;
                 if restore_nodes.contains(&&worker.node) {
@@ -265,6 +269,7 @@ impl<'a> RecoveringJob<'a> {
 fn find_reclaimable_slots<'a>(jobs: &mut [RecoveringJob<'a>], free: &BTreeSet<NodeSlot<'a>>) {
     let mut last: BTreeMap<NodeSlot<'a>, Incarnation> = BTreeMap::new();
     for (node_slot, incarnation) in jobs.iter().flat_map(|job| &job.previous_slots) {
+        // Incarnations increase over time, so the highest one held the slot last.
         let newest = last.entry(*node_slot).or_default();
         *newest = (*newest).max(*incarnation);
     }

@@ -170,8 +170,10 @@ impl Allocator<'_, '_> {
         {
             self.ungranted
                 .grant_held(claim, claim.held_total(), entitlement);
+            // The job has its slots now, so admission has nothing left to grant.
             claim.needed = 0;
-            // This includes the workers on draining nodes, and those that a restart brings back.
+            // Charge the job to its user. The count includes the workers on draining nodes, and
+            // those that a restart brings back.
             let live = if claim.job.has_restarts_left() {
                 claim.job.size()
             } else {
@@ -193,10 +195,11 @@ impl Allocator<'_, '_> {
                 Level::Priority(priority) => self.claims[*index].priority == priority,
             });
             user.to_grow = at_level.collect();
-            // Serving by priority starts with `High` and visits all claims again, in the same order
-            // as the quota round, so the flag is reset there.
+            // `awaits_cap` is cleared once, at `High`: the rounds by priority begin there, and
+            // visit all claims again in the same order as the quota round.
             user.awaits_cap &= level != Level::Priority(Priority::High);
             user.to_admit.clone_from(&user.to_grow);
+            // A claim that was admitted within the quota is not admitted again, but may still grow.
             user.to_admit
                 .retain(|index| !self.claims[*index].is_guaranteed);
             turns.extend(self.next_rank(user).map(|rank| Reverse((rank, number))));
@@ -226,6 +229,7 @@ impl Allocator<'_, '_> {
                 job_number: claim.number,
             });
         }
+        // All claims are admitted. Drop those that can't grow, and rank the first one that can.
         loop {
             let claim = &self.claims[*user.to_grow.front()?];
             if let Some(count) = claim.growth() {
@@ -250,6 +254,7 @@ impl Allocator<'_, '_> {
         let would_block = user.awaits_cap && claim.is_queued && !claim.is_preemptible;
         claim.is_capped = needed > allowed || would_block;
         if claim.is_capped {
+            // A job that alone exceeds the cap can never start, so no room is kept for it.
             user.awaits_cap |= !claim.exceeds_cap();
             return 0;
         }
@@ -258,6 +263,7 @@ impl Allocator<'_, '_> {
             return 0;
         }
         let granted_before = claim.granted_total();
+        // `quota` is set only in the quota round, whose grants may preempt any priority.
         let entitlement = Entitlement {
             overrides_priority: quota.is_some(),
             is_growth: false,

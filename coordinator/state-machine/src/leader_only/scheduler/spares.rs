@@ -47,6 +47,7 @@ pub(super) fn allocate(
             }
         }
     };
+    // A successor may take the slot of another job's spare. A new spare gets only an idle slot.
     grant(successors, successors, Cost::Spare);
     grant(kept_spares, Job::wanted_spares, Cost::Idle);
 }
@@ -65,6 +66,7 @@ pub fn successor_slot_count(cluster: &Cluster, job: &Job) -> usize {
         if other.id == job.id || other.phase != JobPhase::Training || other.size() <= needed {
             continue;
         }
+        // The list begins with the workers that the job needs most, so the rest are its spares.
         for (_, spare) in &workers_by_need(cluster, other)[needed as usize..] {
             if spare.is_live() && filter.accepts(&spare.node) {
                 *slots_by_node.entry(spare.node.clone()).or_default() +=
@@ -89,11 +91,14 @@ fn kept_spares(job: &Job) -> u32 {
     job.wanted_spares().max(has_fallen.into())
 }
 
+/// Grants leftover slots to a job that holds too few for its active workers, as far as they shorten
+/// its step.
 fn grant_to_lost_workers(claim: &mut Claim<'_>, ungranted: &mut UngrantedSlots, pools: &Pools<'_>) {
     let active_size = claim.job.active_size();
     if claim.held_total() + claim.outside_pools >= active_size {
         return;
     }
+    // `set_running_demand` has lowered `max` to what the job holds, which would forbid all growth.
     claim.max = active_size;
     while let Some(count) = claim.growth() {
         if !ungranted.grant(claim, count, Entitlement::LEFTOVERS, pools) {

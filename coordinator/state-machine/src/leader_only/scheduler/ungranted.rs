@@ -82,6 +82,7 @@ impl UngrantedSlots {
             let mut add = |pool: usize, cost, workers: u32| {
                 ungranted[pool][cost_index(cost)] += workers * claim.slots_per_worker;
             };
+            // `active` counts the held workers that are not spares.
             for (pool, active) in excess(&claim.held, &claim.spares) {
                 let required = needed.min(active);
                 needed -= required;
@@ -92,6 +93,7 @@ impl UngrantedSlots {
                 add(*pool, Cost::Spare, *spares);
             }
         }
+        // The slots that no claim holds are idle.
         for (costs, slots) in ungranted.iter_mut().zip(slots) {
             costs[cost_index(Cost::Idle)] = slots.saturating_sub(costs.iter().sum());
         }
@@ -162,6 +164,8 @@ impl UngrantedSlots {
         held.retain(|pool, _| group.contains(pool));
         let mut missing = count - self.take_held(claim, held, count, entitlement);
         let group = pools.slow_last(group, claim.job);
+        // `cheapest_kind` has checked that the group suffices. Raise the cost limit step by step,
+        // so that the cheapest slots of all its pools go first.
         for max_cost in 0..COSTS.len() {
             for pool in &group {
                 missing -= self.take(claim, *pool, &COSTS[..=max_cost], missing, entitlement);
@@ -223,7 +227,8 @@ impl UngrantedSlots {
                     |pool: &usize| self.capacity(claim, *pool, &COSTS[..=*max_cost], entitlement);
                 group.iter().map(capacity).sum::<u32>() >= count
             };
-            // Start at the highest cost, since most jobs of a long queue don't fit even then.
+            // Find the lowest cost limit that suffices. Start at the highest cost, since most jobs
+            // of a long queue don't fit even then.
             let max_cost = (0..COSTS.len()).rev().take_while(suffices).last()?;
             Some((
                 (max_cost, std::cmp::Reverse(slots_at_cost(Cost::Idle))),
@@ -255,6 +260,8 @@ impl UngrantedSlots {
         count: u32,
         entitlement: Entitlement,
     ) -> u32 {
+        // The cost under which `new` has counted these slots: `Pause` for the job's minimum, and
+        // `Shrink` for the rest.
         let own_cost = match entitlement.is_growth {
             true => Cost::Shrink(claim.priority),
             false => Cost::Pause(claim.priority),
@@ -269,7 +276,8 @@ impl UngrantedSlots {
             if cost != Cost::Spare {
                 left = left.saturating_sub(in_pool(&claim.spares));
             }
-            // Take the job's own slots first, then the others from the cheapest on.
+            // Move `cost` to the front, to take the job's own slots first, and then the others from
+            // the cheapest on.
             let mut costs = COSTS;
             costs[..=cost_index(cost)].rotate_right(1);
             taken += self.take(claim, pool, &costs, left.min(count - taken), entitlement);

@@ -144,7 +144,8 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let capacity = stall::capacity(job, live);
     let training = training_workers(job);
     let recovery_point = RecoveryPoint::new(job, live.uploaded);
-    // Workers beyond the active size are spares, or will be once they have loaded.
+    // From here on, `live` is the number of live workers. Those beyond the active size are left
+    // out: they are spares, or will be once they have loaded.
     let live = saturating_u32(job.live_entries().count()).min(scheduling.size.max(training));
     JobSummary {
         id: job.id.clone(),
@@ -191,7 +192,7 @@ pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
         .filter(|slot| cluster.slot_holder(id, *slot).is_none());
     let mut used = Vec::new();
     // The state reserves an evicted worker's slot until its agent reports the exit, which the agent
-    // of a lost node may never do.
+    // of a lost node may never do. So a lost node shows only its live workers.
     let is_live = |worker: &WorkerRef| {
         let job = cluster.job(&worker.job);
         job.is_some_and(|job| !job.phase.is_over() && job.is_live(worker))

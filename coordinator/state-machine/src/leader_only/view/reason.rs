@@ -60,6 +60,8 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
         JobPhase::Training if job.is_queued() => preempted_reason(cluster, job, live),
         JobPhase::Forming => failure.unwrap_or_else(|| forming_reason(job, live)),
         JobPhase::Training => {
+            // The first message that applies wins. The hardware search gets no reports of workers
+            // (`&[]`) here, so it uses only the kinds that the replicated state records.
             let reason = failure
                 .or_else(|| HardwareSearch::new(cluster, job, &[])?.describe_wait())
                 .or_else(|| recovery_reason(cluster, job, live))
@@ -189,6 +191,7 @@ fn forming_reason(job: &Job, live: LiveState<'_>) -> String {
 fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<String> {
     let newest = job.newest_generation()?;
     let worker_set = WorkerSet::new(job, |worker| live.loaded.contains(&worker.worker));
+    // The message has two parts: why the last generation stopped, and what the next one waits for.
     let cause = match (&newest.restored, live.broken) {
         (Some(reason), _) => reason.clone(),
         (None, _) if !worker_set.lost.is_empty() => lost_reason(job, &worker_set),

@@ -43,6 +43,7 @@ pub(super) fn goodput(job: &Job, live: LiveState<'_>) -> Option<Goodput> {
     let mut goodput = job.goodput(live.progress)?;
     let seconds = current(job, live).map_or(0.0, |stall| stall.seconds as f64);
     if seconds > 0.0 {
+        // The useful time stays the same while the wall time grows, so its share shrinks.
         let reported_share = goodput.wall_seconds / (goodput.wall_seconds + seconds);
         goodput.share = goodput.share.map(|share| share * reported_share);
         goodput.wall_seconds += seconds;

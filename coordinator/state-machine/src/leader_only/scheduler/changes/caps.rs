@@ -67,6 +67,8 @@ impl CommandBuilder<'_, '_> {
             .iter()
             .filter(|other| other.owner == claim.owner && other.number != claim.number);
         is_over_cap
+            // A job of higher priority gets the room at once. For the others, the rules of an
+            // ordinary shrink apply, such as the cooldown.
             || own_jobs.any(|other| other.priority > claim.priority || self.may_shrink(claim))
     }
 }

@@ -28,6 +28,8 @@ impl CommandBuilder<'_, '_> {
                 &mut limits,
             ));
         }
+        // `previous_slots` has `None` for each worker whose node has no room. Fill these gaps with
+        // slots elsewhere, which keeps the order of the workers.
         let missing = previous_slots.iter().filter(|slot| slot.is_none()).count();
         let mut others = self
             .take_slots(job, saturating_u32(missing), limits)
