@@ -48,6 +48,7 @@ def measured(command: list[str], folder: Path) -> tuple[str, float]:
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout
         printed = process.stdout.read()
+        # `wait4` also returns the resource usage, with `ru_maxrss` in KiB.
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = status
     if status:
@@ -61,6 +62,7 @@ def prepare(case: Case, side: int, folder: Path) -> None:
         for index in range(count):
             image = Image.effect_noise((side, side), 50)
             files = {"images": image.convert("RGB"), "masks": image.point(lambda value: value % CLASSES)}
+            # With masks, the folders are "images" and "masks". Otherwise each class has a folder.
             for name, content in files.items() if case.has_masks else [(str(index % CLASSES), files["images"])]:
                 (folder / split / name).mkdir(parents=True, exist_ok=True)
                 content.save(folder / split / name / f"{index}.png")
@@ -82,6 +84,7 @@ def with_convoy(folder: Path, recompute: bool) -> tuple[float, float]:
     """Returns images per second and peak memory in MB."""
     _, peak = measured(["convoy", "run", "job.toml", "--workers=1", "--summary=summary.json", setting(recompute)], folder)
     summary = json.loads((folder / "summary.json").read_text())
+    # Collect the hash of each run's weights, so that `compare` can show whether they differ.
     with (folder / "weights").open("a") as file:
         print(summary["weights_sha256"], file=file)
     return summary["images_per_second"], peak
@@ -116,6 +119,8 @@ def compare(name: str, rounds: int, folder: Path) -> None:
     prepare(case, TINY_SIDE, tiny)
     # The peak memory on tiny images stands for everything except activations.
     base = {"Convoy": with_convoy(tiny, False)[1], "PyTorch": with_pytorch(name, TINY_SIDE, tiny, False)[1]}
+    # From here on, a `side` is a contender, "Convoy" or "PyTorch", and not an image size. A result
+    # is (images per second, peak MB).
     sides = {"Convoy": functools.partial(with_convoy, large), "PyTorch": functools.partial(with_pytorch, name, case.side, large)}
     turns = [(side, recompute) for side in sides for recompute in (False, True)]
     results: dict[tuple[str, bool], list[tuple[float, float]]] = {turn: [] for turn in turns}
@@ -124,6 +129,7 @@ def compare(name: str, rounds: int, folder: Path) -> None:
             results[side, recompute].append(sides[side](recompute))
             print(side, setting(recompute), "{:.3f} images/s, {:.0f} MB".format(*results[side, recompute][-1]), flush=True)
     for side in sides:
+        # The activation memory without recomputation (`plain`) and with it (`twice`).
         plain, twice = (statistics.median(peak for _, peak in results[side, recompute]) - base[side] for recompute in (False, True))
         times = [without[0] / with_it[0] for without, with_it in zip(results[side, False], results[side, True], strict=True)]
         print(f"{side}: activations {plain:.0f} -> {twice:.0f} MB ({twice / plain:.2f}) above {base[side]:.0f} MB; "

@@ -46,6 +46,7 @@ def main() -> None:
     for number in range(arguments.rounds):
         order = [True, False] if number % 2 else [False, True]
         results = {records: measure(arguments.spec, [flag for flag in flags if flag != "--"], records) for records in order}
+        # Each result is (images per second, relative CPU time), keyed by whether it recorded.
         ratios.append(results[False][0] / results[True][0])
         shares.append(100 * results[True][1])
     for name, values in (("time of a step with recording / without", ratios), ("recording thread, % of the training thread", shares)):

@@ -25,6 +25,7 @@ class Pacer:
 
     def wait(self, count: int) -> None:
         now = time.monotonic()
+        # `free_at` is when all bytes so far would have been sent at the limited rate.
         self.free_at = max(self.free_at, now - self.MAX_BURST_S) + count / self.bytes_per_second
         if self.free_at > now:
             time.sleep(self.free_at - now)
@@ -74,6 +75,8 @@ class Relay:
         reader, writer = os.pipe()
         pacer = Pacer(self.bytes_per_second)
         with contextlib.suppress(OSError):
+            # `splice` needs a pipe at one end, so the bytes go from the store through one to the
+            # client.
             while count := os.splice(store.fileno(), writer, CHUNK_BYTES):
                 pacer.wait(count)
                 with self.lock:

@@ -132,6 +132,7 @@ def measure_pause(folder: Path, relay: Relay) -> None:
     times = machine.step_times()
     saved_steps = [int(step) for step in re.findall(r"checkpoint after step (\d+)", machine.log.read_text())]
     step_s = statistics.median(times[step + 1] - times[step] for step in times if step + 1 in times)
+    # A pause is how much longer than usual the step after a checkpoint took.
     pauses = [times[step + 1] - times[step] - step_s for step in saved_steps if step + 1 in times]
     print("pauses:", ", ".join(f"{pause:.2f} s" for pause in pauses))
 
@@ -195,6 +196,7 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     undisturbed = Machine(folder, relay, script_spec("checkpoints", steps, megabytes=50))
     generator = random.Random(0)
     notices = [True, False] * LOSSES
+    # The machines run the same job one after another. All but the last are lost.
     machines = [Machine(folder, relay, spec) for _ in range(len(notices) + 1)]
     for machine, has_notice in zip(machines, notices, strict=False):
         lose_machine(machine, has_notice, after_s=generator.uniform(INTERVAL_S, 3 * INTERVAL_S))
@@ -205,6 +207,7 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     for machine, successor, has_notice in zip(machines, machines[1:], notices, strict=False):
         continued = re.search(r"continuing job \S+ after step (\d+)", successor.log.read_text())
         saved_step = int(continued[1]) if continued else 0
+        # The steps that this machine completed, but that its successor had to repeat.
         lost = [seconds for step, seconds in machine.step_times().items() if step > saved_step]
         lost_s = max(lost) - min(lost) if lost else 0.0
         print(f"{'with' if has_notice else 'without'} a notice: continued after step {saved_step}, lost {len(lost)} steps ({lost_s:.1f} s)")

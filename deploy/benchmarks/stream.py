@@ -114,6 +114,7 @@ def compare(arguments: argparse.Namespace) -> None:
     rates: dict[str, list[float]] = {name: [] for name in commands}
     names = list(commands)
     for turn in range(arguments.rounds):
+        # Rotate the order of the contenders from round to round.
         for name in names[turn:] + names[:turn]:
             with tempfile.TemporaryDirectory() as cache:
                 output = subprocess.check_output(commands[name], env={**os.environ, "AWS_ENDPOINT_URL": relay.url, "CONVOY_CACHE": cache})

@@ -81,6 +81,7 @@ class Cluster:
         return subprocess.check_output(["convoy", *command.split()], cwd=self.folder, env=self.environment, text=True).strip()
 
     def wait(self, name: str, is_reached: Callable[[Job], bool], poll_s: float = 0.25) -> Job:
+        # While waiting, also track the largest size of any node's cache.
         while not is_reached(job := json.loads(self.convoy(f"describe {name} -o json"))):
             assert job["state"] not in ("failed", "finished"), job["reason"]
             for cache in self.folder.glob("node*/cache/blocks"):
@@ -153,12 +154,14 @@ def upload() -> None:
                     store.upload_file(file, BUCKET, f"sorted/{file.name}")
             subprocess.run(["convoy", "data", "pack", shards, "--out", packed, "--shard-mb", shard_mb], check=True)
             for file in Path(packed).iterdir():
+                # The names of test shards don't change, so the set has them only once.
                 for name in {file.name.replace("train-", f"train-{copy}-") for copy in range(copies)}:
                     store.upload_file(file, BUCKET, f"{folder}/{name}")
 
 
 def faults() -> None:
     data_bytes = sum(entry["Size"] for entry in boto3.client("s3").list_objects_v2(Bucket=BUCKET, Prefix="sorted/")["Contents"])
+    # Each node's cache holds a tenth of the data.
     cache_mb = data_bytes // 10_000_000
     submit = f"submit job.toml --workers 3 --set data.cache_mb={cache_mb} --set elastic.step_timeout_s=20"
     with running_cluster(3) as cluster:
@@ -168,6 +171,7 @@ def faults() -> None:
         name = cluster.convoy(submit)
         cluster.wait_for_step(name, 100)
         cluster.relay.is_cut, end = True, time.monotonic() + OUTAGE_S
+        # Kill the last node halfway through the outage.
         cluster.wait(name, lambda _: time.monotonic() > end - OUTAGE_S / 2)
         os.killpg(cluster.processes[-1].pid, signal.SIGKILL)
         print("during the outage:", cluster.wait(name, lambda _: time.monotonic() > end)["reason"])
@@ -221,6 +225,7 @@ def start() -> None:
             name = cluster.convoy(f"submit job.toml --workers 1 --set data.train={data}/{shards} --set data.test={data}/packed/test-*.tar")
             job = cluster.wait_for_step(name, 1, poll_s=0.05)
             seconds = time.monotonic() - started
+            # VmHWM is a process's peak resident memory. `processes[1]` is the only agent.
             worker, agent = (
                 Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0] for pid in (job["workers"][0]["pid"], cluster.processes[1].pid)
             )

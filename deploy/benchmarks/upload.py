@@ -101,6 +101,7 @@ def convoy_round(programs: Path, folder: Path) -> dict[str, float]:
         coordinator_pid = stack.enter_context(running(coordinator, node))
         agent_pid = stack.enter_context(running([*agent, "--work-dir", ".", "--untried"], node))
         wait_for([str(programs / "convoy"), "nodes", *cluster], b"alive")
+        # Each is (seconds, peak megabytes).
         first, second = timed(submit, folder), timed(submit, folder)
         figures = {
             "convoy submit, s": first[0],

@@ -61,6 +61,7 @@ def swap_labels(data: Path, scratch: Path, seed: int) -> tuple[Integers, Integer
     labels = np.frombuffer(file, np.uint8, offset=LABELS_HEADER_BYTES).astype(np.int64)
     generator = np.random.default_rng(seed)
     swapped = generator.choice(len(labels), round(SWAPPED_SHARE * len(labels)), replace=False)
+    # A shift by 1 to CLASSES - 1 always gives another class.
     labels[swapped] = (labels[swapped] + generator.integers(1, CLASSES, len(swapped))) % CLASSES
     (scratch / "swapped-labels-idx1-ubyte").write_bytes(file[:LABELS_HEADER_BYTES] + labels.astype(np.uint8).tobytes())
     return labels, swapped
@@ -91,6 +92,7 @@ def train_small_cnn(images: torch.Tensor, labels: torch.Tensor, epochs: int) -> 
     net = nn.Sequential(*block(1, 32), *block(32, 64), nn.Flatten(), nn.Linear(64 * 7 * 7, 256), nn.ReLU(), nn.Linear(256, CLASSES))
     net.to(memory_format=torch.channels_last)
     optimizer = torch.optim.SGD(net.parameters(), 0.05, momentum=0.9, nesterov=True, weight_decay=5e-4)
+    # The double negation rounds the number of batches up.
     steps = epochs * -(-len(labels) // BATCH)
     schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.05, steps, pct_start=0.5 / epochs, cycle_momentum=False)
     for _ in range(epochs):

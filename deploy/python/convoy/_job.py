@@ -70,10 +70,12 @@ class Job:
         Raises `JobFailed` with the cause unless the job finished, and `TimeoutError` after `timeout`
         seconds. Neither a timeout nor Ctrl-C affects the job.
         """
+        # `cause` is the error of the local `convoy run`. It stays empty for a job in a cluster.
         cause = ""
         try:
             cause = self._process.wait(timeout) if self._process else ""
             if (status := self.status)["state"] not in ("finished", "failed", "cancelled"):
+                # `convoy events --until-end` exits when the job ends; its output is not needed.
                 with running(self._event_arguments(tail=1, follow=True, until_end=True), subprocess.DEVNULL) as process:
                     process.wait(timeout)
                 status = self.status

@@ -29,6 +29,7 @@ class RunProcess:
             # Reap the process when it exits, even if nobody calls `wait`.
             threading.Thread(target=self._process.wait, daemon=True).start()
             try:
+                # The run writes the job's id to the file once other commands can reach the job.
                 while self._process.poll() is None and not id_file.exists():
                     with suppress(subprocess.TimeoutExpired):
                         self._process.wait(POLL_INTERVAL_S)

@@ -19,6 +19,7 @@ def _toml(key: str, value: object) -> str:
         # TOML accepts JSON's string escapes, except surrogate pairs. It also requires DEL to be
         # escaped.
         return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    # This includes booleans, which JSON and TOML both write as `true` and `false`.
     if isinstance(value, int):
         if not -(2**63) <= value < 2**63:
             raise ValueError(f"{key}: {value} is out of range; integers in a job spec must fit in 64 bits (signed)")

@@ -60,6 +60,7 @@ def parameters(table: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, A
     for key, value in table.items():
         if isinstance(value, dict):
             yield from parameters(value, f"{prefix}{key}.")
+        # The values of `[env]` are left out, since they may be secrets.
         elif value is not None and prefix != "env.":
             yield prefix + key, value
 
@@ -239,6 +240,7 @@ class Wandb:
             settings=settings,
         )
         self.first_step = self.run.step
+        # W&B's `step` is the next one to be logged, so the last one is before it.
         return self.first_step - 1
 
     def log(self, rows: list[dict[str, Any]], tags: dict[str, str]) -> None:
@@ -316,6 +318,7 @@ def lock(name: str) -> socket.socket:
 def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]) -> None:
     parent = os.getppid()
     holder = None
+    # The last step that the server has; None while the run must be opened.
     last_step = None
     has_opened = False
     failures = 0
@@ -324,11 +327,13 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
     for message in messages:
         delay = 1
         rejections = 0
+        # Retry this message until it is sent. The parent's id changes if `convoy track` dies.
         while os.getppid() == parent:
             try:
                 holder = holder or lock(f"{type(tracker).__name__}-{job['identity']}")
+                # `open` returns None if the job is already fully exported.
                 if last_step is None and (last_step := tracker.open(job)) is None:
-                    # Let `convoy track` finish writing.
+                    # Read the remaining messages, so that `convoy track` can finish writing.
                     sys.stdin.read()
                     return
                 has_opened = True
@@ -350,6 +355,7 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                     failures += 1
                 if not has_opened and failures >= MAX_ATTEMPTS_BEFORE_SUCCESS:
                     raise ExportError(f"cannot open a run on the tracking server after {failures} tries: {describe(error)}; {tracker.OPEN_HINT}") from error
+                # The run was open, so it was this message that failed.
                 if last_step is not None:
                     rejections += 1
                 if rejections >= MAX_REJECTIONS:

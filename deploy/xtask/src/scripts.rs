@@ -187,7 +187,8 @@ fn notebook_code(path: &Path) -> Result<String> {
     let mut code = String::new();
     let cells = notebook["cells"].as_array().into_iter().flatten();
     for cell in cells.filter(|cell| cell["cell_type"] == "code") {
-        // The source is a list of lines, or one string.
+        // The source is a list of lines, or one string. Chain both cases; `as_str` drops the list
+        // itself.
         let source = &cell["source"];
         let lines = source.as_array().into_iter().flatten().chain([source]);
         code.extend(lines.filter_map(Value::as_str));

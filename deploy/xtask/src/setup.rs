@@ -41,6 +41,7 @@ pub(crate) fn install_build_dependencies(
     custom_libtorch: Option<&Path>,
     steps: &mut Steps,
 ) -> Result<()> {
+    // Python is not needed by itself (`false`), since no dataset is downloaded.
     prepare(workspace, custom_libtorch, false, steps)
 }
 

@@ -65,12 +65,14 @@ pub(crate) fn run(
         custom_libtorch,
         options,
     };
+    // `long` is `None` without `--long`, and empty if that flag names no step.
     let Some(named_steps) = &options.long else {
         if options.names.is_empty() {
             return run.test_everything(steps);
         }
         return run.test(&Selection::parse_all(workspace, &options.names)?, steps);
     };
+    // A bare `--long` adds the slow steps to the ordinary tests. Otherwise only slow steps run.
     let is_narrowed = !named_steps.is_empty() || options.since.is_some();
     if !is_narrowed {
         run.test_everything(steps)?;

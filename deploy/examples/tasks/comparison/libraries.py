@@ -63,6 +63,7 @@ def placed(sample: Sample, size: tuple[int, int], window: tuple[int, int], scale
     canvas = Image.new("RGB", window)
     canvas.paste(image.resize(scaled, Image.Resampling.BILINEAR), (-left, -top))
     if isinstance(target, Image.Image):
+        # The class STREET_CLASSES marks the pixels that loss and metrics ignore.
         mask = Image.new("L", window, STREET_CLASSES)
         mask.paste(target.resize(scaled, Image.Resampling.NEAREST), (-left, -top))
         return canvas, mask
@@ -79,6 +80,7 @@ def augmented(sample: Sample, others: list[Sample], size: tuple[int, int], scale
     scale = math.exp(random.uniform(math.log(scales[0]), math.log(scales[1])))
     if random.random() < mosaic:
         image, rows = Image.new("RGB", size), []
+        # The point (x, y) divides the image into four tiles.
         x, y = (round(side * random.uniform(0.25, 0.75)) for side in size)
         corners = [(0, 0, x, y), (x, 0, size[0], y), (0, y, x, size[1]), (x, y, *size)]
         for one, (left, top, right, bottom) in zip([sample, *random.choices(others, k=3)], corners, strict=True):
@@ -136,10 +138,13 @@ def fcos(data: Path, seconds: float) -> None:
     coarsest = torchvision.ops.feature_pyramid_network.LastLevelP6P7(256, 256)
     pyramid = BackboneWithFPN(resnet, {"layer2": "0", "layer3": "1", "layer4": "2"}, [128, 256, 512], 256, coarsest)
     anchors = AnchorGenerator(((8,), (16,), (32,), (64,), (128,)), ((1.0,),) * 5)
+    # The positional arguments are the minimum and maximum side, and a mean and deviation that
+    # change nothing, since `pixels` has normalised the images.
     net = torchvision.models.detection.FCOS(pyramid, len(CELLS), *reversed(CELL_SIZE), [0.0] * 3, [1.0] * 3, anchors, score_thresh=0.01)
     samples = read_cells(data, "train")
 
     def loss(batch: list[Sample]) -> Tensor:
+        # Scales of 0.7 to 1.4, and a mosaic for half of the samples.
         batch = [augmented(one, samples, CELL_SIZE, (0.7, 1.4), 0.5) for one in batch]
         losses = net(list(pixels(batch)), [{"boxes": rows[:, :4], "labels": rows[:, 4].long()} for _, rows in batch])
         return torch.stack(list(losses.values())).sum()
@@ -159,6 +164,7 @@ def unet(data: Path, seconds: float) -> None:
     dice, samples = smp.losses.DiceLoss("multiclass", ignore_index=STREET_CLASSES), read_streets(data, "train")
 
     def loss(batch: list[Sample]) -> Tensor:
+        # Scales of 0.75 to 1.5, and no mosaics.
         batch = [augmented(one, samples, STREET_SIZE, (0.75, 1.5), 0) for one in batch]
         scores, truth = net(pixels(batch)).contiguous(), masks(batch)
         return F.cross_entropy(scores, truth, ignore_index=STREET_CLASSES) + dice(scores, truth)
@@ -168,6 +174,7 @@ def unet(data: Path, seconds: float) -> None:
         tested = read_streets(data, split)
         with torch.no_grad():
             found, truth = torch.cat([net(pixels([one])).argmax(1) for one in tested]), masks(tested)
+        # The predicted and the true class of each labelled pixel, as (pixels, classes) booleans.
         said, true = (F.one_hot(mask[truth != STREET_CLASSES], STREET_CLASSES).bool() for mask in (found, truth))
         print(split, f"mIoU {((said & true).sum(0) / (said | true).sum(0)).mean():.4f}")
 

@@ -110,6 +110,8 @@ impl Image<'_> {
         for part in ["lib", "version.py"] {
             link(&torch.join(part), &packages.join("torch").join(part))?;
         }
+        // Collect all programs and libraries, so that the system libraries that they load can be
+        // added below.
         let mut binaries = Vec::from_iter(binaries().map(|program| self.programs.join(program)));
         for (program, destination) in [(self.uv, "/usr/local/bin/uv"), (Path::new(SHELL), SHELL)] {
             link(program, Path::new(destination))?;

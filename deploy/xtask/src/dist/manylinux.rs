@@ -49,6 +49,7 @@ exec "$here/gcc/{CC}" -specs=builtin.specs -L"$here" -Wl,--exclude-libs,libstdc+
 /// Fails if `program` needs a newer system than the baseline, and lists the reasons.
 pub(super) fn check(program: &Path) -> Result<()> {
     let symbols = symbol_versions(&[program.to_owned()])?;
+    // A line without a known version gives `None`, which compares below any `Some`.
     let is_too_new = |line: &&str| required_glibc(line) > Some(BASELINE_GLIBC);
     let too_new = Vec::from_iter(symbols.lines().filter(is_too_new));
     ensure!(

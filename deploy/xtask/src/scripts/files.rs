@@ -52,6 +52,7 @@ impl Scripts {
             "{missing:?} no longer exist: remove them from {EXEMPT_LIST}"
         );
         for earlier_list in committed_lists(root) {
+            // An entry is not new if the earlier list has the file under a former path.
             let is_new = |path: &&String| earlier_list.is_disjoint(&former_paths(root, path));
             let added: Vec<_> = exempt.difference(&earlier_list).filter(is_new).collect();
             ensure!(

@@ -108,6 +108,7 @@ pub(super) fn build(
 /// The cargo commands that build `scopes`. Cargo applies target options to all chosen packages, so
 /// crates and suites need separate commands.
 fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
+    // All unit tests need a build of the whole workspace, which includes every other scope.
     if scopes.contains(&Scope::Suite(Suite::UnitTests)) {
         let mut cargo = build_command(workspace);
         cargo.args(["--workspace", "--lib", "--bins", "--tests"]);
@@ -118,6 +119,7 @@ fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
     for scope in scopes {
         match scope {
             Scope::Crate(package) => crate_arguments.push(format!("--package={package}")),
+            // The dashboard's tests are JavaScript, and need no build.
             Scope::Suite(Suite::Dashboard) => {}
             Scope::Suite(suite) => suite_arguments.push(format!("--test={}", suite.name())),
         }

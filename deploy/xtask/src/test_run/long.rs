@@ -145,6 +145,7 @@ fn prepare_launcher(run: &TestRun<'_>, needs: &[Need], steps: &mut Steps) -> Res
     let needs = [&[Need::Libtorch, Need::Namespaces], needs].concat();
     Need::install_for_build(run.workspace, run.custom_libtorch, &needs, steps)?;
     Need::install_for_tests(run.workspace, &needs, steps)?;
+    // Building the GPU suite also builds the programs. Its tests are not run here.
     build::build(run.workspace, &[Scope::Suite(Suite::Gpu)], steps).map(drop)
 }
 

@@ -64,6 +64,7 @@ impl Need {
 
     fn install(self, workspace: &Workspace, steps: &mut Steps) -> Result<()> {
         match self {
+            // `install_for_build` has installed these.
             Self::Compilers | Self::Libtorch => Ok(()),
             Self::Dataset => setup::install_dataset(workspace, steps),
             Self::Namespaces => steps.run(

@@ -148,6 +148,7 @@ fn describe_failure(
 /// The name by which `cargo xtask test` selects `test`.
 fn selecting_name(test: &TimedTest) -> String {
     let scope = test.program.split('/').next().unwrap_or_default();
+    // The dashboard's tests are selected by file, not by name, so the whole suite is rerun.
     if scope == Suite::Dashboard.name() {
         return scope.to_owned();
     }

@@ -46,6 +46,7 @@ impl Scope {
         let package_name = name.replace('_', "-");
         let mut packages = workspace.packages.iter();
         match packages.find(|package| package.name == package_name || package.folder == folder) {
+            // The package of the suites stands for all suites but the unit tests.
             Some(package) if package.name == SUITES_PACKAGE => {
                 let suites = Suite::value_variants().iter().copied();
                 let suites = suites.filter(|suite| *suite != Suite::UnitTests);
@@ -53,6 +54,7 @@ impl Scope {
             }
             Some(package) => vec![Self::Crate(package.name.clone())],
             None => {
+                // Not a package, but it may be the folder of a suite, such as `tests/browser`.
                 let is_suite_folder = folder.parent() == Some(&workspace.root.join("tests"));
                 let scope = Self::containing(workspace, &folder).filter(|_| is_suite_folder);
                 Vec::from_iter(scope)
@@ -78,6 +80,7 @@ impl Scope {
 
     /// The scopes that may have tests whose name contains `filter`, so that no others are built.
     fn search(workspace: &Workspace, filter: &str) -> Result<Vec<Self>> {
+        // `-co` lists both tracked and untracked files.
         let list = ["ls-files", "-z", "-co", "--exclude-standard", "*.rs"];
         let mut parts = filter.split("::").filter(|part| !part.is_empty());
         // Search the sources for one part of the filter, avoiding `tests`, which is everywhere. The
@@ -121,6 +124,8 @@ fn test_and_module_names(source: &str) -> impl Iterator<Item = &str> {
     let mut previous = "";
     let mut follows_test_attribute = false;
     words.filter(|word| !word.is_empty()).filter(move |word| {
+        // A name is the word after `mod`, or after the first `fn` that follows `#[test]` or
+        // `#[tokio::test]`. The flag is set by the attribute, and cleared by that name.
         let is_name = previous == "mod" || (previous == "fn" && follows_test_attribute);
         follows_test_attribute &= previous != "fn";
         follows_test_attribute |= *word == "test]" || (*word == "test" && previous == "tokio");
@@ -177,6 +182,7 @@ impl Selection {
             let filter = Some(filter).filter(|filter| !filter.is_empty());
             return Ok(Self::new(name, scopes, filter));
         }
+        // The name is no suite or crate, so it is a filter on the names of tests.
         let scopes = Scope::search(workspace, name)?;
         if scopes.is_empty() {
             let suites = Vec::from_iter(Suite::value_variants().iter().map(|suite| suite.name()));
