@@ -368,6 +368,7 @@ impl Agent {
         let may_use_whole_node = self.leader_restarts_workers
             && assignment.rendezvous.is_none()
             && self.has_whole_node(&assignment);
+        // Only a job that runs an arbitrary command has a rendezvous.
         if assignment.rendezvous.is_some() {
             self.supervisors.insert(assignment.worker.clone());
         }

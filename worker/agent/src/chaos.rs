@@ -133,6 +133,7 @@ impl Chaos {
                 sleep(RESPONSE_GRACE).await;
                 force_exit();
             }
+            // This fault cuts or slows the connection that carries the response.
             Ok(Fault::Links(links)) if links.coordinators => {
                 respond(Ok(links.to_string()));
                 sleep(RESPONSE_GRACE).await;
@@ -174,6 +175,7 @@ impl Chaos {
     async fn undo_all(&self) {
         self.relay.update_links(|links| *links = Default::default());
         let mut active_faults = std::mem::take(&mut *locked(&self.active_faults));
+        // Aborting the tasks drops their guards, which undoes the faults.
         active_faults.shutdown().await;
     }
 }

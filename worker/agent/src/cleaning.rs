@@ -68,6 +68,7 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
         reply.idle_job_ids = ids.into_iter().take(MAX_LISTED_JOBS).collect();
         return Ok(reply);
     }
+    // A job without `known` is forgotten, so only its work folders tell where its files are.
     let mut forgotten = Vec::new();
     if directive.jobs.iter().any(|job| job.known.is_none()) {
         let is_requested = |id: &JobId| directive.jobs.iter().any(|job| job.job_id == id.as_str());
@@ -128,6 +129,8 @@ fn free_uploads(
             .idle_time(&id)
             .filter(|idle| !is_complete || *idle >= LEASE);
         let is_old_enough = idle.is_some_and(|idle| idle >= min_idle);
+        // An input is freed once it is old enough. If something else keeps it, a note says why.
+        // `forgotten_idle_s` is set by `--forgotten`.
         if idle.is_none() && min_idle < LEASE {
             notes.insert("files that may be in use are kept for ten minutes after their last use");
         } else if is_old_enough && is_complete && options.forgotten_idle_s.is_none() {

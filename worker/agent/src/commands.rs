@@ -85,6 +85,7 @@ impl SupervisedCommand {
         let mut rendezvous =
             rendezvous.context("internal error: the coordinator sent no rendezvous settings")?;
         let mut master_port = None;
+        // Worker 0 chooses the port, and the others learn it through the leader.
         if worker.worker == WorkerId(0) {
             let reserved = MasterPort::reserve(context.data_plane.ports.clone())?;
             rendezvous.master_port = Some(reserved.number);
@@ -155,6 +156,7 @@ impl FailureReport {
             exit_report.description = self.description;
             exit_report.last_lines = self.last_lines;
             exit_report.rank_failure = self.rank_failure;
+            // No rank failed by itself, so the worker was interrupted from outside.
             if self.rank_failure.is_none() {
                 exit_report.cause = ExitCause::Killed;
             }
@@ -182,6 +184,7 @@ fn take_report(job_folder: &Path, name: &Path) -> Option<FailureReport> {
     let mut json = Vec::new();
     let file = folder.open_file(name).ok()?;
     file.take(MAX_REPORT_BYTES).read_to_end(&mut json).ok()?;
+    // Delete the report. `false` keeps missing folders from being created.
     let _ = folder.with_entry(name, false, |path| fs::remove_file(path));
     serde_json::from_slice(&json).ok()
 }

@@ -202,12 +202,14 @@ impl Confinement {
         };
         match (kind, &model.file, &model.init) {
             (InputKind::Data, _, _) => spec.data_locations().iter().try_for_each(check),
+            // A network that is named by its hash comes from the coordinators, not from a path.
             (InputKind::Network, Some(path), _) if model.network_sha256().is_none() => {
                 path_checker.check_read(path)
             }
             (InputKind::Weights, _, Some(WeightsSource::File(path))) => {
                 path_checker.check_read(path)
             }
+            // Nothing is read from a path that the spec names.
             (InputKind::Network | InputKind::Weights, _, _) => Ok(()),
         }
     }

@@ -144,6 +144,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
              reached",
         )?;
         if !location.is_intact().await {
+            // Try the other nodes first, and the bucket only if that fails.
             let copied = download::download(context, &location, sources).await;
             match in_bucket.filter(|_| copied.is_err()) {
                 Some(manifest) => {
@@ -154,6 +155,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
             }
             *last_copied = Some(location.folder());
         }
+        // If this agent did not make the copy, now or last time, it was already here.
         is_shared = *last_copied != Some(location.folder());
         anyhow::Ok(location.folder())
     };
@@ -192,6 +194,7 @@ pub(crate) fn delete_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoin
     if let Err(error) = try_delete() {
         tracing::warn!(job_id, step, %error, "cannot delete a checkpoint copy");
     }
+    // Deletion is best effort, so it is reported as done even after an error.
     let is_shared = false;
     copy_report(checkpoint, Outcome::Deleted(true), is_shared)
 }

@@ -49,6 +49,7 @@ fn check_folders(folders: &[PathBuf]) -> DiskStatus {
     let mut folders = Vec::from_iter(folders.iter().map(|folder| existing_ancestor(folder)));
     folders.dedup();
     let result = folders.iter().try_for_each(|folder| {
+        // With 0 bytes, this checks only that the reserve is free.
         check_free_space(folder, 0)?;
         // No fsync, which would put load on a shared file server.
         let written = tempfile::tempfile_in(folder).and_then(|mut file| file.write_all(&[0]));

@@ -94,6 +94,8 @@ impl Folders {
     ) -> Result<JobFolders, FileError> {
         // Claim the checkpoint folder first: if one folder serves all purposes, its stricter
         // adoption rule must apply.
+        // `claim` returns the root to use, which replaces the one in the spec. It differs from the
+        // default if another job has taken the folder.
         let checkpoints = &mut spec.checkpoints.folder;
         let default_root = std::mem::take(checkpoints);
         let mut claim = checkpoints_claim(&default_root, job, owner);

@@ -231,6 +231,7 @@ impl Gpus {
             } else {
                 has_failed
             };
+            // GPUs that are not suspects all get the position after the last suspect.
             (suspect_position.unwrap_or(suspects.len()), sorts_last)
         });
         spare

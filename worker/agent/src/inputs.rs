@@ -153,6 +153,7 @@ impl Inputs {
 
     pub(crate) fn apply_orders(self: &Arc<Self>, orders: InputOrders) {
         self.store().set_pinned(orders.pinned.clone());
+        // A pinned input is protected from eviction, so its lease is no longer needed.
         locked(&self.leases).retain(|id, _| !orders.pinned.contains(id));
         self.set_repair(orders.repair.clone());
         self.orders.send_replace(Orders::Received(orders));
@@ -173,6 +174,7 @@ impl Inputs {
                 report(current.clone());
                 last = Some(current);
             }
+            // Wake up on a change or after `period`, whichever comes first.
             let _ = timeout(period, self.changed.notified()).await;
         }
     }
@@ -227,7 +229,8 @@ impl Inputs {
         task
     }
 
-    /// Waits for an order for `job` that satisfies `predicate`.
+    /// Waits for an order for `job` that satisfies `predicate`. With `|_| true`, this returns the
+    /// current order as soon as there is one.
     async fn wait_for_order(
         &self,
         job: &JobId,

@@ -95,6 +95,8 @@ impl NodeLimits {
     /// them.
     pub(crate) fn new(config: &AgentConfig, slots: u32) -> Self {
         let read = |file: PathBuf| cgroup::read_counter(&file, "");
+        // The node's limit on processes is the lowest of the kernel's limits and those of the
+        // agent's cgroups. The file has the same name in cgroup v1 and v2.
         let kernel_files =
             ["threads-max", "pid_max"].map(|name| format!("/proc/sys/kernel/{name}"));
         let files = convoy_process::cgroup_files("pids", ["pids.max"; 2]).into_iter();

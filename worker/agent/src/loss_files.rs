@@ -47,6 +47,7 @@ pub(crate) fn read(
     let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
     let folder = root.map(|root| open_folder(&root.join(job.as_str())));
     let part = wanted.part.unwrap_or_default();
+    // An empty file name asks for the list, which is empty if the job has no folder.
     let bytes = match (folder.transpose()?.flatten(), part.file.as_str()) {
         (None, "") => Vec::new(),
         (Some(folder), "") => list(&folder, &part.list_after)?.encode_to_vec(),

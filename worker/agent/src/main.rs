@@ -119,6 +119,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         });
         settings.context.limits.cgroups = cgroups.ok();
     }
+    // Only `convoy run` passes `--specs-from`.
     if let Some(folder) = specs_from {
         settings.context.spec_base_dir = folder;
         settings.context.folders.is_under_convoy_run = true;

@@ -38,6 +38,7 @@ impl Agent {
                     crate::copies::bucket::sync(&context, order, &cancellation)
                 })
             }
+            // Cancel the running uploads. `take` leaves a fresh `Cancellation` for later ones.
             Directive::CancelUpload(_) => std::mem::take(&mut self.upload_cancellation).cancel(),
             Directive::ClearFaults(_) => self.clear_faults().await,
             Directive::Clean(directive) => self.clean(directive),
@@ -51,6 +52,7 @@ impl Agent {
 
     async fn handle_desired_workers(&mut self, desired: v1::DesiredWorkers) {
         match parse_desired(desired) {
+            // `may_exit` is the leader's permission for a draining agent to exit.
             Ok((desired, departing, may_exit)) => {
                 self.drain.on_release(may_exit);
                 self.leader_lost_at = None;

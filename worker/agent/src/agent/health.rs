@@ -129,6 +129,7 @@ impl Agent {
     }
 
     pub(super) async fn on_trial_finished(&mut self, result: Result<(), String>) {
+        // `finish_trial` returns true if another trial was requested while this one ran.
         if self.node_health.finish_trial(result, Instant::now()) {
             self.start_trial();
         }

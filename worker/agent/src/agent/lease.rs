@@ -17,6 +17,8 @@ impl Agent {
         for assignment in self.roster.desired() {
             let spec = self.context.unresolved_spec(&assignment.spec_json).ok();
             let command = spec.and_then(|spec| spec.command);
+            // Removing a worker's sender stops it. There is none if it is not running, or is
+            // already being stopped.
             if command.is_some_and(|command| command.may_restart())
                 && self.stop_senders.remove(&assignment.worker).is_some()
             {

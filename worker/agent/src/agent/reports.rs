@@ -43,6 +43,7 @@ impl Agent {
         };
         self.spawn_blocking(move |context| {
             let describe = |error| format!("{error:#}");
+            // The request names one kind of file. If it names none, it is for a log.
             let part = match (slice, losses, outputs) {
                 (Some(slice), ..) => slice_part::read(slice).map_err(describe),
                 (_, Some(losses), _) => loss_files::read(context, *losses, owner).map_err(describe),
@@ -99,6 +100,7 @@ impl Agent {
         let respond = move |result| {
             let report = wire::fault_report(request, result);
             let sent = reporter.map(|reporter| reporter.try_send(report));
+            // `None` means that there is no session, and `Ok(false)` that its queue is full.
             if !matches!(sent, Some(Ok(true))) {
                 tracing::warn!(
                     request,

@@ -103,6 +103,7 @@ impl Agent {
 
     /// Shuts down once a drain has removed all workers.
     pub(super) async fn shut_down_if_drained(&mut self) {
+        // The argument says whether the node still has workers.
         let reason = self.drain.exit_reason(!self.roster.is_empty());
         if let Some(reason) = reason.map(str::to_owned) {
             self.start_shutdown(ShutdownCause::orderly(reason)).await;

@@ -64,6 +64,7 @@ impl Relay {
             forwarded_ports: Mutex::default(),
             listen_ip: data_plane.listen,
             advertised: data_plane.advertised,
+            // Port 0 lets the kernel choose a free one.
             ports: data_plane.ports.clone().unwrap_or(0..=0),
         });
         let server = Arc::clone(&relay);
@@ -179,6 +180,9 @@ impl Relay {
         let mut gate = Gate::new(&self.links, peer);
         client.set_nodelay(true)?;
         let (from_client, to_client) = client.into_split();
+        // Each direction has a reader that stamps chunks with their arrival time and queues them,
+        // and a writer that forwards them when the gate allows. `target_queue` holds the chunks for
+        // the target, and `client_queue` those for the client.
         let (queue, target_queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let client_reader = read_chunks(from_client, queue);
         tokio::pin!(client_reader);

@@ -53,6 +53,7 @@ fn try_sync(
     }
     let bucket = CheckpointBucket::for_spec(&spec)?;
     let (folder, kept) = (folder_name(&job, owner.token), order.kept);
+    // An order that keeps no checkpoint asks for a check that the bucket can be used.
     if kept.is_empty() {
         bucket.probe()?;
     }

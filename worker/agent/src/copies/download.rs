@@ -133,6 +133,7 @@ pub(super) async fn receive<T: Send + 'static>(
     let mut received = std::iter::from_fn(move || received.blocking_recv());
     let writer = spawn_blocking(move || write(&mut received));
     let stream_result = forward_parts(parts, sender).await;
+    // A broken stream also makes the writer fail, so the stream's error is reported first.
     let written = writer.await?;
     stream_result?;
     written

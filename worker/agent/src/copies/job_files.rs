@@ -213,6 +213,7 @@ impl LocalFolder {
     ) -> anyhow::Result<()> {
         let target = self.target(file);
         let name = target.file_name().context("the path has no file name")?;
+        // `true` creates the folders that are missing.
         let folder = self.folder.descend(&target.with_file_name(""), true)?;
         let path = folder.path().join(name);
         rename_earlier_version(&path)?;
@@ -223,7 +224,8 @@ impl LocalFolder {
             "another process created the file during the copy"
         );
         let copy = folder.open_file(name.as_ref())?;
-        // Ignore errors, since some file systems don't support permissions.
+        // Keep the source's mode, but let only the owner write, and always let the owner read and
+        // write. Ignore errors, since some file systems don't support permissions.
         let _ = copy.set_permissions(Permissions::from_mode(file.mode & 0o755 | 0o600));
         let modified = UNIX_EPOCH.checked_add(Duration::from_secs(file.modified_unix_s));
         Ok(copy.set_modified(modified.context("the file's modification time is invalid")?)?)

@@ -99,6 +99,7 @@ pub(super) fn verify_slices(
             .filter(is_current)
             .map(|entry| entry.result.clone());
         if let Some(result) = cached {
+            // A cached mismatch fails again, and a cached success skips the slice.
             result.map_err(anyhow::Error::msg)?;
             continue;
         }

@@ -71,6 +71,7 @@ impl HardwareFault {
 
 impl FaultDetector {
     pub(super) fn check(&mut self, readings: Readings, now: Instant) -> Option<HardwareFault> {
+        // The error count is cumulative, so only a rise since the last reading is a new fault.
         let errors = readings.uncorrectable_errors.unwrap_or(self.known_errors);
         let known_errors = std::mem::replace(&mut self.known_errors, errors);
         if readings.has_failed_remapping == Some(true) && !self.has_failed_remapping {
@@ -89,6 +90,7 @@ impl FaultDetector {
         if now.duration_since(since) < MAX_THERMAL_SLOWDOWN {
             return None;
         }
+        // Restart the timer, so that the fault is reported again only after another full period.
         self.slowed_since = None;
         Some(HardwareFault {
             reason: "thermal throttling for a minute".to_owned(),

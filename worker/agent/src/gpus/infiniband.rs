@@ -17,6 +17,7 @@ pub(super) struct Ports {
 
 impl Ports {
     pub(super) fn record(&mut self, active: BTreeSet<String>) {
+        // A port is down if it was active or down before, and is not active now.
         self.down.append(&mut self.active);
         self.down.retain(|port| !active.contains(port));
         self.active = active;

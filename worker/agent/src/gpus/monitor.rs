@@ -131,6 +131,7 @@ impl Monitor {
                 let active = infiniband::active_ports(Path::new(infiniband::DEVICES_FOLDER));
                 locked(&self.gpus.state).ports.record(active);
             }
+            // The first readings are done, so `Gpus::watch` need not wait for this thread.
             self.starting = None;
             sleep(SAMPLE_PERIOD);
         }
@@ -167,6 +168,7 @@ impl Monitor {
     }
 
     fn read_events(&self, gpu: &WatchedGpu<'_>, events: &EventSet<'_>) {
+        // A timeout of 0 returns only the events that are already queued.
         for event in std::iter::from_fn(|| events.wait(0).ok()).take(MAX_EVENTS_PER_PERIOD) {
             let Some(XidError::Value(xid)) = event.event_data else {
                 continue;

@@ -58,11 +58,13 @@ impl Occupants {
         let may_be_worker =
             |process: &GpuProcess| process.name.is_none() && (is_leased || is_just_released);
         let Some(process) = found.filter(|process| !may_be_worker(process)) else {
+            // No occupant was found. Forget the known one once `RETURN_DELAY` has passed.
             self.occupants
                 .retain(|other, occupant| *other != gpu || at < occupant.seen_at + RETURN_DELAY);
             return;
         };
         match self.occupants.get_mut(&gpu) {
+            // The GPU stays occupied, and keeps its old description even if the process is another.
             Some(known) if at < known.described_at + MIN_DESCRIPTION_INTERVAL => known.seen_at = at,
             Some(_) | None => {
                 let occupant = Occupant {

@@ -107,10 +107,13 @@ impl State {
     /// Returns whether the worker's job is exclusive, or `None` if the worker must wait.
     fn try_admit(&mut self, worker: &WorkerRef, job: OwnerToken, wants_all: bool) -> Option<bool> {
         match self.exclusive_job {
+            // Wait if another job is exclusive. A worker of the exclusive job itself waits too once
+            // another job does, so that the exclusive workers can all leave.
             Some(exclusive) if exclusive != job || self.is_contested() => {
                 self.waiting.insert(worker.clone(), job);
                 return None;
             }
+            // A job becomes exclusive only on an empty node for which no other job waits.
             None if wants_all && self.workers.is_empty() && !self.has_other_waiting(job) => {
                 self.exclusive_job = Some(job);
             }

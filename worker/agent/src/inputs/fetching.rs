@@ -109,6 +109,8 @@ impl<'a> Fetch<'a> {
         // `None` means that even the file list is missing.
         let mut missing = self.reserve_missing(&sources).await?;
         let mut source_error = None;
+        // Ask each source until nothing is missing or it is exhausted. A round fetches the file
+        // list if that is missing, and otherwise the files.
         for source in &sources {
             while missing.as_ref().is_none_or(|missing| !missing.is_empty())
                 && !self.is_exhausted(source)
@@ -192,6 +194,7 @@ impl<'a> Fetch<'a> {
             start_progress(0);
             let list = remote.read_list(self.claim.id(), self.progress).await?;
             let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
+            // Reserving no files stores just the list. `reserve_missing` then works out the files.
             run_on_thread(move || claim.reserve(&list, &[], &progress)).await?;
             return Ok(());
         };

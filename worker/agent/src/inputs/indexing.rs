@@ -61,8 +61,9 @@ impl Inputs {
         order.index_peers.iter().chain(others).map(peer).collect()
     }
 
-    /// Returns a blocking function that sends one task to the peer `source`. It connects on first
-    /// use. The peer's progress is added to `progress`.
+    /// Returns a blocking function that sends one task to the peer `source`, and returns the peer's
+    /// reply or `None` on any failure. It connects on first use. The peer's progress is added to
+    /// `progress`.
     fn sender_to(
         &self,
         source: &InputSource,
@@ -80,6 +81,7 @@ impl Inputs {
         Arc::new(
             move |address: &Path, shard: &RemoteFile, task: ScanTask<'_>| {
                 let scan = match task {
+                    // A scan that is too large for a message is not sent, which is not a failure.
                     ScanTask::Store(scan) if scan.len() > MAX_SENT_SCAN_BYTES => {
                         return Some(Vec::new());
                     }
@@ -98,6 +100,7 @@ impl Inputs {
                 let (shared, (sender, reply)) = (Arc::clone(&shared), oneshot::channel());
                 runtime.spawn(async move {
                     let (source, endpoints, store, progress) = &*shared;
+                    // After a failure `sender` is dropped, so the caller gets `None`.
                     let connect = || RemoteStore::connect(source, endpoints);
                     if let Ok(store) = store.get_or_init(connect).await {
                         match store.index(request, progress).await {
@@ -184,6 +187,7 @@ async fn send_index(
         if let Ok(index) = timeout(PROGRESS_PERIOD, &mut scan).await {
             break index?;
         }
+        // `last_read` is the last time at which no request to the object store was being retried.
         if retry_reason(address).is_none() {
             last_read = Instant::now();
         }

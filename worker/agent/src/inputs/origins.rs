@@ -282,6 +282,8 @@ impl Inputs {
             None => list()?,
         };
         stamps.finish();
+        // Store the list, and mark the input complete if the store has all the files that it must
+        // hold.
         let claim = store.claim(listed.list.id())?;
         let missing = claim.reserve(&listed.list, &listed.list.stored_indexes(), progress)?;
         if missing.is_empty() {
@@ -316,6 +318,7 @@ fn download_network(
             fetched.map_err(io::Error::other)
         })
     };
+    // Only the error of the last attempt, after the loop, is returned.
     for _ in 1..MAX_ATTEMPTS {
         if download().is_ok() {
             return Ok(());

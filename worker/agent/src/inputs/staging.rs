@@ -116,6 +116,7 @@ impl Inputs {
             task: &task,
             staged: StagedInputs::default(),
         };
+        // Only the first worker of the job runs the stager. The others wait for its result.
         let staged = task.staged.get_or_try_init(|| stager.run()).await.cloned();
         drop(task);
         self.changed.notify_one();
@@ -222,6 +223,7 @@ impl Stager<'_> {
     async fn resolve_input(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
         let mut last_step = None;
         loop {
+            // Each step is carried out once: wait until the leader orders another one.
             let is_new = |order: &JobInputOrder| Some(order.step(kind)) != last_step;
             let order = self.inputs.wait_for_order(self.job, is_new).await;
             last_step = Some(order.step(kind));
@@ -303,6 +305,9 @@ impl Stager<'_> {
         let mut has_tried_bucket = false;
         let mut bucket_error = None;
         let mut has_tried_origin = false;
+        // Each round asks the other nodes. If files are still missing, the bucket and then the
+        // origin are tried, once each. Both only fill the store, so the next round finds out
+        // whether they helped.
         loop {
             let order = inputs.wait_for_order(self.job, |_| true).await;
             let missing = match fetch.try_sources(&order.sources).await? {

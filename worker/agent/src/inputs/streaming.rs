@@ -51,6 +51,7 @@ impl Inputs {
     ) -> anyhow::Result<Option<Arc<JobCache>>> {
         let key = (job.clone(), files.list().id());
         let running = locked(&self.caches).get(&key).and_then(Weak::upgrade);
+        // Return the running cache, or `None` if the job has no data source.
         let (None, Some(data)) = (&running, self.data_source(spec)) else {
             return Ok(running);
         };
@@ -111,6 +112,8 @@ pub(super) fn wait_for_store<T>(
         else {
             return result;
         };
+        // A store that has answered once is retried without a limit. `advance` fails if staging was
+        // cancelled.
         has_responded |= error.is_outage();
         let may_return = has_responded || started.elapsed() < FIRST_RESPONSE_TIMEOUT;
         if !may_return || progress.advance(0).is_err() {

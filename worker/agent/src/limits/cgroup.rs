@@ -141,6 +141,7 @@ impl Cgroups {
     /// Kills the cgroup's processes and removes it. Blocks.
     fn remove(&self) {
         for _ in 0..REMOVAL_ATTEMPTS {
+            // `is_gone` tries to remove a folder, which fails while the cgroup has processes.
             let is_gone = |folder: &&PathBuf| fs::remove_dir(folder).is_ok() || !folder.exists();
             let Some(folder) = self.folders().into_iter().find(|folder| !is_gone(folder)) else {
                 return;
@@ -173,6 +174,7 @@ impl WorkerCgroup {
             processes,
             ..
         } = self.limits;
+        // The counter `max` is the number of forks that failed at the limit.
         if read_counter(&self.cgroups.pids.join("pids.events"), "max ") > Some(0) {
             return Some(Violation::Processes { limit: processes });
         }

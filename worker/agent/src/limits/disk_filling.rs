@@ -53,6 +53,7 @@ impl DiskMonitor {
     /// Takes the first sample. Blocks.
     pub(crate) fn new(folders: &[PathBuf]) -> Self {
         let mut real = Vec::from_iter(folders.iter().flat_map(fs::canonicalize));
+        // After sorting, a folder precedes those inside it, which `dedup_by` then drops.
         real.sort_unstable();
         real.dedup_by(|inner, outer| inner.starts_with(outer));
         let mut by_device: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
@@ -80,6 +81,8 @@ impl DiskMonitor {
     pub(crate) async fn wait_until_filling(mut self, pid: u32) -> Violation {
         while !self.0.is_empty() {
             tokio::time::sleep(POLL_PERIOD).await;
+            // The monitor moves to the blocking thread, and comes back with the result. If that
+            // thread panics, an empty monitor takes its place, which ends the loop.
             let check = move || (self.0.iter_mut().find_map(|disk| disk.check(pid)), self);
             self = match spawn_blocking(check).await.unwrap_or_default() {
                 (Some(violation), _) => return violation,
@@ -123,6 +126,8 @@ impl History {
     fn record(&mut self, now: Sample) -> Option<u64> {
         let last = std::mem::replace(&mut self.last, now);
         let reserve = reserve_bytes(self.first.free_bytes);
+        // `taken` is the space used up since the last sample. If space was freed, nobody is at
+        // fault.
         let taken = last.free_bytes.checked_sub(now.free_bytes)?;
         let growth_since = |sample: Sample| now.job_bytes.saturating_sub(sample.job_bytes);
         // A small job is not to blame for taking the last bytes that others have left.

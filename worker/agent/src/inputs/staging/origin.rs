@@ -148,6 +148,8 @@ impl Stager<'_> {
         id: Digest,
     ) -> anyhow::Result<()> {
         let is_code = kind == InputKind::Network && self.spec.has_code();
+        // Pinning again fills the store, and gives `id` if the origin is unchanged. Otherwise only
+        // code can still be rebuilt. The caller checks what the store has afterwards.
         if self.pin_again(kind).await? == id || !is_code {
             return Ok(());
         }
