@@ -80,6 +80,7 @@ __attribute__((constructor)) static void map_table(int count, char **arguments, 
     close(file);
     if (memory == MAP_FAILED) return;
     table = memory;
+    // Whoever started this program counted it as unredirected, which it no longer is.
     table->unredirected--;
 }
 
@@ -120,6 +121,8 @@ static bool resolve_folder(int folder, const char *path, size_t length, char rea
     if (path[0] != '/' && !locate(folder, whole)) return false;
     if (strlen(whole) + length + 2 > PATH_MAX) return false;
     strncat(strcat(whole, "/"), path, length);
+    // Find the longest prefix that exists, trying one component fewer each time. Resolve that
+    // prefix, and append the remaining components to it.
     for (size_t end = strlen(whole); end > 0; end--) {
         char next = whole[end];
         if (next != '/' && next != '\0') continue;
@@ -139,12 +142,15 @@ static bool is_in(const char *file, const char *folder, size_t length) {
     return strncmp(file, folder, length) == 0 && strrchr(file, '/') == file + length;
 }
 
-// Not inlined, so that lookups of other file names don't pay for its large stack buffer.
+// Searches the entries named `name`, from `entry` on, for the one whose original is `path`. `name`
+// points to the last component of `path`. Not inlined, so that lookups of other file names don't
+// pay for its large stack buffer.
 __attribute__((noinline)) static Entry *find_from(Entry *entry, int folder, const char *path, const char *name) {
     char real[PATH_MAX];
     if (!resolve_folder(folder, path, name - path, real)) return NULL;
     for (; entry < table->entries + table->count && strcmp(text(entry->name), name) == 0; entry++) {
         if (is_in(text(entry->original), real, strlen(real))) return entry;
+        // A path that names the copy needs no redirection, but counts as a use of the file.
         if (is_in(text(entry->copy), real, strlen(real))) entry->state |= USED;
     }
     return NULL;
@@ -156,6 +162,7 @@ static Entry *find(int folder, const char *path) {
     if (!table || !path) return NULL;
     const char *slash = strrchr(path, '/');
     const char *name = slash ? slash + 1 : path;
+    // Binary search for the first entry with this name. Several folders may have such a file.
     uint32_t low = 0;
     for (uint32_t high = table->count; low < high;) {
         uint32_t middle = (low + high) / 2;

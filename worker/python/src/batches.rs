@@ -122,6 +122,7 @@ pub(crate) struct ScriptBatches {
     pub(crate) ahead: VecDeque<Batch>,
     /// Batches that were loaded ahead for the previous group of workers, and may be reused.
     pub(crate) earlier: Vec<Batch>,
+    /// The number of data shards whose batches are being loaded.
     pub(crate) shards: usize,
     pub(crate) probes: ProbesAhead<Batch>,
 }
@@ -156,6 +157,7 @@ impl ScriptBatches {
             Some(index) => self.earlier.swap_remove(index),
             None => self.submit(request)?,
         };
+        // If a probe is scheduled for this step, start loading its batch too.
         if batch.request.split == Split::Train {
             self.probes
                 .start(batch.request.step, |probe| self.submit(probe))?;
@@ -173,7 +175,9 @@ impl ScriptBatches {
                     .audited_entry(request.step, position, *index),
             )
         };
-        // A sampler's batch may have fewer samples than positions; its plan counts only these.
+        // `hash_sum` needs one entry per planned position. A sampler's batch may have fewer samples
+        // than positions, so `cycle` repeats them. Which sample is paired with a position matters
+        // only if the audit hashes samples instead of draws.
         let entries = request.positions.clone().zip(indexes.iter().cycle());
         Ok(Batch {
             hash_sum: entries.map(hash).fold(0, u64::wrapping_add),
@@ -221,6 +225,8 @@ impl Batches for ScriptBatches {
     }
 
     fn next(&mut self) -> Result<Batch, EngineError> {
+        // An empty queue may mean that the next batch belongs to an epoch that is not open yet. It
+        // is needed now, so open that epoch.
         if self.ahead.is_empty()
             && let Some(epoch) = self.requests.peek().map(|request| request.epoch)
         {
@@ -230,6 +236,8 @@ impl Batches for ScriptBatches {
         if self.ahead.len() < self.depth() {
             self.request_next()?;
         } else {
+            // The queue is full again, so the batches of the previous group that were not reused
+            // are no longer needed.
             self.earlier.clear();
         }
         self.request_next()?;
@@ -287,6 +295,7 @@ impl Batches for ScriptBatches {
     }
 
     fn put_back(&mut self, batches: Vec<Batch>) {
+        // `prefetch` moves all of `ahead` to `earlier`, where the order does not matter.
         self.ahead.extend(batches);
     }
 

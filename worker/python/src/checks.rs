@@ -63,7 +63,8 @@ impl ScriptEngine {
         self.probe(request.step, request.shard)
     }
 
-    /// Runs the startup checks, which compute the job's first shard twice, and derives the canary.
+    /// Runs the startup checks and derives the canary. They compute the first shard of step 0, then
+    /// that of step 1, then that of step 0 again, which must give the same results as before.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results): (String, String) =
@@ -156,8 +157,8 @@ impl ScriptEngine {
             // Check first whether the script itself makes its ranks diverge.
             self.check_ranks(self.latest_request(step).step)?;
         } else if group.shards.is_empty() {
-            // Spares don't call `loss`, so a `loss` that changes the state would look like a node
-            // fault.
+            // This member is a spare, which does not call `loss` in training. If `loss` changes the
+            // state, the spare falls behind the others. Rule that out before blaming a node.
             self.require_loss_keeps_state(step)?;
         }
         invoke(&self.checks, "blame_state", (step.0, states, drifts))
@@ -218,7 +219,8 @@ impl ScriptEngine {
 
     /// Compares `probe` across the members. It is run twice, to tell results that vary between
     /// calls from results that differ between workers. `when` describes the situation in error
-    /// messages.
+    /// messages. `is_handover` is true if a new member is being checked, and false if the members
+    /// have already disagreed on this shard.
     pub(crate) fn compare_probes(
         &self,
         when: &str,
@@ -227,6 +229,8 @@ impl ScriptEngine {
         probe: impl Fn() -> Result<Snapshot, EngineError>,
     ) -> Result<(), EngineError> {
         let probes = gather(group, &probe()?)?;
+        // A disputed shard is repeated even if all agree now, since its results may vary between
+        // calls.
         if is_handover && probes.iter().all(|other| *other == probes[0]) {
             return Ok(());
         }
@@ -312,6 +316,7 @@ impl ScriptEngine {
     }
 }
 
+/// The first 64 bits of the digest of `text`.
 fn short_digest(text: &str) -> u64 {
     (u128::from_be_bytes(digest_of_text(text).0) >> u64::BITS) as u64
 }

@@ -1,8 +1,9 @@
 //! Runs batches of two different sizes through a `torch.compile`d model while the worker loads.
 //!
-//! On seeing a second size, `torch.compile` builds a graph with dynamic shapes, which serves all
-//! sizes. If that compilation happened during training, it would stall all workers, and a
-//! replacement worker would use a static graph until it too had seen a second size.
+//! `torch.compile` first builds a graph for one fixed batch size. On seeing a second size, it
+//! builds another with dynamic shapes, which serves all sizes. Doing that at load time avoids two
+//! problems. A compilation during training would stall all workers. And a replacement worker would
+//! still use the fixed-size graph while the others use the dynamic one.
 
 use convoy_common::ids::{Generation, Phase, Position, ShardIndex, StepIndex};
 use convoy_data::{BatchRequest, Split};
@@ -22,6 +23,7 @@ impl ScriptEngine {
         let has_sizes = !self.spec.has_equal_shards();
         if has_sizes && let Some(request) = self.other_size(Phase::Train, first_size) {
             let source = self.batches.load(request)?.source;
+            // The probe (as step 0, shard 0) runs only to trigger the compilation.
             invoke(&self.checks, "probe", (source, 0, 0))?;
         }
         let evaluation = self.plan.evaluation;
@@ -30,6 +32,7 @@ impl ScriptEngine {
             invoke(&self.replica, "begin_evaluation", (0,))?;
             self.evaluate_batch(&self.batches.load(request)?)?;
         }
+        // Don't report attributes that these extra calls changed as changes made by training.
         invoke(&self.checks, "reset_baseline", ())
     }
 

@@ -72,13 +72,15 @@ fn all_reduce(
     index: usize,
     link: &Link,
 ) -> Result<Vec<i64>, ReduceError> {
-    // With such a backend, this all-reduce confirms the earlier ones, so they must finish first.
+    // On some backends, reductions are known to be valid only once a later one succeeds. This
+    // all-reduce is that later one, so all earlier ones must finish first.
     if link.needs_confirmation() {
         link.finish()?;
     }
     let buffer = Arc::new(HostBuffer::new(words));
     slot.fill(Arc::clone(&buffer) as _);
     let submitted = link.submit(index);
+    // Wait even if the submission failed, so that no earlier reduction is left running.
     link.finish().and(submitted)?;
     Ok(buffer.values().to_vec())
 }

@@ -69,6 +69,7 @@ pub(crate) struct ScriptEngine {
     pub(crate) control: Arc<Slot>,
     /// The names of the logged values; `None` if a member's release is too old to log values.
     pub(crate) logged_names: Option<LoggedNames>,
+    /// Whether the user was already warned that the script logs too many different values.
     pub(crate) has_dropped_values: bool,
     /// A script with ranks uses these instead of `sums` and `measured`.
     pub(crate) slots: Slots,
@@ -108,6 +109,8 @@ impl Engine for ScriptEngine {
     fn prepare_reductions(&mut self, has_spares: bool) -> Vec<SharedReduction> {
         let len = self.state.magnitudes.len() + if has_spares { self.flag_count } else { 0 };
         self.measured = Arc::new(HostBuffer::new(vec![0; len]));
+        // Reductions are submitted by their index in this list: `sums`, `measured`, `control`, then
+        // the slots.
         let sums = self
             .sums
             .iter()
@@ -227,6 +230,8 @@ impl Engine for ScriptEngine {
         invoke(&self.replica, "attach_debugger", arguments)?;
         let result = self.step(request).map(drop);
         let has_ended: bool = call(&self.replica, "debugger.close", ())?;
+        // If the user ended the debugging session, an error that this caused in the step is
+        // ignored.
         if has_ended { Ok(()) } else { result }
     }
 
@@ -270,6 +275,7 @@ impl Engine for ScriptEngine {
             Comparison::NewOwners => self.compare_new_owners(step, group),
             Comparison::Step => self.compare_new_spares(step, group),
             Comparison::State => self.compare_states(step, group),
+            // The remaining comparisons need at least two members.
             _ if group.world == 1 => Ok(()),
             Comparison::Handover => self.compare_after_handover(step, group),
             Comparison::DisputedShard(shard) => self.compare_disputed(step, shard, group),

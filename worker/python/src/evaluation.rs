@@ -31,6 +31,7 @@ impl ScriptEngine {
     pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
         let mut results = NamedValues::new();
         if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
+            // Hash the training state, to check afterwards that evaluating did not change it.
             let state: Object = call(&self.checks, "state_digests", ())?;
             results = match self.evaluate_alone([Ok(batch)]) {
                 // A metric that is computed from all outputs may fail on a single batch, which can
@@ -43,9 +44,11 @@ impl ScriptEngine {
             };
             invoke(&self.checks, "require_unchanged", (state, "evaluate()"))?;
         }
+        // Called only as a check: it fails if the accuracy is not between 0 and 1.
         accuracy(&results)?;
         let mut names = Vec::from_iter(results.into_iter().map(|(name, _)| name));
         invoke(&self.replica, "check_monitors", (&names,))?;
+        // Put accuracy first, then loss (`false` sorts first). The other names keep their order.
         names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
         self.check_metric_names(&names)
             .map_err(EngineError::Script)?;
@@ -72,6 +75,8 @@ impl ScriptEngine {
         evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch)
     }
 
+    /// Checks the number and length of the names, and that epochs can be ranked if the spec needs
+    /// it.
     fn check_metric_names(&self, names: &[String]) -> Result<(), String> {
         let training = &self.spec.training;
         let count = names.iter().filter(|name| !is_reserved(name)).count();
@@ -92,11 +97,15 @@ impl ScriptEngine {
             .patience
             .or(self.spec.checkpoints.keep_best)
             .is_some();
+        // `uses_ranking` means that the job acts on which epoch is best. The first name is the
+        // metric that ranks epochs by default; there is none if the script has no validation data.
         match names.first() {
             None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: define validation_dataset()".to_owned()),
             None => Ok(()),
-            // For a custom metric, we can't tell whether higher or lower is better.
+            // The default would be a custom metric (not accuracy or loss), for which we can't tell
+            // whether higher or lower is better.
             Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("no metric is selected for choosing the best epoch: set training.best_by to one of {names:?}, and also set training.best_is if lower is better")),
+            // Build the ranking only to check that the spec's settings fit these names.
             Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
         }
     }

@@ -134,6 +134,8 @@ impl ScriptEngine {
                 call(&inspection, "fails", (rows.start, rows.end))
             })?;
             let largest_inputs = |rows: &[usize]| call(&inspection, "largest_inputs", (rows,));
+            // Compare the inputs of the first failing row, if any, with those of the rows that are
+            // not known to fail.
             let failing_inputs = largest_inputs(failing_rows.get(..1).unwrap_or_default())?;
             let other_inputs = largest_inputs(&other_rows(samples.len(), &failing_rows))?;
             let weights: Vec<(String, f64)> = call(&inspection, "largest_weights", ())?;

@@ -134,6 +134,7 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     let session = std::thread::Builder::new()
         .name("session".to_owned())
         .spawn(move || convoy_runtime::run(arguments, prepare).inspect_err(|_| exit_soon()))?;
+    // Run the tasks that the session sends through `loader`, until the loader is dropped.
     tasks.into_iter().for_each(|task| task());
     let result = session.join();
     exit_soon();

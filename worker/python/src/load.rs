@@ -52,6 +52,7 @@ impl EngineLoader for ScriptLoader {
         let processes = data_threads(spec, self.on_gpu);
         let engine = ScriptEngine::load(Arc::clone(spec), files, self.on_gpu, processes)?;
         engine.warn_of_default_ranking()?;
+        // The script's file name, as an iterator of at most one item.
         let script = spec
             .python
             .iter()
@@ -134,6 +135,7 @@ impl ScriptEngine {
     ) -> Result<Self, EngineError> {
         stacks::install(&spec)?;
         invoke(&module("process")?, "require_torch", (on_gpu,))?;
+        // Convoy's readers use threads, so they need no loader processes.
         let (opened, processes) = match spec.data {
             Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
             None => (open_with_datasets(&spec, on_gpu, processes)?, processes),
@@ -146,7 +148,8 @@ impl ScriptEngine {
         let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
         let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
         let classes = Classes::from_spec(&spec);
-        // With ranks, the Python side scales and clips gradients and skips steps by itself.
+        // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
+        // and clips gradients and skips steps by itself.
         let makes_update = !spec.has_ranks();
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
@@ -191,6 +194,8 @@ impl ScriptEngine {
     }
 }
 
+/// Imports the script, and returns its Python replica. `classes` is the number of label classes,
+/// which is known only if Convoy's readers supply the data.
 fn import_script(
     spec: &JobSpec,
     on_gpu: bool,

@@ -83,6 +83,7 @@ impl ScriptEngine {
         times.forward = times.forward.saturating_sub(exchange.waited());
         times.reduction += exchange.waited();
         self.latest.times = times;
+        // `false`: Convoy does not treat a script as a classifier, so no accuracy is reported.
         Ok(outcome.report(false))
     }
 
@@ -143,6 +144,8 @@ impl ScriptEngine {
             counts.not_finite += u64::from(!step.are_weights_finite);
         }
         let counts = self.reduce_step(counts, batches, step.logged.clone(), link)?;
+        // The script handles its own gradients, so they always count as valid here. Only the counts
+        // decide between keeping and skipping the step.
         let mut runs = StepRuns::new(request.tag.step, self.state.loss_scale);
         let Some(outcome) = runs.finish_run(counts, GradientStatus::Valid)? else {
             unreachable!("only gradients that are not valid make a step run again");

@@ -14,6 +14,7 @@ pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
     let shards = u64::from(plan.data_shards());
     let smallest = samples / plan.steps() / shards;
     let largest = plan.largest_shard();
+    // The text for the current sizes. Shards that all have the same even size need no hint.
     let sizes = if smallest < largest {
         format!("{smallest} or {largest}")
     } else if smallest % 2 == 1 {

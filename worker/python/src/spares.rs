@@ -65,6 +65,7 @@ impl ScriptEngine {
         group: &Group<'_>,
     ) -> Result<(), EngineError> {
         let is_spare = group.shards.is_empty();
+        // Each member contributes a 1 for its own role, so the sum counts the members in each role.
         let mut own = vec![0; Role::COUNT];
         own[Role::new(&self.pending, is_spare) as usize] = 1;
         let counts = (group.sum)(own)?;
@@ -80,16 +81,20 @@ impl ScriptEngine {
         }
         if has(Role::NewOwner) {
             // Request the probe's batch before those of the first step. If one of that step's
-            // samples hangs a loader, the hang must show in the step and not in this check.
+            // samples hangs a loader, the hang must show in the step and not in this check. The
+            // probe itself runs later, in `compare_new_owners`.
             self.pending.has_new_owners = true;
             return self.batches.start_probe(self.latest_request(step));
         }
+        // A promoted spare needs a probe only if the members' script attributes outside the state
+        // differ.
         if has(Role::PromotedSpare) && disagree(group, &call(&self.checks, "drift_digest", ())?)? {
             let when = format!(
                 "between the existing workers and a worker that was a spare until step {step}"
             );
             self.compare_probes(&when, true, group, || self.probe_latest(step))?;
         }
+        // A promoted spare has now been checked. A member that is still a spare keeps the mark.
         self.pending.was_spare &= is_spare;
         self.pending.compares_step = has(Role::NewSpare);
         self.pending.step_digests.clear();

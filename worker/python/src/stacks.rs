@@ -61,10 +61,13 @@ pub(crate) fn collect(activity: String) -> Vec<ProcessStack> {
     };
     let deadline = Instant::now() + LOADER_TIMEOUT;
     let loaders = locked(&LOADERS);
+    // Ask all loaders first, so that they prepare their answers in parallel.
     let requests = Vec::from_iter(loaders.iter().map(ask));
     let own = parse(&dumper.dump().unwrap_or_default(), folder);
     let mut stacks = Vec::new();
     for (loader, request) in loaders.iter().zip(requests) {
+        // An answer is one line with the activity, which is empty if the loader is idle, followed
+        // by the dump.
         let answer = request.and_then(|()| read_answer(loader, deadline));
         let answer = answer.unwrap_or_else(|_| "not answering\n".to_owned());
         let (activity, dump) = answer.split_once('\n').unwrap_or_default();
@@ -81,6 +84,7 @@ pub(crate) fn collect(activity: String) -> Vec<ProcessStack> {
     // a busy loader, so that loader goes before it.
     let has_busy_loader = stacks.first().is_some_and(|first| first.activity != IDLE);
     let index = usize::from(has_busy_loader && !own.is_in_job_code);
+    // This is the worker's own stack; `false` means that it is not a loader's.
     stacks.insert(index, process_stack(false, activity, own));
     stacks
 }
@@ -120,6 +124,7 @@ fn read_answer(loader: &UnixStream, deadline: Instant) -> io::Result<String> {
     loader.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
     let mut answer = Vec::new();
     BufReader::new(loader.take(MAX_ANSWER_BYTES)).read_until(END, &mut answer)?;
+    // Remove the `END` byte. An empty answer means that the loader has closed the connection.
     answer.pop().ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }

@@ -199,6 +199,8 @@ impl ScriptEngine {
         let bytes =
             |(dtype, shape): &(Dtype, Vec<usize>)| dtype.bytes() * shape.iter().product::<usize>();
         let selection = select(items, bytes, rank, world);
+        // `selection` is this rank's share, and each `item` is a (dtype, shape). `begin` needs the
+        // total number of f32 values in it.
         let floats = selection
             .iter()
             .filter(|selected| selected.item.0 == Dtype::F32);

@@ -75,6 +75,7 @@ impl ScriptEngine {
         }
         step.stopwatch.lap(|times| &mut times.update);
         self.latest.times = step.stopwatch.times();
+        // `false`: Convoy does not treat a script as a classifier, so no accuracy is reported.
         Ok(outcome.report(false))
     }
 
@@ -90,6 +91,8 @@ impl ScriptEngine {
                 self.measured.values().iter().copied().map(magnitude),
             )
         } else {
+            // The stored magnitudes exclude the loss scale, while the gradients of this run include
+            // it.
             let loss_scale = step.runs.scale().factor() as f32;
             let recent = self.state.magnitudes.iter();
             scales.set_exponents(
@@ -134,6 +137,7 @@ impl ScriptEngine {
     ) -> Result<(Counts, Vec<NamedValues>), EngineError> {
         let request = step.request;
         for index in 0..request.shards {
+            // The first run takes the batches from the queue. A repeated run already has them.
             if index == step.batches.len() {
                 step.batches.push(self.batches.next()?);
             }
@@ -153,6 +157,7 @@ impl ScriptEngine {
         } = call(&self.replica, "read_results", ())?;
         step.stopwatch.lap(|times| &mut times.backward);
         self.set_measured(&magnitudes, request)?;
+        // The reduction of `measured` has the index after those of `sums`.
         link.submit(self.sums.len())?;
         self.submit_resumed_buckets(link)?;
 

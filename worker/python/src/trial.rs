@@ -83,6 +83,8 @@ fn try_steps(
     let timeline = engine.plan.timeline;
     // The first step of the second epoch, or the last step if the job has only one epoch.
     let second = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps() - 1));
+    // Both processes reach the state before step `second`: the fresh one loads it, and the first
+    // one trains up to it and saves it.
     match arguments.earlier_results {
         Some(file) => engine
             .state
@@ -94,6 +96,7 @@ fn try_steps(
     }
     let probe = engine.probe(second, ShardIndex(0))?;
     let is_finite = train_one_shard(&mut engine, second)?;
+    // `start_fresh_process` does not return, so only the fresh process gets past this match.
     match arguments.earlier_results {
         Some(_) => invoke(&trial, "compare", (probe,))?,
         None => invoke(&trial, "start_fresh_process", (probe,))?,
@@ -140,6 +143,8 @@ fn train_up_to(engine: &mut ScriptEngine, step: StepIndex) -> Result<(), EngineE
     if step.0 < engine.plan.timeline.steps_per_epoch {
         return Ok(());
     }
+    // The trial skips the evaluation, so finish the epoch with placeholder metrics and a score of
+    // 0.
     let metric = |name: &String| Metric {
         name: name.clone(),
         value: 0.0,

@@ -111,6 +111,7 @@ impl Diagnosis {
             ..sample.description.clone()
         }));
         let operation = origin.as_ref().map(|origin| origin.operation);
+        // A buffer's layer is its name without the last part: `bn1` for `bn1.running_var`.
         let buffer_layer = || Some(failure.bad_buffer.as_ref()?.rsplit_once('.')?.0.to_owned());
         let (what, place) = (
             describe_cause(cause, failure, &samples),
@@ -136,6 +137,7 @@ fn find_origin<'a>(operations: &'a [Operation], failure: &ShardFailure) -> Optio
             .get(*index)
             .is_some_and(Operation::has_bad_output)
     };
+    // The earliest operation with a non-finite output among those that operation `index` reads.
     let earlier = |index: &usize| {
         let reads = operations[*index].reads.iter().copied();
         reads.filter(|read| read < index).filter(is_bad).min()
@@ -154,15 +156,20 @@ fn find_origin<'a>(operations: &'a [Operation], failure: &ShardFailure) -> Optio
     };
     let is_empty_row =
         |index: &&usize| is_softmax(&operations[**index].name) && chain.last().is_some_and(is_mask);
+    // Since the chain runs backwards, `rfind` and `last` give its earliest operations. The origin
+    // in the forward pass is the start of the chain, except for the softmax case above.
     let first_with_nan = chain.iter().rfind(|index| has_nan(&operations[**index]));
     let forward = first_with_nan
         .filter(is_empty_row)
         .or(chain.last())
         .copied();
-    // An activation may turn a NaN input into zeros, so that only the gradients show it.
+    // If the loss is finite but an input is bad, blame the first operation that returned a NaN. An
+    // activation may have turned that NaN into zeros, so that only the gradients show it.
     let first_nan = operations.iter().position(has_nan);
     let forward = forward.or(first_nan.filter(|_| has_bad_input(failure)));
-    // The backward pass runs from the last operation to the first, and after buffers are updated.
+    // Otherwise blame the first bad gradient, which is last in the list because the backward pass
+    // runs in reverse. If a buffer is bad, it failed before any gradient, so no operation is
+    // blamed.
     let backward = operations.iter().rposition(|one| one.has_bad_backward);
     let index = forward.or(backward.filter(|_| failure.bad_buffer.is_none()))?;
     let before = operations[..index].iter().filter_map(|one| one.output);
@@ -210,7 +217,10 @@ fn has_bad_input(failure: &ShardFailure) -> bool {
 /// divergence, and anything else to the operation itself.
 fn find_cause(failure: &ShardFailure, origin: Option<&Origin<'_>>, rows: usize) -> Cause {
     let failing = failure.failing_rows.len();
+    // "Few" means that the search for failing rows stayed below its limit, and that some row did
+    // not fail. `max(2)` also admits the only row of a one-row shard.
     let are_few = failing > 0 && failing < MAX_FAILING_SAMPLES.min(rows.max(2));
+    // If other rows of the shard are fine, it takes much larger weights to blame divergence.
     let weight_limit = if are_few && rows > 1 {
         DIVERGED_WEIGHT
     } else {

@@ -210,6 +210,8 @@ pub struct LayerSizes {
 /// Summarizes the shards of a step by layer. A layer's output is taken from its last operation that
 /// has a gradient, or else from its last operation.
 pub fn layer_sizes(shards: &[ShardInspection]) -> Vec<LayerSizes> {
+    // For each layer, in order of appearance: the operations that give its output, one for each run
+    // of consecutive operations of that layer in each shard.
     let mut layers: Vec<(&str, Vec<&Operation>)> = Vec::new();
     for shard in shards {
         let is_listed = |one: &&Operation| one.output.is_some() && one.layer != LOSS_LAYER;
@@ -237,6 +239,7 @@ pub fn layer_sizes(shards: &[ShardInspection]) -> Vec<LayerSizes> {
     layers.into_iter().filter_map(sizes).collect()
 }
 
+/// Merges magnitudes, weighting each equally. Returns `None` if there are none.
 fn combine(sizes: impl Iterator<Item = Magnitude> + Clone) -> Option<Magnitude> {
     let largest = sizes.clone().map(|size| size.largest.abs());
     let squares: f64 = sizes.clone().map(|size| size.rms * size.rms).sum();

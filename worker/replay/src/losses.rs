@@ -128,6 +128,7 @@ pub struct SampleLoss {
 impl ShardLosses {
     pub fn new(shard: u32, samples: &[SampleLoss]) -> Self {
         let has_classes = samples.iter().any(|sample| sample.label.is_some());
+        // Encodes the labels or the predictions. Both are left empty if no sample has a label.
         let classes = |class: fn(&SampleLoss) -> Option<u32>| {
             let classes = samples.iter().filter(|_| has_classes).map(class);
             Vec::from_iter(classes.map(|class| class.map_or(0, |class| class.saturating_add(1))))
@@ -173,6 +174,7 @@ pub struct NotALossFile;
 /// If the file does not begin with the magic bytes of a [`Version`].
 pub fn read(file: &[u8]) -> Result<impl Iterator<Item = StepLosses>, NotALossFile> {
     let (header, mut rest) = file.split_at(MAGIC.len().min(file.len()));
+    // A file that is empty or ends within the magic bytes is accepted, and has no records.
     if !MAGIC.starts_with(header) && header != MAGIC_WITH_VALUES {
         return Err(NotALossFile);
     }

@@ -55,6 +55,8 @@ impl Picture {
         let (rows, columns) = (height.div_ceil(factor), width.div_ceil(factor));
         let target = |pixel: usize| pixel / width / factor * columns + pixel % width / factor;
 
+        // For each thumbnail pixel: the sums of red, green and blue, and the number of input
+        // pixels.
         let mut sums = vec![([0.0_f32; 3], 0.0_f32); rows * columns];
         for pixel in 0..area {
             let (sum, count) = &mut sums[target(pixel)];

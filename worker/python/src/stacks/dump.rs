@@ -77,7 +77,8 @@ impl Dumper {
             Python::attach(|_| {
                 drop(waiter);
                 drop(confirm);
-                // Nothing is ever sent on either channel: dropping an end is the message.
+                // Dropping `confirm` tells the caller that the GIL is held. Now hold it until the
+                // caller drops `resume`. Nothing is ever sent on either channel.
                 let _ = resumed.recv();
             });
         })?;
