@@ -127,9 +127,12 @@ impl ListedJob {
         } = self;
         let own = self.folder();
         let (job, _) = own.name.rsplit_once('.').unwrap_or_default();
+        // A successor marks this folder with the step that it continues from. Without a mark, no
+        // job depends on this one.
         let Some(continued_step) = own.continued else {
             return Ok(None);
         };
+        // The folders of this name that would be left after the deletion.
         let remaining = Vec::from_iter(all.iter().filter(|other| {
             other.number(name).is_some() && !removed.contains(&bucket.address_of(&other.name))
         }));
@@ -166,6 +169,7 @@ impl ListedJob {
                 && (other.has_inputs_like(own) || other.has_final_model())
                 && own_start.is_none_or(|start| start == other_job.record.began_unix_ms);
         }
+        // If no successor has uploaded enough, the continued checkpoint is still needed.
         Ok((!has_successor_uploaded).then_some(NeededCheckpoint {
             step: continued_step,
             successor: None,
@@ -219,6 +223,7 @@ fn locate_checkpoints(
     record.checkpoints.retain_mut(|checkpoint| {
         let digest = checkpoint_digest(checkpoint);
         let paths = all.iter().filter_map(|folder| folder.find(digest));
+        // `true` is the greater key, so a path in the job's own folder wins.
         let path = paths.max_by_key(|path| path.starts_with(own));
         checkpoint.key.folder = bucket.address_of(path.as_deref().unwrap_or_default());
         path.is_some()
@@ -229,6 +234,7 @@ fn locate_checkpoints(
 /// and which credentials they have. Relative paths are resolved against `folder`.
 #[must_use]
 pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
+    // The spec, with the settings that may differ between the two jobs set to fixed values.
     let essence = |json: &str| {
         let mut spec = JobSpec::from_masked_json(&masked_spec(json)).ok()?;
         spec.resolve_paths(folder);
@@ -263,6 +269,7 @@ impl StoredJob {
         let mut record = decode_record(&bytes).map_err(anyhow::Error::msg)?;
         locate_checkpoints(&mut record, bucket, &folder.name, all);
         record.inputs = folder.pins();
+        // A job counts as finished only if its final checkpoint is still in the bucket.
         record.is_finished &= record.checkpoints.iter().any(|entry| entry.key.last);
         Ok(Some(Self {
             folder: folder.name.clone(),
@@ -283,6 +290,7 @@ impl StoredJob {
         let bucket = CheckpointBucket::for_spec(spec)?;
         let listed = bucket.list(&format!("{}-", spec.name))?;
         let jobs = stored_jobs(&bucket, &spec.name, &listed, &is_requested)?;
+        // The address of the newest job, for the error if no job has the same spec.
         let Some(other) = jobs.last().map(|job| job.address.clone()) else {
             return Ok(None);
         };
@@ -305,6 +313,7 @@ impl StoredJob {
     fn furthest_among(self, mut jobs: Vec<Self>) -> Self {
         let began = self.record.began_unix_ms;
         jobs.retain(|job| began.is_some() && job.record.began_unix_ms == began);
+        // For each kind of input, a later job's entry replaces an earlier one's.
         let inputs = Pins::from_iter(jobs.iter().flat_map(|job| job.record.inputs.clone()));
         let Some(mut furthest) = jobs.pop() else {
             return self;

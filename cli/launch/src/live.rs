@@ -124,6 +124,7 @@ pub fn is_running(work_dir: &Path, job: &JobId) -> bool {
     open_address(work_dir, job).is_some()
 }
 
+/// Opens the address file, if a run holds its lock.
 fn open_address(work_dir: &Path, job: &JobId) -> Option<File> {
     let file = File::open(path_of(work_dir, job, ADDRESS_FILE)).ok()?;
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)).then_some(file)

@@ -73,6 +73,8 @@ pub fn run(
     let mut launch = launch_config(options, &flags)?;
     launch.is_ephemeral = options.is_ephemeral();
     let is_secondary = launch.is_secondary_task();
+    // The tasks of a Slurm step get the same `--summary` path, so only task 0 writes a startup
+    // failure to it.
     let startup_reporter = reporter.with_summary_file_if(!is_secondary);
     if let Some(file) = startup_reporter.summary_file {
         result_file::check("--summary", file)?;
@@ -172,6 +174,7 @@ pub async fn follow_cluster_job(
     );
     let mut result = follow_with_warnings(follower.await?, warnings).await;
     if let Some(spec) = spec {
+        // `false` says that the job is on a standing cluster, not one of `convoy run`.
         result.add_script_hint(spec, false);
     }
     if spec.is_some_and(|spec| spec.checkpoints.bucket.is_some()) {

@@ -187,6 +187,7 @@ impl AllocationNode {
     /// waits for the other nodes to leave. With `is_final`, also removes the Raft logs.
     pub async fn stop(mut self, is_cluster_shutdown: bool, is_final: bool) {
         self.admission.tasks.abort_all();
+        // Keep serving until no node is left in the cluster, or it no longer answers.
         if self.coordinator.is_some() && is_cluster_shutdown {
             let others_left = async {
                 let is_alive = |node: &v1::NodeView| node.lost.is_none();
@@ -208,6 +209,7 @@ impl AllocationNode {
             Some(coordinator) => coordinator.shutdown().await,
             None => {}
         }
+        // Nodes may share the folder, so only the last of them removes it.
         if is_final && (self.admission.is_local() || self.replicas.is_last_lock_holder()) {
             self.replicas.remove();
         }

@@ -20,6 +20,7 @@ pub(super) fn assess(
     hellos: &[Hello],
     assignments: &mut [NodeAssignment],
 ) -> Vec<Finding> {
+    // The tasks of each host, with their numbers of slots.
     let mut hosts: BTreeMap<IpAddr, Vec<(&Hello, u32)>> = BTreeMap::new();
     for (hello, assignment) in hellos.iter().zip(&*assignments) {
         let tasks = hosts.entry(hello.address).or_default();
@@ -28,6 +29,7 @@ pub(super) fn assess(
     let mut all_findings = Vec::new();
     for (hello, assignment) in hellos.iter().zip(assignments) {
         let (resources, tasks) = (&hello.resources, &hosts[&hello.address]);
+        // The total slots of this host's tasks for which `shares` is true.
         let slots_sharing = |shares: &dyn Fn(&TaskResources) -> bool| {
             let sharing = tasks.iter().filter(|(task, _)| shares(&task.resources));
             let slots = sharing.map(|(_, slots)| *slots);

@@ -203,6 +203,7 @@ pub async fn collect_findings(
     findings: Vec<Finding>,
     deadline: Instant,
 ) -> anyhow::Result<Option<Vec<Finding>>> {
+    // No coordinator is started, so no port is reserved.
     let (mut hello, _) = build_hello(launch, JoinProposal::default(), 0)?;
     hello.findings = findings;
     if let Some(problem) = hello.problem.take() {
@@ -212,6 +213,7 @@ pub async fn collect_findings(
     let meeting = host_or_connect(launch, &mut hello);
     let result = timeout_at(deadline + HELLO_TIMEOUT, meeting).await;
     match result {
+        // `result` is an error on a timeout. The inner result is that of `host_or_connect`.
         Err(_) if !launch.has_endpoint() => {
             anyhow::bail!(
                 "this Slurm task could not reach task 0, so this node is missing from the report \
@@ -225,6 +227,7 @@ pub async fn collect_findings(
                     .map(Some)
             }
             RendezvousRole::Guest(HostResponse::Refused(reason)) => anyhow::bail!(reason),
+            // The host dismisses its guests with `Aborted` once it has their findings.
             RendezvousRole::Guest(_) => Ok(None),
         },
     }
@@ -337,6 +340,8 @@ fn build_hello(
         slots_per_worker: proposal.slots_per_worker,
         task: launch.slurm.as_ref().map(|step| step.task),
         host: node_name(&host_name()),
+        // Without `--local-addr`, this is a placeholder that is replaced once the node connects or
+        // listens.
         address: launch.address.unwrap_or(Ipv4Addr::LOCALHOST.into()),
         port,
         slots: launch.slots.unwrap_or(1),

@@ -138,6 +138,7 @@ impl Roster {
             .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
             .fold(0, u32::saturating_add);
         // The node with the best state to resume from comes first, and so becomes the founder.
+        // Among equals, stable nodes come first.
         members.sort_by_key(|(hello, _)| (Reverse(hello.history.unfinished), hello.is_ephemeral));
         let resumed = members
             .first()
@@ -217,6 +218,7 @@ pub(super) fn assign_nodes(hellos: &[Hello]) -> Result<Vec<NodeAssignment>, Inva
         assignments.push(NodeAssignment {
             node,
             address: hello.address,
+            // A node with GPUs gets one slot for each that the second loop gives it.
             slots: if hello.gpus.is_empty() {
                 hello.slots
             } else {

@@ -51,6 +51,8 @@ impl Lineage {
                 format!("{} has lost all its checkpoints: restore them, or start over without --resume-or-start", job.address)
             })?;
             if let Some(before) = &job.record.data_digest {
+                // If this machine doesn't have the data, the earlier digest is carried over
+                // unchecked.
                 let now = data_digest.get_or_insert_with(|| before.clone());
                 ensure!(
                     *now == *before,

@@ -113,6 +113,7 @@ pub(super) async fn by_rendezvous(
         prepared: PreparedRun {
             options,
             workers,
+            // Spares get only the slots that the workers leave.
             spares: spares.min(roster.slots - workers),
             reservation: reserved.map_or_else(existing, Ok)?,
             is_resume: roster.is_resume(),
@@ -146,6 +147,7 @@ fn propose(
         require_locks(options)?;
     }
     let setup = preflight::inspect(options, spec_file, None)?;
+    // Code and file contents are compared only if the nodes may share no disk.
     let code = setup.code.as_ref().filter(|_| launch.has_endpoint());
     let proposal = JoinProposal {
         work_hash: blake3::hash(setup.spec_json.as_bytes()).to_string(),
@@ -177,6 +179,7 @@ fn reserve_new_job(
     floor: u64,
 ) -> anyhow::Result<JobReservation> {
     match options.resume {
+        // `newest_in_bucket` is 0 if there is no bucket, or no job of this name in it.
         Some(_) if setup.newest_in_bucket == 0 => {
             Err(nothing_to_resume(options.requested_job(), setup))
         }

@@ -122,6 +122,7 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
         prepared.workers + prepared.spares,
         setup.spec.elastic.spares,
     );
+    // The number of workers that would leave slots for all spares.
     let fitting = roster.slots.saturating_sub(spares).max(1);
     if prepared.spares < spares {
         lines.push(format!(

@@ -68,6 +68,7 @@ pub(super) fn newest_summary(
                 return Ok(Some(run.summary));
             }
             Some(_) => other_spec_job = other_spec_job.or(Some(job)),
+            // A run without a record that still has coordinator data is unfinished.
             None if coordinator_data_dir(&work_dir, job).is_dir() => break,
             None => {}
         }

@@ -150,6 +150,7 @@ impl<'a> JobFollower<'a> {
                 Event::Interrupted(interrupt) if self.stop.is_none() => {
                     self.request_stop(interrupt).await;
                 }
+                // A second interrupt, or a graceful stop that took too long.
                 Event::Interrupted(_) | Event::StopTimedOut => {
                     if let Some(stop) = self.stop {
                         return self.kill(stop).await;

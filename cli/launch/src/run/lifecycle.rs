@@ -92,6 +92,7 @@ pub(super) async fn run(
     };
     stop(node, result.as_ref().ok(), is_final, &mut interrupts).await;
     match result {
+        // Another task of the Slurm step prints the job's result.
         Ok(result) if is_slurm_task && screen.is_silent() && !result.is_node_only => {
             reporter.silent_result(job, &result)
         }
@@ -195,6 +196,7 @@ async fn follow(
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);
     let mut result = follow_with_warnings(follower, warnings).await;
+    // `true` says that the job belongs to `convoy run`, not to a standing cluster.
     result.add_script_hint(&prepared.setup.spec, true);
     if prepared.setup.spec.checkpoints.bucket.is_some() {
         let jobs = node.jobs();

@@ -42,7 +42,8 @@ pub(super) struct RunSetup {
     pub(super) spec_json: String,
     /// The absolute folder against which relative paths are resolved.
     pub(super) spec_dir: PathBuf,
-    /// `None` if a script loads its own data, only nodes check them, or the spec is from a bucket.
+    /// The result of checking the data on this machine. `None` if that check was skipped: a script
+    /// loads its own data, [`nodes_check_data`] is true, or the spec is from a bucket.
     pub(super) workload: Option<Workload>,
     /// The Python that runs the job's script, unless the job brings its packages.
     pub(super) python: Option<PathBuf>,
@@ -108,6 +109,8 @@ pub(super) fn inspect(
     let access = Access::open(options.cluster_key.as_deref(), options.insecure)?;
     access.check_listen(options.listen.ip())?;
     let spec_file = spec_file?;
+    // `original_spec` keeps its relative paths and is submitted. `spec` gets absolute paths, for
+    // the checks here.
     let (mut original_spec, spec_dir) = (spec_file.spec, spec_file.folder);
     workers.map_or(Ok(()), |workers| original_spec.check_workers(workers))?;
     check_local_slots(options, &original_spec)?;
@@ -116,12 +119,16 @@ pub(super) fn inspect(
     let newest_in_bucket = super::bucket_access::check(options, &spec)
         .context("checkpoints can't be written to the bucket")?;
     let (mut workload, mut weights_summary) = (None, None);
+    // If the data is not opened here, only the ranking metric can be checked.
     if spec_file.stored.is_some() || nodes_check_data(options, &spec, newest_in_bucket) {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
     } else if spec.data.is_some() {
+        // The data gets the stricter checks of a new job, unless the run may be a resumed one.
         let checked = workload.insert(spec_file::check_data(&spec, !options.may_resume())?);
         weights_summary = starting_weights::check(&spec, checked)?;
     }
+    // Pinning replaces `model.file` with the file's content hash. Copy that into `spec` too, which
+    // is later compared with the specs of earlier runs.
     let network = spec_file::pin_network(&mut original_spec, &spec_dir)?;
     spec.model.file.clone_from(&original_spec.model.file);
     let spec_json = original_spec.to_json()?;
@@ -130,6 +137,7 @@ pub(super) fn inspect(
     convoy_files::probe_writable(checkpoints).context("checkpoints.folder can't be written to")?;
     let work_dir = absolute(&options.work_dir).context("--work-dir is not a valid path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
+    // Here and below, programs are looked up only to fail early if they are missing.
     convoy_process::sibling_binary("convoy-agent")?;
     let (mut python, mut code) = (None, None);
     if spec.python.is_some() {
@@ -161,8 +169,9 @@ pub(super) fn inspect(
     })
 }
 
-/// Only the nodes have the index of streamed data, and know which of the objects at an address an
-/// earlier job began with.
+/// Whether the data is left to the nodes to check, rather than opened here. That is so for streamed
+/// data, whose index only the nodes have. It is also so for remote data of a job that may be
+/// continued, because only the nodes know which of the objects at an address that job began with.
 fn nodes_check_data(options: &RunOptions, spec: &JobSpec, newest_in_bucket: u64) -> bool {
     let may_continue =
         || (options.may_resume() && newest_in_bucket > 0) || resumes_locally(options, spec);

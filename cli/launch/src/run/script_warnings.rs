@@ -95,6 +95,7 @@ impl ScriptWarnings {
         if self.printer.is_silent() {
             return;
         }
+        // A worker's pid is 0 until its process has started.
         let started = view.workers.iter().filter(|worker| worker.pid > 0);
         // Prefer a worker with data shards. Spare workers have none, so they never load a batch or
         // call the script's loss function.

@@ -39,6 +39,8 @@ pub(super) struct NeverStartedError(JobId);
 /// is after losing a worker.
 pub(super) fn workers_on(bounds: WorkerBounds, spares: u32, slots: u32) -> u32 {
     let max = slots.min(bounds.data_shards).min(bounds.max_workers);
+    // Take the fewest workers that are as fast as `max`, and so leave slots for as many spares as
+    // possible.
     (slots.saturating_sub(spares)..max)
         .find(|workers| bounds.relative_speed(*workers, max) >= 1.0)
         .unwrap_or(max)
@@ -82,10 +84,12 @@ pub(super) async fn submit_local(
         return submit(prepared, jobs, workers).await;
     }
     let (original_workers, original_spares) = check_same_spec(prepared, jobs, screen).await?;
+    // A job with spares is resized below, so it may get more workers than it started with.
     ensure!(
         max <= original_workers || original_spares > 0,
         "job {job} can't be resumed with {max} workers: it was started with {original_workers}; use --workers {original_workers} or fewer"
     );
+    // Generations are numbered from 1, so 0 means that none was formed.
     let has_trained = jobs.describe(job).await?.generation > 0;
     ensure!(has_trained, NeverStartedError(job.clone()));
     crate::archive::remove(&prepared.setup.work_dir, job);
@@ -169,6 +173,7 @@ async fn resume(
     if workers.is_some() {
         jobs.change(job, workers, None).await?;
     }
+    // `false` is `from_start`: the job keeps its state and checkpoints.
     jobs.resume(job, false).await?;
     screen.print_line(&match view.checkpoints.last() {
         Some(newest) => format!("resuming from the checkpoint at step {}", newest.step),
@@ -236,6 +241,7 @@ pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyh
     loop {
         match jobs.describe(job).await {
             Ok(view) if view.annotations.get(LAUNCH_ANNOTATION) == Some(&launch) => return Ok(()),
+            // The founder has not submitted or annotated the job yet.
             Ok(_) | Err(ClientError::Rejected { .. }) => {}
             Err(error) => return Err(error).with_context(failure),
         }

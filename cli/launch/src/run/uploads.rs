@@ -153,6 +153,7 @@ async fn poll(
             .checkpoints
             .last()
             .context("the checkpoint was lost before it could be uploaded")?;
+        // Once a checkpoint is in the bucket, an annotation of the job ends with this text.
         let note = uploaded_note(newest.generation, newest.step, is_finished);
         let noted = view.annotations.get(UPLOADED_ANNOTATION);
         if let Some(noted) = noted.filter(|noted| noted.ends_with(&note)) {

@@ -65,6 +65,7 @@ impl WorkerHost<'_> {
     /// Whether an interrupt keeps the job for `--resume` instead of cancelling it.
     pub(super) fn is_resumable(&self, view: &v1::JobView) -> bool {
         match self {
+            // A local job that has not trained yet (generation 0) has nothing to resume.
             Self::Node(node) => !node.is_local() || view.generation > 0,
             Self::Cluster => false,
         }

@@ -41,6 +41,7 @@ impl AllocationNode {
     /// Then removes the nodes of earlier launches, so that the job does not wait for them.
     pub async fn assemble(&mut self) -> anyhow::Result<()> {
         let coordinators = CoordinatorsClient::new(self.caller.clone());
+        // Ids count from 1, and the first coordinator is the founder's own.
         for (id, (node, address)) in (1..).zip(&self.roster().coordinators).skip(1) {
             let result = add_coordinator(&coordinators, id, &(*address).into()).await;
             result.with_context(|| {
@@ -77,8 +78,8 @@ impl AllocationNode {
         for node in nodes {
             let name = NodeId::try_from(node.node_id)?;
             if node.lost.is_some() {
-                // The removal is rejected if the node has the only copy of a checkpoint. The job
-                // then reports that it is waiting for that node.
+                // The removal is not forced, so it is rejected if the node has the only copy of a
+                // checkpoint. The job then reports that it is waiting for that node.
                 let _ = NodesClient::new(self.caller.clone())
                     .remove(&name, false)
                     .await;

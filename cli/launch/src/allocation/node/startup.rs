@@ -53,6 +53,7 @@ impl AllocationNode {
                 admission.roster.coordinators[index].1 = connect_address(started.address());
             }
         }
+        // These steps are one block, so that any of their errors stops the coordinator below.
         let connect_and_start_agent = async {
             let caller = connect(&launch, &admission).await?;
             let coordinators = caller.endpoints().current_list();
@@ -160,6 +161,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
         true => endpoints(coordinators)?,
         false => endpoints(&coordinators[..1])?,
     };
+    // This only waits for an answer. The returned caller knows all coordinators.
     Caller::connect(&awaited, START_TIMEOUT)
         .await
         .with_context(|| {

@@ -23,6 +23,8 @@ pub(super) async fn try_join(
     launch: &LaunchConfig,
     hello: &mut Hello,
 ) -> anyhow::Result<Result<HostResponse, String>> {
+    // `reason` is returned if no endpoint answers. Its first value applies if there are no
+    // endpoints to try.
     let (endpoints, mut reason) = match &launch.rendezvous_point {
         RendezvousPoint::Endpoint(endpoint) => (vec![endpoint.clone()], String::new()),
         RendezvousPoint::Slurm(files) => (
@@ -40,6 +42,7 @@ pub(super) async fn try_join(
     for endpoint in endpoints {
         let exchange = async {
             let mut channel = connect(&endpoint, &launch.access()?).await?;
+            // By default, a node advertises the address from which it reached the host.
             hello.address = launch.address.unwrap_or(channel.local_ip()?);
             launch.access()?.check_listen(hello.address)?;
             channel.send(hello).await?;

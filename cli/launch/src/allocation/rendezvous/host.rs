@@ -52,6 +52,8 @@ pub(super) async fn listen(launch: &LaunchConfig) -> anyhow::Result<Option<Liste
             files
                 .write_key()
                 .context("--work-dir can't be written to")?;
+            // Listen at `--local-addr` if it is given, on loopback if all tasks share one host, and
+            // otherwise on all interfaces.
             let (bind_ip, public_name) = match (launch.address, step.hosts) {
                 (Some(ip), _) => (ip, None),
                 (None, 1) => (Ipv4Addr::LOCALHOST.into(), None),
@@ -118,6 +120,7 @@ pub(super) async fn gather(
 ) -> anyhow::Result<HostResponse> {
     let mut arrivals = start_accepting(launch, listener, own_hello, tasks)?;
     let mut guests = Vec::new();
+    // The host's own response, followed by one for each guest.
     let decision = match wait_for_guests(launch, own_hello, &mut arrivals, &mut guests).await {
         // The cluster is running already, so the host and all guests join it late.
         Ok(Some(roster)) => Ok(Vec::from_iter(
@@ -159,6 +162,7 @@ pub(super) async fn collect_findings(
 ) -> anyhow::Result<Vec<Finding>> {
     let (mut tasks, mut guests) = (JoinSet::new(), Vec::new());
     let mut arrivals = start_accepting(launch, listener, &mut own_hello, &mut tasks)?;
+    // Only the `guests` that have arrived matter. Missing ones become a finding below.
     let _ = timeout_at(
         deadline,
         wait_for_guests(launch, &own_hello, &mut arrivals, &mut guests),
