@@ -73,6 +73,7 @@ impl Checkpoint {
                 Ok((checkpoint, Author::from_source(job, located).await?))
             }))
         };
+        // Try a bucket address first, then a local path, then a job id.
         if let Ok(job @ JobSource::Bucket(_)) = source.to_string_lossy().parse::<JobSource>() {
             return read_job(&job);
         }
@@ -156,6 +157,7 @@ pub(crate) fn select_manifest(
     let step = best
         .as_ref()
         .map_or(StepIndex(choice.step.unwrap_or(0)), |best| best.step);
+    // Only the last component is used: the standard name of the folder for this step.
     let standard_folder = checkpoint_folder(Path::new(""), &job, step);
     let path = folder
         .join(standard_folder.file_name().unwrap_or_default())

@@ -129,6 +129,7 @@ fn resolve_target(
         token_file: None,
     };
     let is_cluster_from_flag = flags.cluster.is_some();
+    // If a flag selects the cluster, the variables that select one are ignored.
     let (coordinators, name) = match (flags.coordinators, flags.cluster) {
         (None, None) => (variables.coordinators, variables.cluster),
         (Some(coordinators), _) => (Some(coordinators), None),

@@ -97,6 +97,7 @@ impl InputUploader<'_> {
         let code = has_new_code
             .then(|| copy_code(spec, self.folder, self.print_line))
             .transpose()?;
+        // `_code_store` is the temporary folder with the copy, and must live until the upload ends.
         let (code, _code_store) = code.unzip();
         // This key selects the nodes to upload to. It is stable, so that later submissions choose
         // the nodes that already have most of the files.
@@ -186,6 +187,7 @@ impl Submission<'_> {
     async fn prepare_weights(&mut self, path: &Path) -> anyhow::Result<()> {
         let kind = InputKind::Weights;
         let missing_locally = (!path.is_file()).then(|| path.to_path_buf());
+        // A fork's starting weights are always uploaded.
         if self.spec.fork.is_some()
             || self
                 .must_upload(kind, missing_locally, &path_identity(path))
@@ -222,6 +224,7 @@ impl Submission<'_> {
         let Some((node, reply)) = replies.iter().find(has_input) else {
             return Ok(self.handle_missing_on_nodes(kind, replies.first(), missing_locally));
         };
+        // A node whose reply has this machine's `identity` needs no comparison of contents.
         let is_same = |(_, reply): &(RemoteStore, v1::FindReply)| reply.identity == identity;
         let exists_locally = missing_locally.is_none();
         let may_differ = exists_locally && !replies.iter().any(is_same);
@@ -229,7 +232,7 @@ impl Submission<'_> {
             true => self.difference_from(kind, node).await,
             false => None,
         };
-        // Nodes fetch data from each other automatically, but not weights.
+        // Nodes fetch data from each other, but not weights. So upload weights that some lack.
         let is_on_all = replies.iter().all(|reply| has_input(&reply));
         if kind == InputKind::Weights
             && exists_locally
@@ -275,6 +278,7 @@ impl Submission<'_> {
         reply: Option<&(RemoteStore, v1::FindReply)>,
         missing_locally: Option<PathBuf>,
     ) -> bool {
+        // `reply` is one node's answer, or `None` if no node answered.
         match (reply, missing_locally) {
             // Only if all nodes can be queried: one with an older agent may have the files.
             (Some(_), None) if self.nodes.all_support_queries() => return true,

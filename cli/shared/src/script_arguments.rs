@@ -57,6 +57,7 @@ fn parse(words: &[String]) -> Vec<ScriptOption<'_>> {
                 joined_value: None,
                 words: index..index + 1,
             }),
+            // A positional argument.
             (None, None) => {}
         }
     }
@@ -105,6 +106,7 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
     };
     let flag = option.flag.to_owned();
     // Match on the current `=` value, the option's number of words, and the new value.
+    // An empty value removes the option, and so does `false` for a flag without a value.
     let replacement = match (option.joined_value, option.words.len(), value) {
         (_, _, "") | (None, 1, "false") => Vec::new(),
         (Some(_), _, _) => vec![format!("{flag}={value}")],

@@ -218,6 +218,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
     if spec.python.is_none() {
         spec.model.check_images(shape.height, shape.width)?;
     }
+    // Built only to check the normalisation and augmentation against the images' shape.
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
     let samples = splits.train.estimated_len();
     let plan = SamplePlan::from_spec(spec, samples)?;

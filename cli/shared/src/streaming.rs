@@ -46,6 +46,7 @@ pub fn announcement(spec: &JobSpec) -> Vec<String> {
 pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> {
     let train = splits.train.as_streamed()?;
     let (blocks, cache) = (train.blocks()?, spec.streaming()?.cache_bytes());
+    // If only some shards were read, `sampling_factor` scales counts up to the whole dataset.
     let all_blocks = (blocks.count() as f64 * train.sampling_factor()) as u64;
     let per_shard = all_blocks.div_ceil(spec.data_shards().into());
     let (per_window, block_bytes) = (blocks.per_window.min(per_shard), blocks.mean_bytes());
@@ -71,6 +72,7 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
              or rewrite the data in random order or with smaller row groups"
         ));
     }
+    // These warnings apply only if the data does not fit into a node's cache.
     if all_blocks * block_bytes > cache {
         warnings.extend(cache_warning(spec, per_window * block_bytes));
         let held_out = splits.named().skip(1);
@@ -201,6 +203,7 @@ fn share_warning(
         &images.validation
     };
     let bytes = split.as_streamed()?.blocks()?.bytes;
+    // The split's size relative to the training split, in bytes to download and in samples.
     let of_bytes = bytes as f64 / train.as_streamed()?.blocks()?.bytes as f64;
     let of_samples = split.len() as f64 / train.len() as f64;
     let takes_whole_shards = images.lazy_index && train.as_streamed()?.suits_lazy_index(images);

@@ -100,6 +100,8 @@ pub fn completed_epochs(steps: u64, progress: &v1::Progress) -> u32 {
     if progress.steps == 0 {
         return 0;
     }
+    // `scaled / total` is the number of epochs that `steps` amounts to, if all epochs are equally
+    // long.
     let scaled = u128::from(steps) * u128::from(progress.epochs);
     let total = u128::from(progress.steps);
     let is_reported = progress.position.is_some_and(|at| at.step == steps);

@@ -52,6 +52,7 @@ pub(super) async fn download(
                 Err(reason) => errors.push(reason),
             }
         }
+        // Every node failed for this slice.
         if errors.len() == sources.len() {
             bar.finish_and_clear();
             let (job, step) = (&manifest.job, manifest.step);
@@ -100,6 +101,7 @@ async fn download_slice(
         }
     }
     spool.truncate(filled);
+    // The "path" only names the slice in an error message.
     let result = check_slice(Path::new(&format!("of node {node}")), slice, spool.bytes());
     Ok(result.map(|()| spool).map_err(|error| error.to_string()))
 }

@@ -83,6 +83,7 @@ async fn read_committed(
         anyhow::Ok(Checkpoint { manifest, stored })
     };
     let downloaded = tokio::task::spawn_blocking(download).await?;
+    // If the checkpoint was only ever in the bucket, the error from the disks is irrelevant.
     match is_bucket(&committed.folder) {
         true => downloaded,
         false => downloaded.context(format!("{error:#}")),

@@ -148,6 +148,7 @@ pub(crate) fn resolve_init(
         &checkpoint.manifest.job,
         &checkpoint.manifest.weights_sha256,
     );
+    // The name includes the weights' hash, so an existing file can be reused.
     *init = models.join(format!("{job}-{:.12}.safetensors", digest.to_string()));
     if !init.exists() {
         checkpoint.export(init, true)?;

@@ -53,6 +53,7 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     // Any coordinator serves the dashboard, but may be down. A status request finds the leader,
     // whose address is then used.
     let coordinators = CoordinatorsClient::new(Caller::new(endpoints.clone()));
+    // The status itself is not needed, only whether the request succeeds.
     match (
         block_on(async { Ok(coordinators.status().await) })?,
         runs_dir,
@@ -70,6 +71,7 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
         (status, _) => status?,
     };
     let caller = Caller::new(endpoints);
+    // Credentials with the fingerprint of a certificate authority mean that the cluster uses TLS.
     let address = match caller.endpoints().credentials().fingerprint() {
         Some(_) => current_coordinator(&caller).with_https(),
         None => current_coordinator(&caller),

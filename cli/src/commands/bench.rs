@@ -62,6 +62,7 @@ async fn run_in_allocation(
         Ok(folder) => (folder, JoinProposal::default()),
         Err(error) => (None, JoinProposal::for_error(&launch, error)?),
     };
+    // All nodes propose the same work. No job folder is reserved, so the job number is just 1.
     proposal.work_hash = "bench".to_owned();
     let admission =
         match allocation::join_rendezvous(&launch, proposal, interrupts, |_| Ok(1)).await? {

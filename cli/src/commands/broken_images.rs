@@ -149,6 +149,7 @@ impl BrokenSamples {
 
     /// One message per kind of defect, with the number of files and a hint.
     pub(super) fn causes(&self, on_broken: OnBroken) -> Vec<String> {
+        // Maps `(noun, cause)` to the number of files and the hint.
         let mut kinds = BTreeMap::new();
         for (defect, paths) in &self.files {
             let kind = match defect {

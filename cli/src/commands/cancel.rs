@@ -37,6 +37,7 @@ pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
 
 async fn cancel_job(arguments: &CancelArguments, job: &JobId) -> anyhow::Result<String> {
     let control = &arguments.control;
+    // A local run that is not running can't be cancelled, so only its state is reported.
     if let Some(work_dir) = &control.locator.work_dir
         && !live::is_running(work_dir, job)
     {

@@ -28,10 +28,12 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
         // Set a dummy test split so that no images are held out. It is filtered out below, so each
         // image is read once.
         images.test = Some(images.train.clone());
+        // Index 0 of `folders` is the training split, and index 1 the test split.
         images.folders[1] = images.folders[0].clone();
         images.labels.test_subset = images.labels.train_subset.clone();
     }
     let data: DataSpec = images.into();
+    // The arguments give no number of classes, and ask for the stricter checks of a new job.
     let (splits, unused) =
         spec_file::inspect_data(&Files::default(), &data, None, task.as_ref(), true)?;
     // Only the fallback for unlabelled images has a task.
@@ -90,6 +92,7 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
         "note: Convoy did not find exactly one class per image, so labels are not checked; to \
          check them, run `convoy validate` on a job spec",
     );
+    // With a task that has no targets, the paired layout just lists the folder's images.
     let mut images = ImagesSpec::new(folder.clone(), None);
     (images.layout, images.folders[0].labels) =
         (Some(DataLayout::PairedFiles), Some(folder.clone()));

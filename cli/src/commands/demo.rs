@@ -16,6 +16,7 @@ const SPEC_PATH: &str = ".convoy/fashion-mnist.toml";
 
 /// Downloads the dataset if necessary, and runs the example spec.
 pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
+    // This only makes sure that libtorch is installed, before the dataset is downloaded.
     WorkerProgram::find_with_libtorch()?;
     let data = match &arguments.data {
         Some(folder) => absolute(folder)?,

@@ -27,6 +27,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     } = arguments;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
+    // A drain request without a reason undoes the drain.
     let reason = (!undo).then_some(reason.as_str());
     let has_withheld_slots = block_on(async {
         let withheld = match undo {

@@ -100,6 +100,7 @@ impl ClassResult {
 }
 
 pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
+    // The worker's flags. It writes the report's images and its warnings into `scratch`.
     let mut options = vec!["--evaluate".into()];
     options.extend(arguments.gpu.then(|| "--gpu".into()));
     let scratch = tempfile::tempdir().context("cannot create a temporary folder")?;

@@ -60,6 +60,7 @@ pub(super) async fn run_command(
         .name
         .as_deref()
         .unwrap_or_else(|| default_name(&command.arguments));
+    // Deserializing gives all other keys of the spec their defaults.
     let json = serde_json::json!({"name": name, "command": command});
     let mut spec: JobSpec = serde_json::from_value(json)?;
     spec.env.extend(flags.env.iter().cloned());
@@ -158,6 +159,7 @@ async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<
     if interrupt == Interrupt::HangUp {
         return Ok(interrupt.exit_code().into());
     }
+    // After cancelling, keep showing the output until the job ends. A second interrupt stops that.
     let cancel = async {
         job.jobs.cancel(&job.id, interrupt.reason()).await?;
         eprint_line(format_args!("cancelled job {}", job.id));
@@ -178,6 +180,8 @@ fn report_end(view: &v1::JobView) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     }
+    // A pid of 0 means that the worker never started. It then printed nothing, so the whole reason
+    // is shown.
     let cause = if view.workers.iter().all(|worker| worker.pid != 0) {
         // The remaining lines repeat output that was just shown.
         printable(view.reason.lines().next().unwrap_or_default())

@@ -63,6 +63,8 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         let mut command = exporter_command(arguments.python.as_deref(), folder.path())?;
         let output = run_exporter(command.arg("--deploy").arg(plan))?;
         if !output.status.success() {
+            // With an exit code, the exporter has printed its own error. Without one, a signal
+            // killed it.
             ensure!(
                 output.status.code().is_some(),
                 "Python failed during the export ({})",
@@ -167,6 +169,7 @@ fn export_plan(
     let splits = data
         .map(|data| write_splits(model, &data, out))
         .transpose()?;
+    // The exporter gets the worker's command line and environment, so that it can start the worker.
     let variables = worker
         .get_envs()
         .filter_map(|(name, value)| name.to_str().zip(value?.to_str()));

@@ -38,6 +38,7 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
 
 async fn forget_node(caller: &Caller, node: &NodeId, force: bool) -> anyhow::Result<()> {
     let nodes = NodesClient::new(caller.clone());
+    // Fetch the node's warnings now, since it can't be described once it is removed.
     let view = nodes.describe(node).await;
     let removed = nodes.remove(node, force).await;
     explain_node_error(&JobsClient::new(caller.clone()), node, removed).await?;

@@ -52,9 +52,12 @@ pub(crate) fn fork(arguments: &ForkArguments) -> anyhow::Result<ExitCode> {
 }
 
 async fn start(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result<NextAction> {
+    // The parent is a local run, so the fork trains on this machine.
     if let (Some(spec), Some(work_dir)) = (parent.local_spec().await?, &parent.work_dir) {
         return prepare_run(arguments, parent, spec, work_dir).await;
     }
+    // The cluster that gets the fork. For a job in a bucket, `runs_dir` is `None` if the user
+    // selected a cluster, and otherwise the fork trains on this machine.
     let jobs = match (&arguments.job, arguments.locator.runs_dir()) {
         (JobSource::Id(_), _) => parent.jobs.clone(),
         (JobSource::Bucket(address), None) => {
@@ -88,6 +91,7 @@ async fn prepare_run(
     mut spec: JobSpec,
     work_dir: &Path,
 ) -> anyhow::Result<NextAction> {
+    // `true` is `has_new_code`: a local fork always takes a fresh copy of the script's folder.
     let checkpoint = prepare_fork(arguments, parent, &mut spec, true).await?;
     let folder = spec
         .checkpoints
@@ -157,6 +161,7 @@ async fn submit(
     if let JobSource::Bucket(_) = arguments.job {
         // This cluster lacks the parent's uploads, so look for the inputs relative to the current
         // folder.
+        // Only the inputs' paths are made absolute; the output folders are put back afterwards.
         let outputs = (spec.checkpoints.clone(), spec.logging.clone());
         spec.inputs.clear();
         spec.resolve_paths(&std::env::current_dir()?);
@@ -172,10 +177,12 @@ async fn submit(
             .await
             .context("cannot fork until the original job's files are uploaded again")?;
     }
+    // A script's code is stored as the input of kind `Network`.
     let has_new_code = !spec.inputs.contains_key(&InputKind::Network);
     let checkpoint = prepare_fork(arguments, parent, &mut spec, has_new_code).await?;
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     write_initial_state(&checkpoint, folder.path(), &mut spec)?;
+    // The overrides are applied to the spec's text, which omits `inputs`, so copy those back.
     let mut fork = JobSpec {
         inputs: spec.inputs.clone(),
         ..apply_overrides(&spec, arguments)?
@@ -212,6 +219,8 @@ async fn prepare_fork(
     if let Some(folder) = &arguments.code {
         job_code::replace(spec, folder)?;
     }
+    // `spec` stays the parent's spec, and `fork` is a copy with the overrides, for the checks. The
+    // overrides are applied again when the fork is started.
     let fork = apply_overrides(spec, arguments)?;
     changes::check(spec, &fork)?;
     let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
@@ -244,6 +253,7 @@ async fn prepare_fork(
         samples: ledger.samples,
         steps_per_epoch: audit.steps_per_epoch,
     });
+    // Check the fork point together with the overrides.
     let fork = JobSpec {
         fork: spec.fork.clone(),
         ..fork

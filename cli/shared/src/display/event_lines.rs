@@ -184,6 +184,8 @@ impl EventLines {
             return Vec::new();
         }
         let is_starting = |worker: &v1::WorkerView| worker.pid == 0 && worker.gone.is_none();
+        // A large job reports its starts in one line, once every worker has a process (pid above
+        // 0).
         if is_large(view) && view.workers.iter().any(is_starting) {
             return Vec::new();
         }

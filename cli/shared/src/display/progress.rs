@@ -36,6 +36,8 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         return Some(reason());
     }
     let wait = view.data_wait.clone().unwrap_or_default();
+    // The progress line is built in layers, each of which calls the `line` before it: the function
+    // below, then the wait for data, then the unsaved work.
     let line = |progress: &v1::Progress| match (&wait.reason, &wait.advice) {
         // Omit the stale speed to make room for the reason.
         (Some(reason), _) => {
@@ -162,6 +164,7 @@ fn time_left(progress: &v1::Progress) -> Option<Duration> {
         return None;
     }
     let elapsed_s = progress.step_seconds + progress.other_seconds;
+    // The ratio of all time to the time in steps, which accounts for evaluations and checkpoints.
     let overhead = Some(elapsed_s / progress.step_seconds).filter(|factor| factor.is_finite());
     let per_step_s = match paced_step_s(progress, steps) {
         Some(step_s) => step_s * overhead.unwrap_or(1.0),
@@ -170,8 +173,9 @@ fn time_left(progress: &v1::Progress) -> Option<Duration> {
     Duration::try_from_secs_f64(per_step_s * (total - steps) as f64).ok()
 }
 
-/// The time of a step by the job's account. A worker's own times don't cover the steps before a
-/// fork or a restored checkpoint.
+/// The seconds per step, from the job's recorded time per sample and its mean samples per step. It
+/// is preferred to a worker's own times, which don't cover the steps before a fork or a restored
+/// checkpoint.
 fn paced_step_s(progress: &v1::Progress, steps: u64) -> Option<f64> {
     let time = progress.time.as_ref()?;
     let sample_s = time.pace_steps_us as f64 / 1e6 / time.pace_samples as f64;

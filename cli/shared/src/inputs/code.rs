@@ -115,6 +115,7 @@ impl TemporaryCode {
     /// Moves files that the script wrote beside `__file__` back to the original folder. They may be
     /// downloads, which the next check and the job can then reuse. `mv` prints its own errors.
     pub fn keep_new_files(&self) {
+        // The folders that hold copied files. Any other entry in them is new.
         let folders = self.pinned.iter().flat_map(|name| name.ancestors().skip(1));
         let folders = BTreeSet::from_iter(folders);
         for folder in &folders {

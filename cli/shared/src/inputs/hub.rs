@@ -23,7 +23,7 @@ impl Submission<'_> {
     pub(super) async fn prepare_hub_weights(&mut self, address: HubAddress) -> anyhow::Result<()> {
         let (kind, hub) = (InputKind::Weights, convoy_hub::for_job(self.spec));
         if !self.uploader.always_uploads {
-            // Ask the nodes first: a node that can reach the Hub replies with the pinned address.
+            // Ask two nodes first: a node that can reach the Hub replies with the pinned address.
             let replies = self
                 .nodes
                 .find(&self.spec.to_json()?, kind, 2, HUB_TIMEOUT)

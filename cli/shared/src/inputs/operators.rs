@@ -11,6 +11,7 @@ pub(super) async fn need_sandbox(
     caller: &Caller,
     file: Option<&NetworkFile>,
 ) -> anyhow::Result<bool> {
+    // Only a cluster with a certificate authority, and so a fingerprint, has user accounts.
     let has_users = caller.endpoints().credentials().fingerprint().is_some();
     if !has_users || file.is_none_or(|file| check_member_network(&file.network).is_ok()) {
         return Ok(false);

@@ -71,6 +71,7 @@ pub(super) async fn upload(
         progress,
         sent_bytes: 0,
     };
+    // `progress.ticks()` changes whenever the transfer advances.
     let (mut last_ticks, mut last_progress) = (0, Instant::now());
     loop {
         let attempt = match nodes.all_accept_uploads() {
@@ -133,6 +134,7 @@ impl Upload<'_> {
             }
             holders.push(store);
         }
+        // Check that no holder has lost the input while the others received it.
         for store in &holders {
             if !store
                 .lookup(self.files.list().id())

@@ -39,6 +39,8 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
     let deadline = Instant::now() + convoy_process::STARTUP_TIMEOUT.get() + TRAINING_TIMEOUT;
     let (mut report, mut logs) = (DoctorReport::default(), String::new());
     let mut interrupt = None;
+    // The number of GPUs to train on: 0 for CPUs, and `None` if GPUs were asked for but none is
+    // usable.
     let gpus = if on_gpus {
         eprint_line("checking driver, libraries and kernels");
         libraries::check(&mut report, Some(deadline))

@@ -39,6 +39,8 @@ pub(super) fn count_training_samples(
         .iter()
         .filter(|sample| sample.error.is_none());
     let evaluated = Vec::from_iter(evaluated.map(|sample| PathBuf::from(&sample.file_name)));
+    // Remote training data is opened only if this evaluation read its files from the download store
+    // too.
     let is_downloaded = |store: PathBuf| evaluated.iter().any(|path| path.starts_with(&store));
     ensure!(
         spec.streaming().is_none() && download_store(&spec).is_none_or(is_downloaded),
@@ -100,7 +102,8 @@ fn count_shared(evaluated: &[PathBuf], training_files: &[PathBuf]) -> u64 {
         hasher.update_reader(files.stream(path).ok()?.0).ok()?;
         Some(*hasher.finalize().as_bytes())
     };
-    // Hash only files whose size (and name, if required) matches.
+    // Hash only files whose size (and name, if required) matches. `files.stream` returns a reader
+    // and the size.
     let key = |path: &Path| {
         let name = path
             .file_name()
@@ -108,6 +111,7 @@ fn count_shared(evaluated: &[PathBuf], training_files: &[PathBuf]) -> u64 {
             .map(PathBuf::from);
         Some((files.stream(path).ok()?.1, name))
     };
+    // For each key of an unmatched file, collect the hashes of the training files with that key.
     let keys = unmatched.iter().filter_map(|path| key(path));
     let mut digests = BTreeMap::from_iter(keys.map(|key| (key, BTreeSet::new())));
     for path in training_files {

@@ -149,6 +149,7 @@ fn write_confusion_matrix(
     names: &[String],
 ) -> std::fmt::Result {
     let mut worst = Vec::from_iter(totals.iter());
+    // A class's mistakes are its misses plus its false predictions.
     worst.sort_by_key(|(_, counts)| {
         std::cmp::Reverse(counts.truths + counts.predictions - 2 * counts.correct)
     });

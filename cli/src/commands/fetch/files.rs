@@ -53,6 +53,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         result => result,
     };
     let mut folder = Destination::create(out, arguments.force)?;
+    // Without a chosen checkpoint, a missing model is a failure only if the job had a checkpoint.
     match checkpoint {
         Ok(checkpoint) => {
             folder.remove_link(MODEL_FILE.as_ref())?;
@@ -139,7 +140,8 @@ impl Destination {
         let bar = TransferBar::start(false);
         let progress = bar.progress();
         progress.start_stage("fetching the files", sizes.fold(0, u64::saturating_add));
-        // The file is anonymous, so an interruption leaves nothing behind.
+        // Each download goes to this file first. It is anonymous, so an interruption leaves nothing
+        // behind.
         let spool = tempfile::tempfile_in(&self.path);
         let mut spool = spool.map_err(|error| FileError::new("write to", &self.path, error))?;
         for file in files {

@@ -254,6 +254,7 @@ std = [0.25]
         let mut child = command.spawn().context("cannot start a test job")?;
         let wait_result = self.wait(&mut child, activity).await;
         collect_logs(self.folder.path(), &mut self.logs);
+        // The child still has an id only if it has not exited, as after a timeout or an interrupt.
         if let Some(pid) = child.id() {
             // If the child does not stop gracefully, it is killed on drop.
             let _ = signal_process(pid, Signal::TERM);
