@@ -302,6 +302,7 @@ impl inputs_server::Inputs for StoreService {
         receive(batches, &claim, &files, missing, &Arc::default())
             .await
             .map_err(transfer_status)?;
+        // Reserving again marks the upload complete, or finds the files that are still missing.
         let (_, missing) = self.reserve_upload(&files).await?;
         Ok(Response::new(wanted_to_proto(claim.id(), &missing)))
     }
