@@ -108,6 +108,8 @@ impl<'a> Predictor<'a> {
         let file = &arguments.model;
         let metadata = WeightsFile::open(file)?.trained_model()?;
         let spec = metadata.model_spec(file);
+        // The input shape comes from the model's task if it declares one, and otherwise from the
+        // stored image settings.
         let shape = match convoy_network::model_task(&spec)?.map(|task| task.images) {
             Some([channels, height, width]) => ImageShape {
                 channels,
@@ -223,6 +225,7 @@ impl<'a> Predictor<'a> {
             .filter_map(|(index, sample)| Some((*index, sample.as_ref().ok()?)));
         let readable = Vec::from_iter(readable);
         let Inference { rows, not_finite } = self.infer(&readable)?;
+        // Convert row numbers within `readable` to sample indexes.
         let not_finite = Vec::from_iter(not_finite.into_iter().map(|row| readable[row].0));
         if let Some(index) = not_finite.first() {
             // If random input also gives non-finite outputs, the model has diverged. Otherwise this
@@ -247,6 +250,7 @@ impl<'a> Predictor<'a> {
                 error: sample.as_ref().err().cloned(),
             };
             if not_finite.contains(index) {
+                // Skip this sample's row, so that the later rows still match their samples.
                 rows.next();
                 sample_prediction.error =
                     Some("the model's outputs are not finite for this sample".to_owned());
@@ -368,6 +372,7 @@ fn check_arguments(
         arguments.masks.is_none() || kinds().any(is_mask),
         "this model predicts no masks: remove --masks"
     );
+    // Predictions with more than one dimension can be drawn.
     let is_drawn = kinds().any(|kind| task.shape(kind).len() > 1);
     let message = match task.is_classifier {
         true => {

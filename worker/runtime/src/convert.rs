@@ -70,6 +70,7 @@ pub(crate) fn manifest_written(manifest: &Manifest) -> WireReport {
 
 pub(crate) fn evaluated(evaluated: EvaluationReport) -> WireReport {
     let class = |class: ClassResult| {
+        // The class that this one is most often mistaken for, and how often.
         let (confused_with, confused) = class.confused.unwrap_or_default();
         v1::ClassResult {
             name: class.name,

@@ -260,6 +260,7 @@ impl Worker<'_> {
                 }
                 // Resend the progress: a new leader knows only a stale step, and the next step may
                 // take long.
+                // `total_steps` is 0 until the replica has published any progress.
                 if self.progress.borrow().total_steps > 0 {
                     self.progress.mark_changed();
                     self.report_progress().await;
@@ -307,6 +308,8 @@ impl Worker<'_> {
                 let reason = node_hints::explain(reason);
                 return ControlFlow::Break(ExitReason::ScriptFailed { reason });
             }
+            // A streamed object that can't be read is a fault of the job's data, and not of this
+            // node.
             Event::Failed { reason } if self.loading.files.has_failed_object() => {
                 return ControlFlow::Break(ExitReason::ScriptFailed { reason });
             }

@@ -78,7 +78,8 @@ impl Layout {
             Err(_) if !access.is_writable() => return Ok(()),
             real => real.with_context(|| format!("cannot find {}", source.display()))?,
         };
-        // A grant of `/` is expanded into grants of its entries.
+        // A grant of `/` is expanded into grants of its entries. Entries that resolve to `/` again
+        // are left out, since they would recurse forever.
         if real.parent().is_none() {
             let entries = fs::read_dir(real)?.flatten().map(|entry| entry.path());
             return entries
@@ -92,6 +93,8 @@ impl Layout {
         if target.is_none() && access != Access::Hidden {
             self.add_links(source);
         }
+        // If a path is granted twice, keep the first source and the access with the higher
+        // precedence.
         let mount = self.mounts.entry(target.unwrap_or(&real).to_owned());
         let (granted, _) = mount.or_insert((access, real));
         *granted = access.max(*granted);
@@ -130,6 +133,8 @@ pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
         // Ignore errors, since a granted folder may already contain the link.
         let _ = fs::create_dir_all(link.with_file_name("")).and_then(|()| symlink(target, link));
     }
+    // Make every mount read-only unless it is a writable grant or `/proc` itself. This includes
+    // mounts that came along below a granted folder.
     for info in Process::myself()?.mountinfo()? {
         let path = unescape(&info.mount_point);
         let is_writable = paths.get(&path).is_some_and(|access| access.is_writable());
@@ -162,6 +167,7 @@ fn mount_proc() -> Result<()> {
     mount(Some("proc"), &folder, Some("proc"), flags, NONE)?;
     for entry in fs::read_dir(&folder)? {
         let path = entry?.path();
+        // "1" is the folder of this process, the only one in the new PID namespace so far.
         if !path.is_symlink() && !path.ends_with("1") {
             bind(&path, &path)?;
         }

@@ -44,6 +44,7 @@ pub fn run_if_requested() -> Option<ExitCode> {
     let words = env::args_os().skip(1);
     let words = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
     let result = match words.as_slice() {
+        // The ignored word is `PARENT_PID_FLAG`.
         [role, _, parent] if role == LAUNCHER_ARGUMENT => launch(parent.parse().ok()?),
         [role, user, group] if role == INIT_ARGUMENT => {
             init(user.parse().ok()?, group.parse().ok()?)
@@ -60,11 +61,14 @@ pub fn run_if_requested() -> Option<ExitCode> {
 fn launch(parent: u32) -> Result<c_int> {
     die_with_parent(parent, Signal::KILL)?;
     close_inherited_files()?;
-    // Wait until the parent has put this process into its cgroup.
+    // Wait for the first byte of `Policy::message`, which the parent sends after it has put this
+    // process into its cgroup. The init reads the rest.
     let count = rustix::io::read(stdin(), &mut [0])?;
     ensure!(count == 1, "no sandbox policy was received");
     // A core dump would be handled outside the sandbox.
     lower_limit(Resource::Core, 0)?;
+    // The ids that the program will have. The launcher and the init first become root (0, 0) in an
+    // outer user namespace, which lets the init mount file systems.
     let ids = [getuid().as_raw(), getgid().as_raw()];
     let ids = ids.map(|id| if id == 0 { NOBODY } else { id }.to_string());
     enter_user_namespace(0, 0)?;

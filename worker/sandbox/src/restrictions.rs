@@ -95,10 +95,12 @@ fn restrict_files(paths: &BTreeMap<PathBuf, Access>) -> Result<()> {
 fn restrict_calls() -> Result<()> {
     let new_user = u64::from(libc::CLONE_NEWUSER.unsigned_abs());
     let has_flag = SeccompCmpOp::MaskedEq(new_user);
+    // The condition is that argument 0 of `clone`, its flags, contains `CLONE_NEWUSER`.
     let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, has_flag, new_user)?;
     // A call with no rules is always denied. `clone` is denied only with `CLONE_NEWUSER`.
     let mut calls = BTreeMap::from(DENIED_CALLS.map(|call| (call, Vec::new())));
     calls.insert(libc::SYS_clone, vec![SeccompRule::new(vec![condition])?]);
+    // Deny the same calls under their x32 numbers, which would otherwise bypass the filter.
     let x32_calls = calls.clone().into_iter().chain([(X32_PTRACE, Vec::new())]);
     calls.extend(x32_calls.map(|(call, rules)| (call | X32_BIT, rules)));
     let denied = SeccompAction::Errno(libc::ENOSYS.unsigned_abs());

@@ -95,6 +95,8 @@ fn parse_start<C, E: From<MalformedMessage>>(
     // A nonzero `world_size` marks a group of which only some members are listed. There, a source
     // implies receivers even if none of them is listed.
     let has_receivers = !receivers.is_empty() || (wire.world_size > 0 && source.is_some());
+    // The starting state comes from a checkpoint that `source` reads, or is already on all members,
+    // or is copied from `source` to the receivers. Any other combination is invalid.
     let state = match (&wire.restore, source) {
         (Some(manifest), Some(source)) => StateSource::Checkpoint {
             source,

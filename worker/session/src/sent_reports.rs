@@ -109,10 +109,13 @@ impl SentReports {
     /// training.
     pub fn on_output<C>(&mut self, output: &Output<C>) {
         match output {
+            // A new attempt begins, so reports about the previous one and its planned switch are
+            // stale.
             Output::QueryState { .. } => {
                 self.attempt = None;
                 self.next = None;
             }
+            // A new generation begins, and its own `Entered` report will follow.
             Output::StartTraining { .. } | Output::Switched => {
                 self.entered = None;
                 self.attempt = None;

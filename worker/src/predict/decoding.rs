@@ -59,6 +59,7 @@ impl Predictor<'_> {
             if let Some((draw_dir, drawing)) = self.draw_dir.as_mut().zip(drawing) {
                 let path = draw_dir.unique_path(&file, name);
                 drawing.save(&path)?;
+                // For an image prediction, replace the placeholder text with the saved file's path.
                 if let PredictedValue::Text(text) = &mut value {
                     *text = path.display().to_string();
                 }

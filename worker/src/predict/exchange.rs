@@ -76,6 +76,7 @@ impl Predictor<'_> {
         let count = source.len().min(CALIBRATION_SAMPLES);
         let indexes = (0..count).map(|number| number * source.len() / count);
         for sample in indexes.filter_map(|index| source.read(index).ok()) {
+            // `fields` begins with the task's inputs. Any targets after them are not sent.
             send(
                 [&sample.image]
                     .into_iter()

@@ -71,6 +71,7 @@ impl Reviewer {
         let Some((severity, summary)) = self.score_mistakes(&cells, predicted) else {
             return;
         };
+        // The index at which the sample belongs in `worst`, after any that are equally severe.
         let rank = self
             .worst
             .partition_point(|other| other.severity >= severity);
@@ -92,6 +93,8 @@ impl Reviewer {
     /// the cross-entropy for a class, the share of wrong pixels for a mask, and otherwise the
     /// number of mistakes.
     fn score_mistakes(&self, cells: &Confusions, predicted: &[f32]) -> Option<(f64, String)> {
+        // Each cell is ((true class, predicted class), count). A class of `None` means "nothing",
+        // as for a missed box.
         let wrong = || {
             cells
                 .iter()

@@ -102,6 +102,8 @@ impl Samples {
             if let [index] = indexes[..] {
                 return vec![(index, self.read(index))];
             }
+            // Each thread reads one contiguous part. If a thread panics, all samples of its part
+            // get an error, so that the results still match `indexes`.
             let samples: Vec<_> = thread::scope(|scope| {
                 let parts = indexes.chunks(size.div_ceil(threads));
                 let readers =

@@ -46,6 +46,7 @@ impl BucketLayout {
     pub fn new(parameter_elements: &[usize], stage_of: &[usize], bucket_elements: usize) -> Self {
         let mut order = Vec::from_iter(0..parameter_elements.len());
         order.sort_by_key(|index| stage_of[*index]);
+        // The position in `order` of a stage's first parameter.
         let start = |stage: usize| order.partition_point(|index| stage_of[*index] < stage);
         let last_stage = stage_of.iter().max().copied().unwrap_or(0);
         let mut layout = Self {
@@ -73,6 +74,8 @@ impl BucketLayout {
                 bucket_elements
             };
             let length = layout.elements - bucket_start;
+            // A bucket never spans two stages. The loop runs backwards, so a stage ends at its
+            // first position.
             let ends_stage = position == layout.stages[stage_of[index]].start;
             if length >= limit || (ends_stage && length > 0) {
                 layout.buckets.push(bucket_start..layout.elements);
@@ -102,6 +105,7 @@ impl BucketLayout {
 
     /// Each bucket's range within [`BucketLayout::order`].
     pub fn parameter_ranges(&self) -> Vec<Range<usize>> {
+        // The buckets follow `order` in reverse, so the first bucket has the last positions.
         let mut end = self.bucket_of.len();
         let mut ranges = Vec::new();
         for count in self.parameters_per_bucket() {

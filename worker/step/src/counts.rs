@@ -107,6 +107,8 @@ impl Counts {
             correct: bits(2),
             loss_fixed: values[3],
             not_finite: bits(4),
+            // Word 5 holds `writers` in bits 0 to 23, `skipped_samples` in bits 24 to 47, and
+            // `recent_checkpoints` above them.
             writers: bits(5) % (1 << SKIPPED_SHIFT),
             skipped_samples: (bits(5) % (1 << RECENT_SHIFT)) >> SKIPPED_SHIFT,
             recent_checkpoints: bits(5) >> RECENT_SHIFT,

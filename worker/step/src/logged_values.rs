@@ -111,6 +111,8 @@ impl LoggedNames {
         shards: &[ShardValues],
         all_reduce: &AllReduce<'_>,
     ) -> Result<(), ReduceError> {
+        // First, all members learn the byte length of each shard's new names. Only a shard's own
+        // member fills in its entry, so the sum is that length.
         let mut lengths = vec![0; self.data_shards as usize];
         for shard in shards {
             lengths[shard.shard.0 as usize] = self.new_names(shard).len() as i64;
@@ -121,6 +123,7 @@ impl LoggedNames {
                 "internal error: a worker logged new metrics but did not send their names".into(),
             ));
         };
+        // Then the member that has shard `first` sends the bytes, and all others add zeros.
         let words = match shards.iter().find(|shard| shard.shard.0 as usize == first) {
             Some(own) => self.new_names(own).bytes().map(i64::from).collect(),
             None => vec![0; lengths[first] as usize],

@@ -93,6 +93,7 @@ impl StepRuns {
         counts: Counts,
         status: GradientStatus,
     ) -> Result<Option<StepOutcome>, StepError> {
+        // `runs` is the number of runs so far, including the one being judged.
         let (step, runs, scale) = (self.step, self.run, self.scale);
         self.run += 1;
         if counts.comparison != 0 {
@@ -109,6 +110,7 @@ impl StepRuns {
         }
         let skipped = match status {
             GradientStatus::NotFinite => true,
+            // A loss or a buffer is not finite, which another run would not change.
             GradientStatus::Valid | GradientStatus::ScaleOverflow if counts.not_finite > 0 => true,
             GradientStatus::ScaleOverflow if runs < self.max_runs => {
                 tracing::debug!(

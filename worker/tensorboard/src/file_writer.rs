@@ -47,6 +47,8 @@ impl FileWriter {
             match entry {
                 Entry::Scalars(scalars) => append_record(&mut records, &Event::scalars(&scalars)),
                 Entry::SessionStart(session) => {
+                    // Write the earlier scalars first, since the new session may switch to another
+                    // file.
                     self.append(&records);
                     records.clear();
                     self.start_session(session);
@@ -128,6 +130,7 @@ impl EventFile {
         if self.has_partial_write {
             self.file.set_len(self.valid_len)?;
         }
+        // The flag stays set if `write_all` fails.
         self.has_partial_write = true;
         self.file.write_all(records)?;
         self.has_partial_write = false;

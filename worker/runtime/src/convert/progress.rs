@@ -72,6 +72,7 @@ pub(crate) fn not_finite(diagnosis: Diagnosis) -> WireReport {
         // Redact file names: every viewer of the job can read this report, and the URL of streamed
         // data may contain a signature.
         let (index, file) = (sample.index, sample.file.as_deref().map(redacted));
+        // The summary quotes the file name too.
         if let Some((original, file)) = sample.file.zip(file.as_ref()) {
             step.summary = step.summary.replace(&original, file);
         }

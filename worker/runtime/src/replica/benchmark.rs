@@ -40,6 +40,8 @@ impl Benchmark<'_> {
         let mut exchange = GroupExchange::new(Topic::Benchmark, group);
         for &bytes in &config.sizes_bytes {
             let mut bench = self.new_bench(group, bytes);
+            // `check` counts the wrong values in a test all-reduce. Report the worst member's
+            // count.
             let mismatches =
                 exchange.all_reduce_max(vec![bench.check()? as i64])?[0].unsigned_abs();
             let iterations = choose_iterations(&mut *bench, &mut exchange)?;
@@ -72,6 +74,8 @@ impl Benchmark<'_> {
         let mut hosts = BTreeSet::new();
         let members = self.all_members(exchange)?;
         let one_per_host = Vec::from_iter(members.iter().filter(|member| {
+            // `insert` is true only for the first member with this host (the address without its
+            // port).
             hosts.insert(member.data_address.rsplit_once(':').map(|(host, _)| host))
         }));
         for (round, pairs) in (0..).zip(round_robin(one_per_host.len()).take(MAX_PARTNERS)) {
@@ -86,6 +90,8 @@ impl Benchmark<'_> {
             let time = own_pair
                 .map(|pair| self.measure_pair(*pair, round, bytes))
                 .transpose()?;
+            // A member that is in no pair in this round sends 0. A pair's time is that of its
+            // slower member.
             let times = exchange.all_gather(time.map_or(0, nanos))?;
             for pair in pairs {
                 let ranks = pair.map(|member| member.rank.0);

@@ -298,6 +298,8 @@ fn write_with_retry(
             );
             return Some(Event::Failed { reason });
         };
+        // Sleep until the next try. Nothing is ever sent on `cancelled`, so any result other than a
+        // timeout means that `save` has dropped the `retry_guard`.
         if cancelled.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 step = identity.step.0,

@@ -89,6 +89,7 @@ impl ConsistencyChecks {
         let mut owners = (0..).map(Rank).zip(&self.shards);
         let (owner, _) = owners.find(|(_, owned)| owned.contains(&shard.0))?;
         // The verifier is 1 to `world_size - 1` ranks after the owner, so never the owner itself.
+        // `cycle` is how many times all shards have been recomputed before.
         let cycle = (step.0 / self.recompute_every - 1) / shards;
         let distance = 1 + cycle % (world_size - 1);
         let verifier = (u64::from(owner.0) + distance) % world_size;

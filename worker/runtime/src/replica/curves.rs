@@ -72,6 +72,8 @@ impl CurveWriter {
     /// Starts a generation in which this worker has `rank`. Existing points after `position` belong
     /// to steps that were rolled back.
     pub(super) fn start_generation(&mut self, rank: Rank, position: Position, progress: &Progress) {
+        // Taking `file` stops the recording. It is set again below if this worker is rank 0, and a
+        // worker that stays rank 0 continues its file.
         let current_file = self.file.take();
         if rank != Rank(0) {
             return;

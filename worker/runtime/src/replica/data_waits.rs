@@ -82,6 +82,8 @@ impl Training {
         let files = self.loaded.files.clone();
         let ring = Arc::downgrade(&group.ring);
         let can_postpone = Arc::clone(&self.data_waits.can_postpone);
+        // `store_wait` is how long the read has waited for the store, or `None` if it waits for
+        // something else. Returning an error ends the wait.
         let check = move |store_wait: Option<Duration>| {
             if store_wait.is_some() {
                 liveness.record_store_wait();
@@ -91,6 +93,7 @@ impl Training {
             let Some(ring) = ring.upgrade() else {
                 return Ok(());
             };
+            // A nonzero armed generation means that a switch to the next group is pending.
             if store_wait > Some(MAX_SWITCH_DELAY)
                 && files.is_store_stalled()
                 && builder.armed_generation().0 > 0
@@ -109,6 +112,8 @@ impl Training {
     /// Returns once no member is waiting for the store, or all are ready to switch.
     pub(super) fn wait_for_store(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
         while self.loaded.files.is_streamed() && self.can_postpone(group) {
+            // In each round, the members sum two values: 1 if the member's store is stalled, and
+            // the generation that it is ready to switch to (0 for none).
             let armed = self.builder.armed_generation();
             let is_waiting = self.loaded.files.is_store_stalled();
             let own = vec![i64::from(is_waiting), armed.0 as i64];

@@ -27,6 +27,7 @@ impl Training {
         // cause.
         let is_to_blame = own == OwnShards::BadLoss
             || (own == OwnShards::BadGradients && self.progress.loss.is_finite());
+        // An engine that can't tell whether its own shards failed must recompute them to find out.
         if !is_due || !(is_to_blame || own == OwnShards::Unknown) {
             return;
         }

@@ -87,6 +87,7 @@ impl Training {
     /// Ranks the evaluation and moves on to the next epoch, or to the end of the job.
     fn record_evaluation(&mut self, end: &EpochEnd) -> Result<(), EngineError> {
         let metrics = self.loaded.finish_epoch(end)?;
+        // `finish_epoch` has changed the state, so its cached digest is stale.
         self.digest = None;
         self.agenda
             .on_evaluated(self.loaded.engine.state_counts().best);

@@ -87,9 +87,12 @@ impl FolderDetector {
         if ids.iter().all(|id| *id == ids[0]) {
             return Ok(FolderLayout::SHARED);
         }
+        // Both vectors have one entry per rank. The reduction shares any member's cached result
+        // with those that have none.
         let cached = self.cached_visibility(&ids);
         let mut visibility = exchange.all_reduce_max(cached.clone())?;
-        // Probe unless some member has a cached result for all these folders.
+        // Probe unless some member has a cached result for all these folders. Also probe if the
+        // last probe file was visible in none of them, which means that its writer has left.
         if visibility.contains(&UNKNOWN) || !visibility.contains(&VISIBLE) {
             visibility = self.run_probe(&mut exchange, attempt)?;
         }
@@ -162,6 +165,7 @@ impl FolderDetector {
             if visible == VISIBLE {
                 VISIBLE
             } else {
+                // A file that is still not visible after the last poll counts as not visible.
                 NOT_VISIBLE
             }
         };

@@ -47,6 +47,8 @@ impl Training {
         };
         self.agenda.start_generation(generation);
         let step = self.agenda.position().step;
+        // The state needs no checkpoint if it was just restored from one, or is the job's initial
+        // state (`loaded.agenda()` is a fresh agenda at the job's start).
         let is_saved = self.checkpoints.restored_step == Some(step)
             || self.loaded.agenda().position().step == step;
         self.checkpoint_timer
@@ -180,6 +182,8 @@ impl Training {
         } = pending;
         // A running member keeps its position, so it can load while the members synchronize.
         self.prefetch(&next)?;
+        // Keep the old group open until all members have reached the new one; see the invariant
+        // above.
         let old_group = std::mem::replace(group, next);
         self.sync_with_group(group, generation, source, receivers)?;
         drop(old_group);

@@ -240,8 +240,11 @@ impl Training {
         start: StartPoint<Checkpoint>,
     ) -> Result<StateDigest, JoinError> {
         let ring = &*joined.ring;
+        // Decide which member has the state, and which members need a copy of it.
         let (source, receivers) = match start.state {
             StateSource::AllMembers => {
+                // Every member already has the state, so nobody receives it and the source is
+                // unused.
                 let position = TrainingPosition {
                     step: start.step,
                     phase: start.phase,
@@ -250,8 +253,11 @@ impl Training {
                 self.agenda.set_position(start.parent, position);
                 (Rank(0), Vec::new())
             }
+            // Use the receivers that were gathered from the whole group, since the coordinator's
+            // list may be partial.
             StateSource::Members { source, .. } => (source, joined.roles.receivers.clone()),
             StateSource::Checkpoint { source, checkpoint } => {
+                // One member reads the checkpoint, and hands it over to all the others.
                 let source =
                     self.restore_on_any_reader(joined, source, checkpoint, start.parent)?;
                 let others = (0..ring.world()).map(Rank).filter(|rank| *rank != source);
@@ -315,6 +321,7 @@ impl Training {
                 ?receivers,
                 "the state was handed over"
             );
+            // Newer groups check their new members in `activate_group` instead.
             if group.version < GroupVersion::SPARES {
                 self.compare_members(group, Comparison::Handover)?;
             }
@@ -338,6 +345,8 @@ impl Training {
         let mut exchange = GroupExchange::new(Topic::Checkpoint, ring);
         let has_shortcuts = joined.members.has_shortcuts;
         for reader in others {
+            // Only `reader` tries to restore. Then all members exchange whether it succeeded (1) or
+            // not.
             let read = (ring.rank() == *reader).then(|| self.restore(&checkpoint, parent));
             let was_read = match read {
                 None => false,
@@ -357,7 +366,8 @@ impl Training {
                 return Ok(*reader);
             }
             if has_shortcuts && *reader == first {
-                // The coordinator sent the slices only to the first reader.
+                // The coordinator sent the list of slices only to the first reader, which has
+                // failed. Share the list, so that the next reader can try.
                 checkpoint.manifest.slices = exchange.concatenate(&checkpoint.manifest.slices)?;
             }
         }

@@ -76,6 +76,7 @@ impl LoadedJob {
     pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
         let plan = &self.job.plan.samples;
         let planned = || Accounting::planned(plan, epoch);
+        // Epochs of equal length have equal sums, so reuse those of the first epoch.
         if plan.epoch_samples(epoch) == plan.epoch_samples(EpochIndex(0)) {
             return *self.first_epoch.get_or_init(planned);
         }

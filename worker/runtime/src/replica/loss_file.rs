@@ -46,6 +46,8 @@ impl LossFile {
             loaded.job.class_names.len() as u64,
             loaded.spec.training.global_batch,
         );
+        // Estimate the logits in one step's record (classes × samples), to find how many records
+        // fit into `MAX_QUEUED_LOGITS`.
         let logits = classes.max(loaded.spec.model.classes.unwrap_or(1).into()) * u64::from(batch);
         let steps = (MAX_QUEUED_LOGITS / logits.max(1)) as usize;
         let (records, queue) = mpsc::sync_channel(steps.clamp(4, MAX_QUEUED_STEPS));
@@ -130,6 +132,7 @@ impl Writer {
             let name = file_name(generation, &self.me, self.version);
             create(&self.folder, &name, self.version)
         };
+        // Use the open file, or create one. After an error the file is dropped and not put back.
         let written = self.file.take().map_or_else(open, Ok).and_then(|mut file| {
             file.write_all(&message.encode_length_delimited_to_vec())?;
             Ok(file)

@@ -240,6 +240,8 @@ impl Replica {
         };
         let thread = std::thread::Builder::new()
             .name("replica".to_owned())
+            // The loader chooses where `body` runs: a script's loader moves it to Python's main
+            // thread.
             .spawn(move || runner.run(Box::new(body)))?;
         let thread = Some(thread);
         let outputs = ReplicaOutputs {

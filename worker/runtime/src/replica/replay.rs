@@ -45,6 +45,7 @@ impl Replay {
         loader: &dyn EngineLoader,
     ) -> Result<Self, EngineError> {
         let mut loaded = LoadedJob::load(spec, files, me, loader)?;
+        // `false`: there are no spares. With one member, the reductions have nothing to add up.
         loaded.engine.prepare_reductions(false);
         loaded.engine.connect(noop_reducer(), GroupVersion::NEWEST);
         Ok(Self {
@@ -185,6 +186,7 @@ impl Replay {
         self.prefetch()?;
         let request = self.step_request();
         let report = self.loaded.engine.step(request)?;
+        // 0 members are writing a checkpoint.
         self.agenda.on_step_completed(0);
         Ok(Reply::Stepped {
             step: step.next().0,
@@ -206,6 +208,7 @@ impl Replay {
             world: 1,
             shards: &self.shards,
             version: GroupVersion::NEWEST,
+            // In a group of one, the sum of the values is the values themselves.
             sum: &Ok,
         };
         let has_validation = self.loaded.job.plan.evaluation.validation_samples > 0;
@@ -282,6 +285,8 @@ impl Replay {
         self.loaded.engine.copy_slice(step, Rank(0), 1, &mut copy)?;
         let content = copy.content();
         let own = BTreeMap::from_iter(content.tensors.iter().map(|tensor| (tensor.name, tensor)));
+        // `difference` and `norm` are sums of squares over the model's weights. Other tensors are
+        // only compared byte for byte.
         let (mut different_tensors, mut difference, mut norm) = (Vec::new(), 0.0, 0.0);
         for stored in state.tensors() {
             let own = own.get(stored.name);

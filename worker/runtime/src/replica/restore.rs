@@ -23,6 +23,7 @@ pub(crate) struct Checkpoint {
 pub(super) fn restore(checkpoint: &Checkpoint, engine: &mut dyn Engine) -> Result<(), EngineError> {
     let stored = StoredCheckpoint::open(&checkpoint.folder, &checkpoint.manifest)
         .map_err(|error| EngineError::Restore(error.to_string()))?;
+    // The empty prefix selects all tensors.
     engine.restore(stored.tensors("").collect())
 }
 
@@ -50,6 +51,7 @@ pub(super) fn restore_fork(
         let reason = format!("nothing is left to train: raise {key} or training.patience");
         return Err(fork.mismatch(reason));
     }
+    // `samples` counts the current epoch's samples, so 0 means that an epoch has just ended.
     if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
         // The checkpoint was written after the evaluation of a short last epoch.
         let reason = "training can't continue from the end of a last epoch that was cut short; fork an earlier checkpoint with --step";

@@ -212,6 +212,8 @@ impl Training {
         group: &JoinedGroup,
         sender: &EventSender,
     ) -> Result<(), EngineError> {
+        // This member's term of a sum that is zero unless two members disagree on a data shard; see
+        // `consistency`.
         let comparison = self.compare_shard()?;
         let members = group.ring.world();
         let Position {
@@ -325,6 +327,8 @@ impl Training {
     ) -> Result<(), SaveError> {
         self.agenda.on_checkpoint_handled();
         let step = due.position.step;
+        // The final checkpoint, and one before a switch, are written even if they repeat a restored
+        // one.
         let is_last = due.is_final || self.switch.is_some();
         if self.checkpoints.restored_step == Some(step) && !is_last {
             // This step was just restored from a checkpoint. The coordinator would ignore a second
@@ -335,7 +339,8 @@ impl Training {
             self.checkpoint_timer.on_checkpoint_started(Instant::now());
         }
         let engine = &mut self.loaded.engine;
-        // The writer first waits for the previous checkpoint.
+        // The writer first waits for the previous checkpoint, and calls `fill` afterwards. So
+        // `fill` ends the reported wait for the disk.
         let disk_wait = self.liveness.wait_for_disk();
         let fill = |rank, world, copy: &mut _| {
             drop(disk_wait);

@@ -136,6 +136,8 @@ impl Worker<'_> {
     }
 
     pub(super) async fn report_data_wait(&mut self) {
+        // A wait for the store blocks this worker if the training thread has just run into it, or
+        // if the job is still loading (`dataset` is not set yet).
         let is_blocked = self.liveness.take_store_wait() || self.dataset.is_none();
         if let Some(reason) = self.loading.data_wait(is_blocked) {
             self.send(convert::data_wait(reason)).await;

@@ -247,6 +247,8 @@ impl Roster {
         }
     }
 
+    /// Stops the processes that are no longer assigned, and starts the assigned workers that can
+    /// start now.
     fn reconcile(&mut self) -> Vec<RosterAction> {
         let mut actions = self.stop_unassigned();
         for assignment in self.desired.clone() {
@@ -283,6 +285,7 @@ impl Roster {
     fn decide_start(&self, assignment: &Assignment) -> StartDecision {
         let Assignment { worker, slot, .. } = assignment;
         let key = (worker.job.clone(), worker.worker);
+        // This incarnation was already started or reported, or a newer one was.
         if self
             .newest_incarnations
             .get(&key)

@@ -106,6 +106,8 @@ impl LegacyLayout {
         let validation = end.and_then(|end| end.validation.as_ref());
         let split_words =
             |split: &EvaluationCounts| [split.samples, split.correct, split.loss.to_bits()];
+        // The skipped steps may extend only up to the first field in the list area that has a
+        // value.
         let max_list_len = if counts.best != BestEvaluation::default() {
             BEST_OFFSET
         } else if validation.is_some() {
@@ -114,6 +116,7 @@ impl LegacyLayout {
             LIST_WORDS
         };
         let list_len = history.skipped_steps.len().min(max_list_len);
+        // Fill in the two fields at the tail first. The steps may then overwrite an unused one.
         let mut list = vec![0; BEST_OFFSET];
         list.extend([counts.best.score, counts.best.evaluations_since]);
         list.extend(validation.map_or([0; SPLIT_WORDS], split_words));

@@ -210,6 +210,8 @@ fn copy_buffers(
             }
         }
     }
+    // Wait for every submitted copy even after an error, so that no buffer is still in use on
+    // return. The first error is kept.
     for ticket in tickets {
         outcome = outcome.and(group.wait(ticket));
     }
