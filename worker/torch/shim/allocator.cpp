@@ -42,6 +42,7 @@ class Heap {
     bytes = round_up(bytes, ALIGNMENT);
     std::unique_lock lock(mutex);
     char *block = top, *const old_end = writable_end;
+    // Use the smallest gap that fits. Without one, take the block from the top of the heap.
     if (const auto fitting = gaps_by_size.lower_bound({bytes, nullptr}); fitting != gaps_by_size.end()) {
       block = fitting->second;
       const size_t rest = remove_gap(gaps.find(block)) - bytes;
@@ -68,6 +69,7 @@ class Heap {
       block = before->first;
       bytes += remove_gap(before);
     }
+    // A free block at the top lowers the top instead of becoming a gap.
     if (block + bytes == top) {
       top = block;
     } else {

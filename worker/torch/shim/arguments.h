@@ -144,6 +144,7 @@ inline IValue compute(Own own, const std::vector<IValue>& taken) {
   TORCH_CHECK(!divides || y != 0, "division by zero");
   // Computing in doubles is exact, since real sizes are far below `MOST`.
   TORCH_CHECK(std::abs(x) < MOST && std::abs(y) < MOST, "a size is too large");
+  // As in Python, the result is an integer if all operands are integers.
   const bool whole = taken[0].isInt() && (taken.size() == 1 || taken[1].isInt());
   const auto as_given = [whole](double value) {
     TORCH_CHECK(std::abs(value) < MOST, "a size is too large");

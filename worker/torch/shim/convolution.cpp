@@ -52,6 +52,7 @@ struct Convolution : torch::autograd::Function<Convolution> {
         context->saved_data["kind"].to<std::tuple<int64_t, int64_t, int64_t, int64_t, bool>>();
     const Geometry geometry{stride, padding, dilation, groups};
     const auto* method = method_for(x, weight, geometry);
+    // One gradient for each argument of `forward`: x, weight, bias and geometry (which has none).
     variable_list found(4);
     if (context->needs_input_grad(0)) {
       found[0] = empty_channels_last(x.sizes());

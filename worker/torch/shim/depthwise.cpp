@@ -32,6 +32,7 @@ struct Grid {
 
 std::vector<Grid> grids_of(const at::Tensor& x, const at::Tensor& out, const at::Tensor& weight, Geometry geometry) {
   const int64_t step = geometry.dilation, channels = x.size(1);
+  // How many of an axis's `size` pixels a grid has if it starts at pixel `first`.
   const auto count = [&](int64_t size, int64_t first) { return (size - first + step - 1) / step; };
   std::vector<Grid> grids;
   for (int64_t top = 0; top < std::min(step, x.size(2)); ++top) {

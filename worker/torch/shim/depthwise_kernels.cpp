@@ -51,6 +51,8 @@ constexpr ptrdiff_t at_most(ptrdiff_t value, ptrdiff_t bound) { return value > b
 // Pairs the input pixels with the taps that produce output position `out`, along an axis of `size`
 // pixels.
 INLINED Run window(const DepthwiseShape& shape, ptrdiff_t out, ptrdiff_t size) {
+  // `origin` is the pixel under tap 0, which is negative in the padding. `tap` is the first tap
+  // that lies inside the image.
   const ptrdiff_t origin = out * shape.stride - shape.padding, tap = at_least(-origin, 0);
   return {at_most(shape.side, size - origin) - tap, origin + tap, tap};
 }
@@ -59,6 +61,8 @@ INLINED Run window(const DepthwiseShape& shape, ptrdiff_t out, ptrdiff_t size) {
 // read it.
 template <ptrdiff_t STRIDE>
 INLINED Run readers(const DepthwiseShape& shape, ptrdiff_t pixel, ptrdiff_t out_size) {
+  // `first` and `last` are the output positions whose filter covers the pixel. Going back by one
+  // output position advances the tap by STRIDE.
   const ptrdiff_t padded = pixel + shape.padding, last = at_most(padded / STRIDE, out_size - 1);
   const ptrdiff_t first = at_least(padded - shape.side + STRIDE, 0) / STRIDE;
   return {last - first + 1, last, padded - last * STRIDE};
@@ -68,6 +72,8 @@ INLINED Run readers(const DepthwiseShape& shape, ptrdiff_t pixel, ptrdiff_t out_
 // those outside an axis of `size` pixels.
 template <ptrdiff_t STRIDE>
 INLINED Run reach(const DepthwiseShape& shape, ptrdiff_t tap, ptrdiff_t begin, ptrdiff_t end, ptrdiff_t size) {
+  // Output position i reads pixel `i * STRIDE + offset`. Narrow the range to where that pixel
+  // exists.
   const ptrdiff_t offset = tap - shape.padding;
   begin = at_least(begin, (STRIDE - 1 - offset) / STRIDE);
   return {at_most(end, (size - offset + STRIDE - 1) / STRIDE) - begin, begin, begin * STRIDE + offset};

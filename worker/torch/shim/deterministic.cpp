@@ -59,6 +59,8 @@ Tensor axis_weights(const PendingCall& call, const Tensor& output, int64_t axis)
   // libtorch's kernels just copy the input if no axis changes its length. So if the real call
   // changes any axis, resize the probe's other axes from 1 to 2.
   const int64_t others = input.sizes() == output.sizes() ? 1 : 2;
+  // The probe has `from` channels. Channel i is 1 at position i of this axis and 0 elsewhere, so
+  // its output is row i of the weights. All other axes have length 1.
   std::vector<int64_t> shape(2 + axes, 1), sizes(axes, others);
   shape[1] = shape[2 + axis] = from;
   sizes[axis] = to;
@@ -72,6 +74,7 @@ Tensor axis_weights(const PendingCall& call, const Tensor& output, int64_t axis)
     probe[OUTPUT_SIZE] = sizes;
   }
   const Tensor made = PendingCall{call.op, probe}.run();
+  // Take the first position of the other axes, which only repeat the same values.
   return made.movedim(2 + axis, 2).reshape({from, to, -1}).select(2, 0);
 }
 
@@ -94,6 +97,7 @@ struct Resampling : torch::autograd::Function<Resampling> {
     Tensor gradient = gradients[0].to(weights.at(0).scalar_type());
     int64_t axis = gradient.dim() - static_cast<int64_t>(weights.size());
     for (const Tensor& matrix : weights) {
+      // Multiply this axis by its weights, which maps the output length back to the input length.
       gradient = at::tensordot(gradient, matrix, {axis}, {1}).movedim(-1, axis);
       ++axis;
     }
@@ -135,6 +139,8 @@ Tensor fold_borders(Tensor gradient, int64_t axis, int64_t before, int64_t after
   }
   const int64_t length = gradient.size(axis) - before - after;
   const Tensor inner = gradient.narrow(axis, before, length).clone();
+  // With reflection, a border is mirrored onto the values from `reflected_start` on. With
+  // replication, all of it is summed into the value at `edge`.
   const auto add = [&](const Tensor& border, int64_t reflected_start, int64_t edge) {
     if (border.size(axis) == 0) return;
     const Tensor folded = reflects ? border.flip(axis) : border.sum(axis, /*keepdim=*/true);

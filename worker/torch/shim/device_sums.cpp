@@ -132,6 +132,8 @@ struct convoy_device_sums {
         owners.push_back(index);
         scales.emplace_back(std::ldexp(1.0, parameter.exponent));
       } else if (fresh || integers.defined()) {
+        // There is no gradient, so zero the target, which holds stale values. Only a float sum that
+        // has already begun needs no change.
         missing.push_back(target);
       }
     }
@@ -145,6 +147,7 @@ struct convoy_device_sums {
     at::_foreach_round_(gradients);
     // Unlike the other `_foreach` operations, this one converts between types in a single launch.
     at::_foreach_copy_(targets, gradients);
+    // The new integers are in `scratch`, which is the memory of `floats`. Add them to the sums.
     if (!fresh) span(integers, first, end).add_(span(floats, first, end).view(at::kInt));
   }
 

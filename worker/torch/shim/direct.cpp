@@ -89,6 +89,8 @@ bool suits(const at::Tensor&, const at::Tensor&, Geometry geometry) { return ker
 
 void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry geometry, at::Tensor& out) {
   const Matrix filters = filters_of(weight), results = matrix(out, out.size(1));
+  // results = patches * transpose(filters) + bias. `right` and `added` hold the packed filters and
+  // bias.
   const at::Tensor right = floats(whole_panels(filters.rows) * filters.columns), added = floats(whole_panels(filters.rows));
   kernels()->pack_transposed(filters, right.mutable_data_ptr<float>());
   kernels()->pack(matrix(bias, filters.rows), added.mutable_data_ptr<float>());
@@ -102,10 +104,13 @@ void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bi
 }
 
 void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geometry geometry, at::Tensor& out) {
+  // The gradient of the patches is `given * filters`, where `given` is the output gradient.
+  // Scattering it back onto the pixels gives the input gradient.
   const Matrix filters = filters_of(weight), given = matrix(gradient, gradient.size(1));
   const at::Tensor right = floats(filters.rows * whole_panels(filters.columns));
   kernels()->pack(filters, right.mutable_data_ptr<float>());
   // Patches overlap, so give each thread whole images to avoid concurrent writes.
+  // `each` is the number of patches per image.
   const size_t images = out.size(0), each = given.rows / images;
   at::parallel_for(0, images, 1, [&](int64_t begin, int64_t end) {
     const Patches patches(out, gradient, weight, geometry);
@@ -122,6 +127,8 @@ void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geomet
 }
 
 void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry geometry, at::Tensor& out) {
+  // The weight gradient is transpose(given) * patches, summed over all blocks. `given` is the
+  // output gradient.
   const Matrix given = matrix(gradient, gradient.size(1));
   sum_parts(blocks_of(given), out, [&](size_t begin, size_t end, const at::Tensor& sum) {
     const Patches patches(x, gradient, out, geometry);

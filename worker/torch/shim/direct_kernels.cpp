@@ -25,6 +25,7 @@ INLINED void copy(const float* from, size_t count, float* to) {
     return;
   }
   for (size_t i = 0; i + LANES < count; i += LANES) store(to + i, load(from + i));
+  // The last vector ends at `count`, so it may overlap the one before.
   store(to + count - LANES, load(from + count - LANES));
 }
 
@@ -37,6 +38,7 @@ void pack(Matrix from, float* packed) {
       store(to, load(values + first)), store(to + LANES, load(values + first + LANES));
     }
     if (first == from.columns) continue;
+    // The last panel is incomplete, so pad it with zeros.
     store(to, Floats{}), store(to + LANES, Floats{});
     copy(values + first, from.columns - first, to);
   }
@@ -45,6 +47,8 @@ void pack(Matrix from, float* packed) {
 void pack_all_transposed(Matrix from, float* packed) {
   for (size_t first = 0; first < from.rows; first += PANEL, packed += from.columns * PANEL) {
     const float* const values = from.values + first * from.stride;
+    // The first `whole` columns are transposed with vectors, which needs a full panel of rows. The
+    // rest is copied value by value, with zeros for missing rows.
     const size_t rows = smaller(PANEL, from.rows - first), whole = rows == PANEL ? from.columns / LANES * LANES : 0;
     pack_transposed(values, from.stride, whole, packed);
     for (size_t k = whole; k < from.columns; ++k) {
@@ -63,12 +67,15 @@ INLINED void by_runs(const PatchShape shape, size_t first, Matrix patches, Edge 
   for (size_t row = 0; row < patches.rows; ++row) {
     float* const patch = patches.values + row * patches.stride;
     const ptrdiff_t top = y * shape.stride - shape.padding, left = x * shape.stride - shape.padding;
+    // The filter rows from `above` to `below` lie inside the image. In each of them, so do `taps`
+    // columns, starting at column `before`.
     const ptrdiff_t above = clamp(-top), below = clamp(shape.height - top), before = clamp(-left), taps = clamp(shape.width - left) - before;
     if (below - above < shape.side || taps < shape.side) at_edge(patch);
     for (ptrdiff_t down = above; down < below; ++down) {
       const ptrdiff_t pixel = (image * shape.height + top + down) * shape.width + left + before;
       inside(patch + (down * shape.side + before) * shape.channels, pixel * shape.channels, taps * shape.channels);
     }
+    // Advance to the next output pixel, row by row and image by image.
     if (++x < shape.out_width) continue;
     x = 0;
     if (++y == shape.out_height) y = 0, ++image;
@@ -109,6 +116,8 @@ INLINED void write(const S& sums, const Matrix& out, size_t row, size_t column, 
 }
 
 void product(Matrix left, const float* right, const float* bias, Matrix out) {
+  // The shared dimension is processed in pieces of DEPTH. The first piece writes `out` and includes
+  // the bias, and later ones add to it.
   for (size_t first = 0; first < left.columns; first += DEPTH) {
     const size_t count = smaller(DEPTH, left.columns - first);
     for (size_t column = 0; column < out.columns; column += PANEL) {

@@ -109,6 +109,7 @@ struct convoy_fixed_sums {
     place.fresh = false;
     at::parallel_for(0, place.count(), at::internal::GRAIN_SIZE, [&](int64_t begin, int64_t end) {
       const uint32_t found = kernel(from + begin, to + begin, end - begin, place.scale, limit);
+      // Raise the place's magnitude to `found` atomically, since other threads may do the same.
       uint32_t known = place.magnitude.load(std::memory_order_relaxed);
       while (known < found && !place.magnitude.compare_exchange_weak(known, found, std::memory_order_relaxed)) {
       }

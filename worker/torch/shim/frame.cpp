@@ -72,8 +72,10 @@ void Frame::make(const Call& call) {
 }
 
 void Frame::compute_call(const Call& call) {
+  // Disable autocast for this call if it lies in a region without autocast.
   const c10::impl::ExcludeDispatchKeyGuard autocast(call.follows_autocast ? c10::DispatchKeySet() : c10::autocast_dispatch_keyset);
   stack.assign(call.taken.begin(), call.taken.end());
+  // Fill in the arguments that are known only at run time.
   for (const auto& [index, given] : call.holes) stack[index] = resolve(given, call.type_of(index));
   if (!call.op) {
     switch (call.own) {
@@ -93,6 +95,7 @@ void Frame::compute_call(const Call& call) {
   } else {
     call.op->callBoxed(stack);
   }
+  // The operator has replaced the stack with its results. Several results are stored as a tuple.
   if (stack.size() == 1) {
     at[call.place] = std::move(stack[0]);
   } else {
@@ -130,11 +133,14 @@ void Frame::move_to(c10::Device target) {
       auto& [original, copy] = copies[tensor.unsafeGetTensorImpl()];
       if (copy.defined()) return copy;
       original = tensor, copy = Move::apply(tensor, target);
+      // If the original shared its storage, the copy no longer does; `prepare` forbids writes to
+      // it.
       if (users.at(tensor.storage().unsafeGetStorageImpl()).second) separated.push_back(copy.storage());
       return copy;
     });
   }
   if (code.draws) {
+    // Continue the random sequence on the new device where the old one stopped.
     at::Generator next = at::globalContext().defaultGenerator(target);
     next.set_state(at::globalContext().defaultGenerator(device).get_state());
   }

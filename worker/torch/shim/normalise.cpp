@@ -175,6 +175,7 @@ at::Tensor empty(at::IntArrayRef shape, const at::TensorOptions& options) {
 }  // namespace
 
 Statistics measure(const at::Tensor& x, const BatchNorm& norm) {
+  // The last field is `are_own`: the running statistics don't come from this batch.
   if (!norm.is_training) return {norm.running_mean.clone(), (norm.running_var + norm.epsilon).rsqrt_(), false};
   const Shape shape(x);
   const Blocks blocks = Blocks::of_pixels(shape);
@@ -223,8 +224,9 @@ NormGradients normalise_backward(const at::Tensor& gradient, const Normalised& f
   const Blocks blocks = Blocks::of_pixels(shape);
   const AffineValues affine(weight, bias, statistics);
   const at::Tensor dx = empty(x.sizes(), x.options());
-  // The residual's gradient is dy itself. Without a residual, dy is temporary and can share the
-  // memory of dx.
+  // dy is the gradient before the activation; without an activation it is the incoming gradient.
+  // With a residual, dy is also the residual's gradient and needs its own memory. Otherwise it is
+  // temporary and can share the memory of dx.
   const at::Tensor dy = activation == Activation::NONE ? gradient : has_residual ? empty(x.sizes(), x.options()) : dx;
   const Arriving arriving{gradient.const_data_ptr<float>(), x.const_data_ptr<float>(), values_or_null(out),
                           statistics.mean.const_data_ptr<float>(), affine.pointers(), activation,

@@ -35,7 +35,9 @@ void moments(const float* x, size_t rows, size_t channels, float* mean, float* s
     V sums[N] = {}, odd[N] = {}, middle[N];
     const float* first = x + channel;
     const auto value = [=](size_t row, int i) { return load<V>(first + row * channels + i * lanes<V>()); };
-    // Sum even and odd rows separately, to hide the latency of dependent additions.
+    // Two passes: the first finds the mean (`middle`), and the second reuses `sums` and `odd` for
+    // the squared deviations. Even and odd rows are summed separately, to hide the latency of
+    // dependent additions.
     for (size_t row = 0; row + 1 < rows; row += 2) {
       for (int i = 0; i < N; ++i) sums[i] += value(row, i), odd[i] += value(row + 1, i);
     }

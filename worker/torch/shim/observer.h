@@ -58,7 +58,9 @@ class Observer : public std::enable_shared_from_this<Observer> {
     for (std::vector<Node*> pending{tensor.grad_fn().get()}; !pending.empty();) {
       Node* node = pending.back();
       pending.pop_back();
+      // Skip nodes that other calls created, and those already visited.
       if (node == nullptr || node->sequence_nr() < first_node || node->sequence_nr() >= end || !seen.insert(node).second) continue;
+      // Only the tensor's own node receives the gradient of the call's result, at index `output`.
       const auto output = node == tensor.grad_fn().get() ? std::optional<size_t>(tensor.output_nr()) : std::nullopt;
       node->add_post_hook(std::make_unique<torch::autograd::utils::LambdaPostHook>(
           [self = shared_from_this(), call, node, output](const Gradients& returned, const Gradients& received) {

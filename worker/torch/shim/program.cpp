@@ -52,6 +52,7 @@ class Program {
     }
     for (const convoy_value *next = values, *end = values + count; next != end;) add_argument(call, read(next, end));
     TORCH_CHECK(!call.op || call.taken.size() == call.op->schema().arguments().size(), "got too few arguments");
+    // A call inherits the autocast setting of the one before it, unless it changes that setting.
     call.follows_autocast = code->calls.empty() || code->calls.back().follows_autocast;
     if (call.own == Own::Autocast) {
       TORCH_CHECK(call.taken.size() == 1 && call.taken[0].isBool(), "expects one boolean argument");
@@ -84,6 +85,7 @@ class Program {
   // Runs the calls first .. end. If `events` is set, it records memory use there instead of saving
   // tensors for the backward pass.
   Tensor run(size_t first, size_t end, const size_t* places, Tensor* const* given, size_t count, size_t output, Tensor* events) {
+    // Drop the computed values on every exit, including an exception.
     struct Forget {
       Frame& frame;
       ~Forget() { frame.forget(); }
@@ -108,6 +110,7 @@ class Program {
   void add_argument(Call& call, Given given) const {
     const size_t index = call.taken.size();
     TORCH_CHECK(!call.op || index < call.op->schema().arguments().size(), "got too many arguments");
+    // A constant is converted now. Any other argument becomes a "hole", which each run fills in.
     if (!given.refers()) return call.taken.push_back(frame.resolve(given, call.type_of(index)));
     given.add_places(call.reads);
     const c10::AliasInfo* alias = call.op ? call.op->schema().arguments()[index].alias_info() : nullptr;
@@ -117,9 +120,11 @@ class Program {
   }
 
   void compute(size_t first, size_t end, size_t output) {
+    // Forget the segments that autograd has already released.
     pending.erase(std::remove_if(pending.begin(), pending.end(), [](const auto& segment) { return segment.expired(); }), pending.end());
     for (size_t index = first; index < end;) {
-      // Find the end of the segment that contains this call. Calls outside segments run normally.
+      // Find the end of the last segment that starts at or before this call, or 0 if there is none
+      // or no gradients are recorded. If that end is not beyond the call, the call runs normally.
       const auto after = segment_ends.upper_bound(index);
       const size_t segment_end = after == segment_ends.begin() || !frame.learns ? 0 : std::min(std::prev(after)->second, end);
       if (index >= segment_end) {
@@ -130,6 +135,7 @@ class Program {
       frame.prepare(code->calls[index]);
       const auto segment = std::make_shared<Segment>(code, frame, index, segment_end);
       pending.push_back(segment);
+      // The saver reads `index` by reference, so it sees the call that the loop below is making.
       const Saving saving([&](const Tensor& tensor) { return segment->save(index, tensor); });
       for (; index < segment_end; ++index) make(index, output);
     }

@@ -45,6 +45,7 @@ void by_layer(const c10::OperatorHandle& op, Stack& stack) {
     call[DROPOUT] = 0.0;
     call[BATCH_FIRST] = false;
     op.callBoxed(call);
+    // The call's results are the output sequence, followed by the final states.
     sequence = call.at(0).toTensor();
     for (size_t index = 0; index < states.size(); ++index) last_states[index].push_back(call.at(1 + index).toTensor());
   }

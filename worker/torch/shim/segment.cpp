@@ -20,6 +20,7 @@ Segment::Segment(std::shared_ptr<const Code> shared, const Frame& frame, size_t 
     : code(std::move(shared)), first(first), end(first), device(frame.device) {
   std::set<size_t> read;
   for (const auto index : c10::irange(first, last_end)) read.insert(code->calls[index].reads.begin(), code->calls[index].reads.end());
+  // The segment's inputs are the places that it reads and that come before its first result.
   places.assign(read.begin(), read.lower_bound(code->calls[first].place));
   for (const size_t place : places) inputs.push_back(frame.at[place]);
   // Copy the buffers that the segment reads. BatchNorm updates its statistics without its schema
@@ -51,6 +52,7 @@ void Segment::compute_again() {
   // would clear it.
   const bool caches = at::autocast::is_autocast_cache_enabled();
   at::autocast::set_autocast_cache_enabled(false);
+  // Draw the same random numbers as the first run, and restore the generator afterwards.
   at::Generator generator = code->draws ? at::globalContext().defaultGenerator(device) : at::Generator();
   const Tensor later_state = code->draws ? generator.get_state() : Tensor();
   const auto restore = c10::make_scope_exit([&] {
@@ -65,6 +67,8 @@ void Segment::compute_again() {
   for (const auto index : c10::irange(places.size())) frame.at[places[index]] = std::move(inputs[index]);
   inputs.clear();
   size_t filled = 0;
+  // The second run saves the same tensors in the same order, so each goes to the next slot. A slot
+  // has expired if autograd no longer needs it.
   const Saving saving([&](const Tensor& tensor) {
     TORCH_CHECK(filled < slots.size() && slots[filled].elements == tensor.numel(), DIFFERS);
     if (const auto slot = slots[filled++].tensor.lock()) *slot = tensor.tensor_data();

@@ -55,6 +55,8 @@ inline void copy_out_of(const c10::Storage& storage, std::vector<c10::IValue>& v
   // The copy starts at a multiple of this many elements, so that the views keep their alignment.
   constexpr int64_t ALIGNMENT = 64;
   const auto is_inside = [&](const at::Tensor& tensor) { return tensor.numel() > 0 && tensor.storage().is_alias_of(storage); };
+  // Find the range `begin .. end` of the storage that these tensors cover. `source` is one of them,
+  // preferably one that requires a gradient, so that the copy does too.
   at::Tensor source;
   int64_t begin = std::numeric_limits<int64_t>::max(), end = 0;
   for (const c10::IValue& value : values) {

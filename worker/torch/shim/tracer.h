@@ -18,6 +18,8 @@ class Tracer {
 
   void note(size_t call, bool is_saved, const Tensor& tensor) {
     if (!tensor.has_storage()) return;
+    // Storages are numbered in order of appearance, so a negative number is one that existed before
+    // the first call.
     const int64_t number = number_of(tensor) - earlier;
     if (number >= 0) rows.insert(rows.end(), {static_cast<int64_t>(call), is_saved, number, static_cast<int64_t>(tensor.storage().nbytes())});
   }

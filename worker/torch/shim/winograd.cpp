@@ -130,6 +130,7 @@ void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bi
 }
 
 void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geometry, at::Tensor& out) {
+  // The input gradient is the convolution of `gradient` with the flipped filters, without a bias.
   convolve(gradient, weight, true, at::zeros({out.size(1)}, at::kFloat), out);
 }
 

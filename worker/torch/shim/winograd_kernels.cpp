@@ -137,6 +137,8 @@ void transform_tiles(Padded images, TileBlock block, size_t begin, size_t end, T
 // `spare` is scratch space for transposing the filters so that their output channels are adjacent.
 void transform_filters(const Filters& filters, size_t channel, size_t first, size_t count, float* spare, float* out) {
   const ptrdiff_t inputs = filters.inputs;
+  // Flipped filters are read in place, backwards from the last of their 9 taps, since the channels
+  // that are computed are already adjacent. Other filters are first transposed into `spare`.
   const float* from = filters.values + (first * 9 + 8) * inputs + channel;
   ptrdiff_t row_stride = 9 * inputs, tap_stride = -inputs;
   if (!filters.is_flipped) {
@@ -155,6 +157,7 @@ void transform_filters(const Filters& filters, size_t channel, size_t first, siz
 
 void write_results(const float* products, TileBlock block, size_t channel, Results out) {
   const size_t stride = point_stride(block.count);
+  // Results beyond the image's edge are written here and discarded.
   float outside[PANEL];
   for (size_t tile = 0; tile < block.count; ++tile) {
     float* pixels[TILE * TILE];
@@ -170,6 +173,8 @@ void write_results(const float* products, TileBlock block, size_t channel, Resul
 
 void convolve(Transformed images, TileBlock block, Filters filters, size_t channel, float* scratch, Results out) {
   const size_t stride = point_stride(block.count);
+  // `scratch` holds the products for each point, then the transformed filters of one chunk
+  // (`factors`), then the spare space for transforming them.
   float* const factors = scratch + POINTS * stride;
   for (size_t first = 0; first < images.channels; first += CHUNK) {
     const size_t count = smaller(CHUNK, images.channels - first);
@@ -193,6 +198,8 @@ void convolve(Transformed images, TileBlock block, Filters filters, size_t chann
 void filter_gradient(Transformed images, Transformed gradient, size_t count, size_t channel, float* scratch, bool adds, float* out) {
   const size_t stride = point_stride(count), inputs = images.channels;
   for (size_t first = 0; first < gradient.channels; first += PANEL) {
+    // For one panel of outputs, each point's product is transpose(gradient) * images, summed over
+    // the tiles. The loop after this one transforms the 36 products back to the 3x3 taps.
     for (size_t point = 0; point < POINTS; ++point) {
       const float* const right = images.values + (channel / PANEL * POINTS + point) * stride;
       by_rows(PANEL, [&](auto sums, size_t row) {

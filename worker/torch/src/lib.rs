@@ -2,7 +2,7 @@
 //!
 //! Layered as in cudarc: `sys` declares the C interface of `shim/`, and the other modules turn its
 //! status into [`TorchError`] and its pointers into owning types. **Invariant:** only this crate,
-//! `worker/collective` and `worker/jpeg` contain `unsafe`.
+//! `worker/collective`, `worker/jpeg` and `worker/python` contain `unsafe`.
 //!
 //! Linking this crate makes mimalloc the C allocator and puts large tensors in the heap of
 //! `shim/allocator.cpp`. glibc's allocator is too slow for training: it returns each step's

@@ -278,6 +278,8 @@ impl Program {
         output: usize,
         events: *mut torch_sys::C_tensor,
     ) -> Result<Tensor, TorchError> {
+        // The shim takes the inputs as two parallel lists. Fixed arrays avoid an allocation per
+        // run.
         let (mut value_indexes, mut tensors) =
             ([0; MAX_RUN_INPUTS], [ptr::null_mut(); MAX_RUN_INPUTS]);
         let mut count = 0;

@@ -20,6 +20,8 @@ impl Adversary {
         std: &[f32],
         device: Device,
     ) -> Result<Self, TchError> {
+        // Builds a `[channels, 1, 1]` tensor of `value(mean) / std`. A pixel p in 0..1 is
+        // normalised to `(p - mean) / std`, so black is p = 0 and white is p = 1.
         let by_channel = |value: &dyn Fn(f32) -> f32| {
             let values: Vec<f32> = mean
                 .iter()

@@ -62,6 +62,8 @@ impl ModelBuffers {
         for (index, buffer) in buffers.iter_mut().enumerate() {
             let shape = buffer.tensor.size();
             let strides = strides(MemoryFormat::Contiguous, &shape);
+            // Copy the initial values into `live`. If there is an aligned copy, the second move
+            // then makes the layer use that instead.
             move_into(&mut buffer.tensor, &live.view(offset, &shape, &strides))?;
             if let Some(AlignedBuffers {
                 memory, offsets, ..

@@ -166,7 +166,8 @@ impl Trainer {
         let shape = [samples, image.channels, image.height, image.width].map(|side| side as i64);
         let strides = image_strides(self.parameters.format, shape);
         self.buffers.before_pass()?;
-        // Two batches start at images 0 and 1. Compare the images that both contain.
+        // Two batches start at images 0 and 1, so both contain images 1 to `samples - 1`. These
+        // begin at row 1 of the first batch and at row 0 of the second (`overlap_start`).
         let features = |first_image: usize, overlap_start: i64| {
             let pixels = &pixels[first_image * image.values()..][..samples * image.values()];
             let images = upload(self.device_type, pixels).f_as_strided(shape, strides, 0)?;
@@ -198,6 +199,8 @@ impl Trainer {
         if !self.device_type.is_gpu() {
             return Some(features.get_or_compute(batch, images, compute));
         }
+        // On a GPU, the cache is used only if it has the whole batch. Otherwise the whole batch is
+        // computed. Either way `rows` is flat, and is reshaped at the end.
         let split = batch.request.split;
         let rows = if features.contains_all(batch) {
             let rows = batch.samples.iter();

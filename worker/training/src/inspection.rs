@@ -47,11 +47,13 @@ impl Trainer {
         self.buffers.begin_step().map_err(torch_error)?;
         let seed = dropout_seed(self.seed, request.step, request.shard);
         let (pass, divisor) = (Pass::Training { seed }, batch_samples as f64);
+        // `true`: load the images even if their features are cached.
         let mut inputs = self.load_inputs(batch, pass, true)?;
         self.perturb_images(batch, &mut inputs, pass, divisor / self.loss_scale.factor())?;
 
         self.model.observe()?;
         let checked = self.check_pass(&inputs, pass, divisor);
+        // End the observation before returning any error of the pass.
         let mut operations = self.model.take_operations()?;
         let checked = checked?;
         (request.on_progress)();
@@ -79,11 +81,16 @@ impl Trainer {
             |rows: &[usize]| self.largest_inputs(&inputs, rows).map_err(torch_error);
         let failing_inputs = largest_inputs(failing_rows.get(..1).unwrap_or_default())?;
         let other_inputs = largest_inputs(&other_rows(batch.len(), &failing_rows))?;
+        // Find the operation that returned the loss. For a custom loss, it is the last one that has
+        // a gradient and a non-finite output. Otherwise it is `spec_loss`, which was appended
+        // above.
         let is_loss = |one: &Operation| one.has_bad_output() && one.gradient.is_some();
         let bad_loss = match self.model.has_loss() {
             true => inspection.operations.iter().rposition(is_loss),
             false => Some(inspection.operations.len() - 1),
         };
+        // Convert rows of the unmixed batch to rows of `inspection.samples`, which mixing may have
+        // reversed.
         let row_of = |row: usize| inspection.row_of(batch.samples[row]);
         inspection.failure = Some(ShardFailure {
             bad_loss: bad_loss.filter(|_| !checked.loss.is_finite()),

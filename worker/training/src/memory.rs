@@ -164,7 +164,8 @@ impl<'s> MemoryProfile<'s> {
     /// the memory of each device.
     fn plan(&self, memory: MemorySpec) -> Result<MemoryPlan, TrainingError> {
         let batch_scale = memory.shard_samples as f64 / TRACED_SAMPLES as f64;
-        // The trace is in f32, and autocast halves the activations.
+        // `scale` converts traced sizes to those of a real shard. The trace is in f32, and autocast
+        // halves the activations.
         let scale = if self.spec.uses_autocast() {
             batch_scale / 2.0
         } else {
@@ -190,6 +191,8 @@ impl<'s> MemoryProfile<'s> {
         for (device, (start, end)) in devices.iter_mut().zip(starts.zip(ends)) {
             let plan = activations.plan(start..end, memory.recompute);
             segments.extend(plan.segments);
+            // So far, `device.activations` holds only the pending gradients; see
+            // `parameter_memory`.
             let peak = match memory.stages {
                 // During the backward pass, pending gradients reuse the memory of freed
                 // activations.

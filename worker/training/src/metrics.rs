@@ -47,6 +47,8 @@ impl MetricSums {
 
     /// Adds a micro-batch's result of [`Model::metric_sums`].
     pub(crate) fn add(&mut self, sums: &Tensor) -> Result<(), TchError> {
+        // `sums` is `[rows, 2]`. NaN fails this comparison too. An invalid value is added as 0, and
+        // is counted in its row's third column.
         let is_valid = sums.f_abs()?.f_le(MAX_LOSS)?;
         let fixed = sums
             .f_where_self(&is_valid, &sums.f_zeros_like()?)?

@@ -99,6 +99,7 @@ impl Mixing {
                     })
             })
             .collect();
+        // `bound(i)` is the i-th of these four values for all images, as `[n, 1, 1, 1]`.
         let bounds = upload(self.device_type, &bounds).f_view([-1, 4, 1, 1])?;
         let bound = |index: i64| bounds.select(1, index).unsqueeze(1);
         // Whether each row or column lies between the bounds at `first` and `first + 1`.

@@ -79,6 +79,7 @@ impl Optimizer {
         segments: Vec<Segment>,
     ) -> Result<Self, TorchError> {
         let state = || parameters.zeros_like();
+        // Builds one fused update for each combination of settings and device.
         let groups = |states: &[&FlatBuffer]| -> Result<Vec<ParamGroup>, TorchError> {
             let mut groups = Vec::new();
             for (settings, ranges) in segments::groups(&spec, &segments, parameters.len()) {

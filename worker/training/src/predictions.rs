@@ -106,6 +106,7 @@ impl PredictionCounts {
                     cells.resize(cells.len().max(sample as usize + 1), 0);
                     cells[sample as usize] = cell as i64 + 1;
                 }
+                // A batch without sample indexes has no position in `cells`.
                 (Some(_), None) => {}
             }
         }

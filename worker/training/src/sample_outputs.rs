@@ -79,6 +79,8 @@ impl Trainer {
                 self.readback.push(ReadbackKind::SampleLosses, &losses)?;
             }
             Some(losses) => self.sample_outputs.add_scores(&Vec::try_from(losses)?),
+            // A classifier's scores are its logits, which are added when its predictions are
+            // counted.
             None => {}
         }
         Ok(())

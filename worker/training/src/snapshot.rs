@@ -171,6 +171,7 @@ impl Trainer {
     ) -> Result<(), TrainingError> {
         let items = self.state_items();
         let tensors = validate_tensors(&items, state)?;
+        // After validation, a counter is missing only if this job does not use it; it reads as 0.
         let count = |name: &str| tensors.get(name).map_or(0, read_count);
         let updates = count(UPDATES);
         for counter in &self.model.registry.step_counters {

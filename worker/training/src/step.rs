@@ -101,6 +101,7 @@ impl Trainer {
         let mut batches = StepBatches { source, fetched };
         let outcome = self.compute_outcome(work, &mut batches, &mut stopwatch);
         self.batches = batches.recycle();
+        // A cross-check term applies to one step only.
         self.comparison = 0;
         if outcome.is_err() {
             // Discard what this member's shards left in gradients and buffers.
@@ -132,6 +133,7 @@ impl Trainer {
             let computed = self.compute_shards(work, scale, batches, stopwatch);
             // Drain the GPU first, so that any wait reported from here on is a wait for other
             // members. On success the readback has already done so.
+            // `synchronized` is `None` on success, and otherwise the result of draining the GPU.
             let synchronized = computed
                 .is_err()
                 .then(|| self.device_type.synchronize(self.stages()));
@@ -210,8 +212,11 @@ impl Trainer {
     /// has no samples and uses no parameter.
     fn contribute_zeros(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
         if self.sums_head_only() {
+            // `true`: this is the last shard.
             self.gradients.accumulate_shard(true);
         } else {
+            // Opening and closing the gate without a backward pass submits every bucket with zero
+            // gradients.
             self.gate.open();
             self.gradients.complete();
             self.gate.close();
@@ -269,6 +274,7 @@ impl Trainer {
         } else {
             self.gradients.accumulate_shard(is_last);
         }
+        // Return an error of the backward pass only now that the gate is closed.
         backward.map_err(step_error)?;
         self.gradients.check()?;
         counts.hash_sum = counts.hash_sum.wrapping_add(batch.sample_hash_sum);

@@ -31,6 +31,8 @@ impl AlignedBuffers {
         stages: &[usize],
         device_type: DeviceType,
     ) -> Option<Self> {
+        // The packed layout is usable if it is on one GPU and every buffer starts at an aligned
+        // offset. The last buffer's length affects no offset.
         let (_, before_last) = lengths.split_last()?;
         let last_stage = *stages.iter().max()?;
         if last_stage == 0 && before_last.iter().all(|len| len.is_multiple_of(ALIGNMENT)) {
@@ -48,6 +50,8 @@ impl AlignedBuffers {
                     continue;
                 }
                 offsets[index] = packed_indexes.len();
+                // Append this buffer's values to the copy, and record the mapping in both
+                // directions.
                 for (packed, aligned) in
                     (end - length..).zip(&mut aligned_indexes[end - length..end])
                 {
@@ -74,6 +78,7 @@ impl AlignedBuffers {
                 self.packed_indexes
                     .f_narrow(0, range.start as i64, range.len() as i64)?;
             if piece.device() == packed.device() {
+                // The `_out` functions write to their first argument, here `piece`.
                 let _ = packed.f_index_select_out(piece, 0, &indexes)?;
             } else {
                 piece
@@ -95,6 +100,7 @@ impl AlignedBuffers {
             [only] => only.shallow_clone(),
             several => Tensor::f_cat(several, 0)?,
         };
+        // Gather the values from `all` into `packed`, which drops the padding.
         all.f_index_select_out(packed, 0, &self.aligned_indexes)
             .map(drop)
     }

@@ -60,6 +60,8 @@ impl GradientCollector {
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
         let order = &flat.layout.order;
+        // The positions in `order` from the head's first parameter to its last; empty if the
+        // network has no head.
         let head_start = order
             .iter()
             .position(|index| named[*index].is_head)
@@ -105,6 +107,8 @@ impl GradientCollector {
         };
         for (stage, sums) in &self.stages {
             let indexes = self.order[stage.clone()].iter();
+            // Pass each stage the exponents of its own parameters. For float sums `exponents` is
+            // empty, and so is this list.
             sums.begin(&Vec::from_iter(
                 indexes.filter_map(|index| exponents.get(*index).copied()),
             ));

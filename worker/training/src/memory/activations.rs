@@ -224,6 +224,7 @@ impl SegmentCosts {
     /// which recomputes the least.
     fn plan_within(&self, limit: u64) -> Option<RecomputePlan> {
         let last = self.cuts.len() - 1;
+        // In this function, `start`, `end` and `last` are positions in `cuts`, not call indexes.
         // The bytes retained before `start`, if a segment from there to `end` stays within `limit`.
         let retained_if_fits = |best: &[Option<Prefix>], start: usize, end: usize| {
             let retained = best[start]?.retained;
@@ -239,11 +240,14 @@ impl SegmentCosts {
                     previous_cut: start,
                 })
             };
+            // `Prefix` is ordered by its first field, so this picks the fewest retained bytes.
             let cheapest = (0..end).filter_map(extend).min();
             best.push(cheapest);
         }
 
-        // Follow the chosen cuts back from the last segment to the first.
+        // The last segment starts at the earliest cut from which the rest fits. It is not
+        // recomputed, so it is not listed. Follow the chosen cuts back from there to the first
+        // segment.
         let mut start = (0..last).find(|start| retained_if_fits(&best, *start, last).is_some())?;
         let (mut segments, mut peak, mut end) = (Vec::new(), 0, last);
         loop {

@@ -59,6 +59,7 @@ impl MemoryProfile<'_> {
         let factors = std::iter::successors(Some(1), |factor| Some(2 * factor));
         let factors = factors
             .take_while(|factor| current.shard_samples / factor >= MIN_SHARD_SAMPLES as usize);
+        // The first fit wins. `recompute` varies fastest, then the shard count, then the stages.
         for stages in current.stages..=max_stages {
             for (factor, recompute) in factors
                 .clone()

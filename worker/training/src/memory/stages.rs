@@ -98,6 +98,8 @@ impl Weights {
                 device.activations = device.activations.max(usage.activations + bucket_bytes);
             }
             if weight.role == TensorRole::Buffer {
+                // One copy is already counted in `weights`. The others are listed under
+                // `gradients`.
                 devices[0].gradients += (BUFFER_COPIES - 1) * weight.bytes;
             }
         }
@@ -208,6 +210,7 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
 /// part's sum.
 fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<usize> {
     let ends = [candidates, &[costs.len()]].concat();
+    // `sums[i]` is the total cost before `ends[i]`.
     let sums = Vec::from_iter(ends.iter().map(|end| costs[..*end].iter().sum::<u64>()));
     // Dynamic programming: `best[end]` splits the costs before `ends[end]` into as many parts as
     // there have been rounds. It is `None` if there are too few candidates for that.
@@ -219,6 +222,8 @@ fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<
     };
     let mut best = Vec::from_iter(sums.iter().map(single_part));
     for _ in 1..parts {
+        // Each round adds one part, from `ends[cut]` to `ends[end]`, at the `cut` that keeps the
+        // largest part smallest.
         let add_part = |end: usize| {
             let with_cut = |cut: usize| {
                 let before = best[cut].as_ref()?;
@@ -234,6 +239,7 @@ fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<
         };
         best = (0..ends.len()).map(add_part).collect();
     }
+    // The last entry covers all of `costs`.
     let whole = best.pop().flatten();
     whole.map_or_else(Vec::new, |partition| partition.boundaries)
 }

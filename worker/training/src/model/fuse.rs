@@ -48,6 +48,8 @@ pub(super) fn fuse(computation: &Computation, kernels: Kernels) -> Computation {
         if let Some(fused_call) = convolution_call(call) {
             fused.calls[index] = fused_call;
         } else if is_norm(call) {
+            // Replace a BatchNorm on its own first. If a later activation fuses with it, the branch
+            // below turns this call into a no-op.
             fused.calls[index] = fused_norm(call, Value::None, Activation::None);
         } else if let Some((fused_call, replaced)) =
             fuse_norm_and_activation(computation, &uses, call)
@@ -105,6 +107,8 @@ fn fuse_norm_and_activation(
     }
     // For an addition, fuse the first operand that is a BatchNorm. An in-place addition must write
     // to that operand.
+    // `operands` is how many of the addition's operands are candidates. The other operand becomes
+    // the residual.
     let operands = if producer.is_in_place() { 1 } else { 2 };
     let operand =
         (0..operands).find(|operand| is_tensor_add(producer) && norm_at(*operand).is_some())?;
@@ -175,6 +179,7 @@ fn is_norm(call: &Call) -> bool {
     call.operator == "aten::batch_norm" && has_all
 }
 
+/// Whether `call` adds two tensors without scaling the second (`alpha` is 1).
 fn is_tensor_add(call: &Call) -> bool {
     let is_add = ["aten::add.Tensor", "aten::add_.Tensor"].contains(&call.operator.as_str());
     is_add

@@ -97,6 +97,7 @@ impl Graph {
         // Both lists are indexed by value. A result that nothing reads dies at its own call.
         let mut last_reads =
             Vec::from_iter(std::iter::repeat_n(0, inputs).chain(0..computation.calls.len()));
+        // Inputs without a name are supplied at run time, so they come from the batch.
         let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));
         for (index, call) in computation.calls.iter().enumerate() {
             let mut depends_on_batch = false;
@@ -109,6 +110,7 @@ impl Graph {
         last_reads[computation.output] = computation.calls.len();
         let trace = Trace {
             events,
+            // Drop the entries of the inputs, which leaves one entry per call.
             last_reads: last_reads.split_off(inputs),
             reads_batch: reads_batch.split_off(inputs),
         };

@@ -107,6 +107,7 @@ impl Model {
             return Ok(None);
         };
         let gradients = Tensor::f_run_backward(&[logits.f_max()?], &[&maps], false, false)?;
+        // Weight each feature map by its mean gradient, and keep the positive part of their sum.
         let weights = gradients[0].f_mean_dim([2, 3].as_slice(), true, Kind::Float)?;
         let heat = maps
             .f_detach()?

@@ -66,6 +66,7 @@ fn append_operations(
         let weight = weights[observed.call]
             .iter()
             .find(|name| !name.starts_with("constant."));
+        // The module is the weight's name without its last part: `conv1` for `conv1.weight`.
         let module = weight.map(|name| name.rsplit_once('.').map_or(*name, |(module, _)| module));
         let layer = own_layer.or(module);
         let previous = operations.last().map_or(INPUT_LAYER, |one| &one.layer);

@@ -71,6 +71,7 @@ pub(super) fn update_on_gpus(
     buffers: [&FlatBuffer; 3],
 ) -> Result<(), TchError> {
     let [parameters, _, _] = buffers;
+    // `segments` is in buffer order, so those of one device are consecutive.
     let count_before = |end| segments.partition_point(|other| other.range.start < end);
     for piece in parameters.ranges() {
         let on_device = &segments[count_before(piece.start)..count_before(piece.end)];

@@ -63,6 +63,7 @@ pub(super) fn clip_on_gpu(
         [only] => only.shallow_clone(),
         several => l2_norm(&Tensor::f_stack(several, 0)?)?,
     };
+    // This equals `loss_scale * clip_divisor(norm / loss_scale, limit)`, as on the CPU.
     let divisor = norm
         .f_add_scalar_(CLIP_EPSILON * loss_scale)?
         .f_div_scalar_(limit)?

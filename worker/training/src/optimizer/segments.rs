@@ -67,6 +67,7 @@ pub(super) fn groups(
     elements: usize,
 ) -> Vec<(GroupSettings, Vec<Range<usize>>)> {
     let mut groups: Vec<(GroupSettings, Vec<Range<usize>>)> = Vec::new();
+    // Extend each parameter to the start of the next one, so that its range includes its padding.
     let ends = segments
         .iter()
         .skip(1)

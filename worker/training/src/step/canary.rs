@@ -65,6 +65,7 @@ impl Trainer {
     pub fn optimizer_canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         self.with_fixed_weights(|trainer| {
             let (tag, batch) = (trainer.canary_tag(), trainer.fixed_batch(samples));
+            // This is the warm-up, so its digest is discarded.
             trainer.compute_digest(tag, &batch, batch.len() as u64, ScaleSource::State)?;
             let backup = Backup::new(&trainer.optimizer_buffers());
             let digest = trainer.update_from_fixed_gradients(tag.step);
@@ -188,6 +189,7 @@ impl Trainer {
     ) -> Result<StateDigest, TrainingError> {
         self.enter_step(tag.step);
         let scale = self.loss_scale;
+        // A retry is what makes `begin_run` take its scales from the previous run.
         let is_retry = scale_source == ScaleSource::PreviousRun;
         self.begin_run(is_retry, scale).map_err(step_error)?;
         let work = StepWork {
