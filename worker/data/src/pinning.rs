@@ -60,6 +60,7 @@ impl DataSource {
     pub fn new(spec: &JobSpec, base: &Path) -> Option<Self> {
         let mut resolved = spec.clone();
         resolved.resolve_paths(base);
+        // A root is a location that the spec names, given here as written and as resolved.
         let root = |(spec_path, path): (PathBuf, PathBuf)| match is_remote(&path) {
             true => Root {
                 path: download::root_name(&path),
@@ -176,6 +177,7 @@ impl DataSource {
     /// every node without holding the data.
     #[must_use]
     pub fn missing_on_node(&self) -> Option<&Path> {
+        // Whether the root is such a folder. Only image data is checked for this.
         let has_no_data = |root: &&Root| {
             root.is_relative && images::is_incidental_folder(&root.path, &self.origin.base)
         };
@@ -219,18 +221,22 @@ impl DataSource {
             streaming: self.stream.map(|_| &self.index_options),
             earlier_list: self.earlier_list.as_deref(),
         };
+        // Remote files come first. `entries` starts with them, and gains the local files at the
+        // end.
         let (mut entries, downloads) =
             download::all_into_store(&disk, &addresses, &self.environment(), store, selection)?;
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
         progress.start_stage("listing the data", 0);
         let server = self.serve(&downloaded, store)?;
+        // `files` records each path that opening the dataset uses.
         let mut files =
             Files::recording(downloaded, Arc::clone(progress)).with_policy(self.policy.clone());
         if let Some(server) = server {
             files = files.with_block_server(server);
         }
         let splits = files.for_training().open(&self.data, self.classes, task);
+        // A path that the policy denied is reported in preference to the error of `open`.
         files.check_no_denials()?;
         let splits = splits?;
         // Opening a dataset doesn't read its images and masks, so record those too.
@@ -239,6 +245,7 @@ impl DataSource {
             .chain(&splits.validation)
         {
             split.for_each_file(&mut |path| {
+                // `files` remembers a denial, which is reported after the loop.
                 if files.check_access(path).is_ok() {
                     files.record_use(path, PathUse::ReadFile);
                 }
@@ -267,6 +274,7 @@ impl DataSource {
 #[must_use]
 pub fn path_identity(path: &Path) -> Vec<u8> {
     let stamp = |path: &Path| Some(Stamp::from_metadata(Path::new(""), &path.metadata().ok()?));
+    // A pattern is not an existing path, so its parent is tried next.
     let stamp = path.ancestors().take(2).find_map(stamp);
     stamp.map_or_else(Vec::new, |stamp| stamp.0.to_vec())
 }
@@ -286,6 +294,7 @@ fn hash_entries(
         .map(|(name, _)| Path::new(OsStr::from_bytes(name)))
         .collect();
     let path = |index: usize| read_paths[index].into();
+    // One hash for each of `read_paths`. `entry` visits `record` in the same order.
     let mut contents = stamps
         .hash_files(read_paths.len(), path, "reading the data", progress)?
         .into_iter();

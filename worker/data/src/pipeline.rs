@@ -296,6 +296,7 @@ impl Shared {
         }
         let claim = queue.claim();
         if claim.is_none() {
+            // The queue has just been closed. Wake the other threads and the consumer.
             self.has_capacity.notify_all();
             self.ready.notify_all();
         }
@@ -346,6 +347,7 @@ impl Queue {
 
     /// Removes the front batch if it is ready.
     fn take_front(&mut self) -> Option<Result<Batch, DataError>> {
+        // The first `?` returns if there is no slot, the second if its batch is still being built.
         let result = self.slots.front_mut()?.take()?;
         self.slots.pop_front();
         self.consumed += 1;

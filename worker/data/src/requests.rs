@@ -145,6 +145,7 @@ pub fn job_requests(
     let plan = *plan;
     let owned = owned.to_vec();
     let epochs = plan.complete_epochs(StepIndex(plan.total_steps()));
+    // The first epoch that still has requests. `epochs` is one past the last, so it means none.
     let first = match phase {
         // A spare worker owns no shards, so it has no requests. Skip all epochs instead of
         // iterating over every step of the job to find that out.

@@ -54,6 +54,8 @@ impl Files {
                         defect: Box::new(defect),
                     })
                 }
+                // Another error is passed on. If the sample can be read after all, the check
+                // passes.
                 other => other.map(drop),
             };
         }

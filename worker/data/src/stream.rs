@@ -103,6 +103,7 @@ impl Stream {
 
     pub(crate) fn check_wait(&self, waited: Duration) -> Result<(), String> {
         let check = locked(&self.wait_check).as_ref().and_then(Weak::upgrade);
+        // The client has a wait reason only if a read has recently waited for a download.
         let store_wait = self.client.wait_reason().map(|_| waited);
         check.map_or(Ok(()), |check| check(store_wait))
     }
@@ -165,6 +166,7 @@ impl Stream {
             return None;
         };
         let chunks = columns.get(column)?;
+        // The row lies in the last block that starts at or before it.
         let after = chunks.partition_point(|(first_row, _)| *first_row <= row);
         let (first_row, block) = chunks[..after].last()?;
         Some(Address::item(block, row - first_row))
@@ -178,6 +180,8 @@ impl Stream {
                 let index = images
                     .binary_search_by_key(&bytes.start, |image| image.0)
                     .ok()?;
+                // The span reaches to the next image, or to the end of the shard. The checksum
+                // covers all of it.
                 let span = bytes.start..images.get(index + 1).map_or(*length, |next| next.0);
                 let image_bytes = bytes.end - bytes.start;
                 Some(Address::span(shard, span, image_bytes, images[index].1))

@@ -74,10 +74,12 @@ fn hashes(task: &Task, sample: &Sample<'_>, pixels: &[u8]) -> (u64, u64) {
 /// The distinct classes in the sample's targets.
 fn classes(task: &Task, sample: &Sample<'_>) -> Vec<usize> {
     let mut classes = Vec::from_iter(sample.label.map(|label| label as usize));
+    // A negative value is a missing label.
     let to_class = |value: f32| (value >= 0.0).then_some(value as usize);
     for (kind, values) in targets(task, sample) {
         match kind {
             FieldKind::Class | FieldKind::Mask { .. } => {
+                // Taking one value per run of equal pixels keeps the list short for a mask.
                 let runs = values.chunk_by(|previous, next| previous == next);
                 classes.extend(runs.filter_map(|run| to_class(run[0])));
             }

@@ -205,6 +205,7 @@ impl SyntheticDataset {
         let mut image = Vec::with_capacity((side * side) as usize);
         for y in 0..side {
             for x in 0..side {
+                // The horizontal distance to the nearer of the two blobs.
                 let dx = (x - centre_x).abs() - blob_offset;
                 let squared_distance = dx * dx + (y - centre_y) * (y - centre_y);
                 // The brightness falls from 190 at a blob's centre to 50 at `radius`, then to 0.

@@ -253,6 +253,7 @@ impl Transform {
             };
             for y in 0..height {
                 let source_y = y.checked_add_signed(down).filter(|y| *y < height);
+                // A row or column outside the image yields no value, and becomes black (0) below.
                 let row = source_y.map_or(&[][..], |y| &plane[y * width..][..width]);
                 for x in 0..width {
                     let column = if mirrored { width - 1 - x } else { x };

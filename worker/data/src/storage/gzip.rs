@@ -47,6 +47,7 @@ pub(super) fn open_gz(
                 DiskCopy::Written => {
                     return map(plain.path).map_err(|problem| problem.in_file(&plain));
                 }
+                // Another process wrote the copy meanwhile. It is verified below.
                 DiskCopy::AlreadyExists => {}
                 DiskCopy::NotWritable(error) => {
                     return decompress_to_memory(files, gz, content, &error);
@@ -225,6 +226,8 @@ impl Read for MultiMemberDecoder {
             if read > 0 || buffer.is_empty() {
                 return Ok(read);
             }
+            // The member has ended. Start a decoder for the next one, or leave `None` at the end of
+            // the file.
             let has_more = skip_zeros(member.get_mut())?;
             let finished = self.0.take().filter(|_| has_more);
             self.0 = finished.map(|member| GzDecoder::new(member.into_inner()));
@@ -253,6 +256,7 @@ fn read_chunk<'a>(
     loop {
         match files.report_progress().and_then(|()| source.read(chunk)) {
             Ok(read) => return Ok(&chunk[..read]),
+            // A signal interrupted the read, so it is repeated.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(FileProblem::Gzip(error)),
         }

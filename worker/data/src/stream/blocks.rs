@@ -70,11 +70,15 @@ impl Blocks {
         shuffle_mb: Option<u32>,
     ) -> Self {
         let window_bytes = shuffle_mb.map(|megabytes| u64::from(megabytes) * 1_000_000);
+        // The target size of a block. Without `shuffle_mb`, a trial merge measures the split's
+        // size.
         let merged_bytes = match window_bytes {
             Some(_) => Self::part_bytes(shuffle_mb),
             None => Self::merge(images.clone(), MAX_MERGED_BYTES).bytes / MIN_DEFAULT_BLOCKS,
         };
         let blocks = Self::merge(images, merged_bytes.min(MAX_MERGED_BYTES));
+        // By default a window has `BLOCKS_PER_WINDOW` blocks, or proportionally fewer if the blocks
+        // are larger than `MAX_MERGED_BYTES`.
         let per_window = match window_bytes {
             Some(bytes) => bytes / blocks.mean_bytes(),
             None => {
@@ -154,6 +158,7 @@ impl Blocks {
             starts,
             ranges,
             bytes,
+            // A placeholder, which the callers replace.
             per_window: 1,
             objects,
         }
@@ -201,8 +206,8 @@ impl Blocks {
 /// Detects whether a sequence of class labels is shuffled, without storing the sequence.
 #[derive(Default)]
 pub(crate) struct ClassOrder {
-    /// Whether any class was lower than the one before it.
     previous: Option<u32>,
+    /// Whether any class was lower than the one before it.
     has_descent: bool,
     /// The number of runs of equal consecutive classes.
     runs: u64,

@@ -51,7 +51,9 @@ pub(super) struct Cache {
     /// Signals to other processes that the folder is in use.
     _lock: File,
     table: Mutex<Table>,
+    /// Wakes the fetch threads.
     has_work: Condvar,
+    /// Notified when a fetch or a read ends.
     has_changed: Condvar,
     is_closed: AtomicBool,
 }
@@ -187,6 +189,7 @@ impl Cache {
                 };
             }
         };
+        // The requested bytes within the cached file, or `None` if they lie outside the block.
         let range = match part {
             Part::Item(index) => items
                 .get(*index)
@@ -252,6 +255,7 @@ impl Cache {
 
     /// Downloads and decodes a block. On failure, returns the status that the block should get.
     fn fetch(&self, block: &Block) -> Result<DecodedBlock, Status> {
+        // Records the error for waiting readers, and returns whether to try again.
         let on_retry = |reason: &str| {
             locked(&self.table).store_error = Some(reason.to_owned());
             !self.is_closed()
@@ -369,10 +373,12 @@ impl Cache {
 fn create_folder(parent: &Path) -> io::Result<(TempDir, File)> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let prefix = format!("{}_", host.trim().replace('/', "-"));
+    // This lock keeps other processes from deleting the new folder before it is locked itself.
     let parent_lock = File::open(parent)?;
     let _ = parent_lock.lock();
     for entry in fs::read_dir(parent)?.flatten() {
         let is_of_this_host = entry.file_name().to_string_lossy().starts_with(&prefix);
+        // A folder that can be locked has no living owner.
         if is_of_this_host && File::open(entry.path()).is_ok_and(|folder| folder.try_lock().is_ok())
         {
             let _ = fs::remove_dir_all(entry.path());

@@ -194,6 +194,8 @@ impl Folder {
         let name = index_file_name(&shard.name);
         let path = self.path(&shard.name);
         let existing = self.read(&name)?;
+        // A file that does not parse belongs to another program. An outdated index is rewritten
+        // below.
         match existing.as_ref().map(|json| ShardIndex::parse(&path, json)) {
             Some(Ok(ShardIndex::Tar(tar)))
                 if Some(tar.bytes) == shard.bytes && policy == ExistingIndexes::Keep =>
@@ -205,6 +207,7 @@ impl Folder {
         }
         let tar = index_with_checksums(&self.open(shard)?, &path)?;
         let contents = Contents::from(&tar);
+        // Writing to a bucket replaces nothing, so the old index is deleted first.
         if let (Self::Bucket(_, writer), Some(_)) = (self, existing) {
             writer.delete(&name)?;
         }
@@ -222,6 +225,7 @@ impl Folder {
             filenames: Vec<String>,
             shard_lengths: Vec<usize>,
         }
+        // The splits of each folder, by name.
         let mut folders = BTreeMap::<&Path, BTreeMap<String, Split>>::new();
         for (shard, Contents { images, .. }) in counts {
             let file_name = shard.file_name().unwrap_or_default().to_string_lossy();

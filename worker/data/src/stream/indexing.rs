@@ -109,6 +109,8 @@ pub(super) fn is_parquet(file: &RemoteFile) -> bool {
 }
 
 impl Indexer<'_> {
+    /// Returns the entries of the job's file list, by name: each loose image, the stored index of
+    /// each shard, and one table with the sizes and versions of all `files`.
     pub(crate) fn entries(
         &self,
         files: &[RemoteFile],
@@ -150,6 +152,7 @@ impl Indexer<'_> {
 
     /// Returns `file` with its size and version filled in, or an error if it can't be streamed.
     fn with_version(&self, file: &RemoteFile) -> Result<RemoteFile, ImagesError> {
+        // Advancing by 0 reports that the work goes on, and fails if it has been cancelled.
         self.disk.progress().advance(0)?;
         let is_pinned = |file: &RemoteFile| file.bytes.is_some() && file.version.is_some();
         let file = match is_pinned(file) {
@@ -188,8 +191,11 @@ impl Indexer<'_> {
         if is_lazy {
             indexes.add_counts(&scans, &index_files)?;
         }
+        // Each step below handles only the shards that still lack an index. `leave_out` gives empty
+        // indexes to the shards that a data check skips; for a job it does nothing.
         let indexed_samples = index_files.estimated_samples();
         indexes.leave_out(&indexes.lacking_tars(), self.stride_for(indexed_samples))?;
+        // Source 1: index files.
         let lacking = indexes.lacking_tars();
         let found = parallel_map(CONCURRENT_REQUESTS, lacking.len(), |index| {
             let (_, shard) = lacking[index];
@@ -204,6 +210,7 @@ impl Indexer<'_> {
         }
         indexes.add_footers()?;
         indexes.leave_out_unscanned()?;
+        // Source 3: scan all that remain.
         let lacking = indexes.lacking();
         let scanned = scans.index_all(&Vec::from_iter(lacking.iter().map(|(_, shard)| *shard)))?;
         for ((number, _), content) in lacking.into_iter().zip(scanned) {
@@ -262,6 +269,7 @@ struct Indexes<'a> {
     indexer: &'a Indexer<'a>,
     writer: &'a ObjectWriter<'a>,
     shards: &'a [&'a RemoteFile],
+    /// The stored index of each of `shards`, or `None` while it has none.
     contents: Vec<Option<ContentId>>,
     /// Indexes that list no individual samples, keyed by their JSON. Many shards have identical
     /// ones, which are stored only once.
@@ -305,6 +313,7 @@ impl<'a> Indexes<'a> {
         Ok(())
     }
 
+    /// Indexes the tar shards for which the sample count in `_info.json` is enough.
     fn add_counts(
         &mut self,
         scans: &SharedScans<'_>,
@@ -322,6 +331,7 @@ impl<'a> Indexes<'a> {
             .map(|(number, _)| (*number, self.shards[*number]));
         self.leave_out(&Vec::from_iter(shards), self.indexer.stride_for(samples))?;
         for (number, shard) in counted {
+            // A shard that was just left out keeps its empty index.
             if self.contents[number].is_none() {
                 self.store_shared(number, &shard.into())?;
             }

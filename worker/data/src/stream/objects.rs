@@ -25,8 +25,11 @@ pub(super) struct Objects {
 #[derive(Debug)]
 struct Folder {
     remote: Remote,
+    /// The address as it is named in the pinned list.
     root: PathBuf,
+    /// The file name or pattern at the end of the address; empty for a whole folder.
     entry: String,
+    /// Sorted by name.
     files: Vec<RemoteFile>,
 }
 
@@ -177,6 +180,7 @@ impl Objects {
         }
     }
 
+    /// Looks up the block's object in the pinned tables.
     fn find(&self, block: &Block) -> Option<(&Remote, &RemoteFile)> {
         self.folders.iter().find_map(
             |Folder {
@@ -185,6 +189,8 @@ impl Objects {
                  entry,
                  files,
              }| {
+                // Convert the name in the pinned list to the name within the remote folder. If the
+                // address is a single file, that file is listed as `root` itself.
                 let name = match block.object == *root {
                     true => PathBuf::from(entry),
                     false => block

@@ -71,6 +71,8 @@ impl WindowOrder {
         // The number of samples of its share that this data shard consumed in the epoch's earlier
         // steps.
         let used = self.used_before(step, shard + 1) - self.used_before(step, shard);
+        // The index in the sequence before the window is shuffled: the share's start, plus what
+        // earlier steps used, plus the offset of `position` in this micro-batch.
         let index = share.start + used + position - self.plan.shard(step, request.shard).start;
         let sequence = self.sequence(request.epoch);
         let range = sequence.window(&share, index, self.blocks.per_window);
@@ -80,6 +82,7 @@ impl WindowOrder {
             range,
         };
         let start = window.range.start;
+        // Mixing the window's start into the seed gives each window its own permutation.
         let shuffle =
             SampleOrder::new(self.seed ^ hash_u64(start), request.epoch, window.samples());
         (window.sample(shuffle.sample_at(index - start)), window)
@@ -90,6 +93,7 @@ impl WindowOrder {
         let (_, window) = self.sample_at(request, request.positions.start);
         let sequence = &window.sequence;
         let share_end = self.share_start(u64::from(request.shard.0) + 1);
+        // A rank is a block's position in the shuffled order.
         let ranks = sequence.rank(window.range.end - 1) + 1..=sequence.rank(share_end - 1);
         let blocks = ranks.map(|rank| sequence.blocks.sample_at(rank));
         Vec::from_iter(blocks.map(|block| self.blocks.samples(block).start))
@@ -109,7 +113,9 @@ impl WindowOrder {
     /// steps. Batches come in only two sizes, so this needs no loop.
     fn used_before(&self, steps: u64, shards: u64) -> u64 {
         let small_size = self.plan.samples() / self.plan.steps();
+        // A large batch has one sample more than a small one, so the surplus counts the large ones.
         let large_batches = self.plan.batch(steps).start - small_size * steps;
+        // What the first `shards` data shards take of one batch of this size.
         let used = |size| part(size, self.plan.data_shards().into(), shards).start;
         (steps - large_batches) * used(small_size) + large_batches * used(small_size + 1)
     }
@@ -153,6 +159,7 @@ impl Sequence {
         let window = ((self.rank(index) - first + 1) * windows - 1) / blocks;
         let ranks = part(blocks, windows, window);
         let start = |rank: u64| self.starts[(first + rank) as usize];
+        // The first and last block may be shared with the adjacent shares, so clip to this one.
         start(ranks.start).max(share.start)..start(ranks.end).min(share.end)
     }
 }

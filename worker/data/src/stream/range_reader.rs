@@ -51,6 +51,7 @@ impl RangeReader {
 
     /// Fetches up to `bytes` from the current position. Retries while the store is unavailable.
     fn fetch(&self, bytes: u64) -> io::Result<Vec<u8>> {
+        // Advancing by 0 fails once the work has been cancelled, which ends the retries.
         let on_retry = |_: &str| self.progress.advance(0).is_ok();
         let range = self.position..(self.position + bytes).min(self.length());
         let fetched = self.remote.read_range(&self.file, range, &on_retry);

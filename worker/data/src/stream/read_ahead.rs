@@ -38,7 +38,9 @@ pub(crate) struct ReadAhead<I, F> {
     steps_ahead: usize,
     /// How many of the returned requests may still be in progress.
     depth: usize,
+    /// The data shards seen so far. A step has one request for each.
     shards: BTreeSet<ShardIndex>,
+    /// The requests whose blocks are reserved, but that have not been returned yet.
     upcoming: VecDeque<BatchRequest>,
     /// The blocks of each request that is in progress or upcoming.
     needed: VecDeque<Vec<Arc<Block>>>,
@@ -115,6 +117,7 @@ where
 
     fn next(&mut self) -> Option<BatchRequest> {
         let mut update = Update::default();
+        // Fill `upcoming` to `steps_ahead` steps, and collect the blocks to reserve.
         let limit = self.upcoming.len() + MAX_REQUESTS_PER_CALL;
         while self.upcoming.len() <= (self.steps_ahead * self.shards.len()).min(limit)
             && let Some(request) = self.requests.next()
@@ -134,6 +137,9 @@ where
             self.shards.insert(request.shard);
             self.upcoming.push_back(request);
         }
+        // The entries of `needed` beyond `upcoming` belong to returned requests. If there are
+        // `depth` of those, the pipeline can only be asking for another because the oldest is
+        // finished.
         let has_finished_one = self.needed.len() >= self.upcoming.len() + self.depth;
         let request = self.upcoming.pop_front();
         if has_finished_one {

@@ -183,6 +183,7 @@ impl SampleTable {
         read: impl FnOnce(TableSample<'_>) -> T,
     ) -> io::Result<T> {
         let start = HEADER_BYTES + number * RECORD_BYTES;
+        // The next record is needed too, because it says where this sample's span and text end.
         let records = self.read(start..start + 2 * RECORD_BYTES)?;
         let record = Record::parse(&records).ok_or_else(damaged)?;
         let next = Record::parse(&records[RECORD_BYTES..]).ok_or_else(damaged)?;

@@ -92,6 +92,7 @@ impl Files {
     /// would exceed `MAX_EXAMPLE_BYTES`.
     #[must_use]
     pub fn example_span(&self, count: usize) -> usize {
+        // The sizes of the blocks that may be large. Those of fully indexed tar shards are small.
         let mut sizes = Vec::new();
         if let Some(stream) = &self.streamed {
             for layout in locked(&stream.layouts).values() {
@@ -104,6 +105,7 @@ impl Files {
                         sizes.extend(groups.runs(()).map(|run| length(&run.bytes)));
                     }
                     ShardLayout::Parquet(columns) => {
+                        // Only the first image column is counted.
                         let chunks = columns.iter().take(1).flatten();
                         sizes.extend(chunks.map(|(_, block)| length(&block.bytes)));
                     }
@@ -111,6 +113,8 @@ impl Files {
             }
         }
         let largest = sizes.iter().copied().fold(1, u64::max);
+        // The number of blocks that the check may download. If that is fewer than one per example,
+        // the span shrinks to the share of the images that so many blocks hold.
         match (MAX_EXAMPLE_BYTES / largest).max(1) as usize {
             EXAMPLES.. => count,
             blocks => (count * blocks / sizes.len()).max(EXAMPLES).min(count),

@@ -65,6 +65,7 @@ impl ShardIndex {
     fn is_consistent(&self) -> bool {
         match self {
             Self::Tar(tar) => {
+                // The images must be in order, must not overlap, and must end within the shard.
                 let bounds = tar
                     .images
                     .iter()
@@ -140,6 +141,7 @@ pub fn write_index_file(shard: &Path) -> Result<(), ImagesError> {
 pub(super) fn index_with_checksums(mut file: &File, name: &Path) -> Result<TarIndex, ImagesError> {
     file.rewind().map_err(ImagesError::io(name))?;
     let mut tar = webdataset::index(&Files::default(), file, name)?;
+    // Each checksum covers the bytes up to the next image, so go backwards from the shard's end.
     let mut end = tar.bytes;
     for image in tar.images.iter_mut().rev() {
         let start = file.seek(SeekFrom::Start(image.offset));

@@ -218,6 +218,8 @@ fn serve(
                 {
                     reserved.clear();
                 }
+                // Keep only real changes, so that a connection reserves and releases a block at
+                // most once.
                 reserved.retain(|block| reservations.insert(block.clone()));
                 released.retain(|block| reservations.remove(block));
                 held.fetch_add(reservation_bytes(&reserved), Ordering::Relaxed);
@@ -233,8 +235,11 @@ fn serve(
 pub(crate) struct BlockClient {
     socket: PathBuf,
     progress: Arc<Progress>,
+    /// Connections that no read is using at the moment.
     idle: Mutex<Vec<UnixStream>>,
+    /// When the server last sent a reason for waiting, and that reason.
     last_wait: Mutex<Option<(Instant, String)>>,
+    /// Whether a read has failed because of the data, and not because of this node.
     pub(crate) has_failed_object: AtomicBool,
     /// The number of reads in progress that have hit an outage or have waited longer than
     /// [`MAX_NORMAL_WAIT`].
@@ -290,6 +295,7 @@ impl BlockClient {
         send(&connection, &Request::Read(address)).map_err(lost)?;
         let started = Instant::now();
         let mut stall = None;
+        // The server sends `WAITING` or `OUTAGE` frames until it has the bytes or an error.
         loop {
             let (kind, bytes) = read_frame(&connection, MAX_BLOCK_BYTES).map_err(lost)?;
             if kind == BYTES {

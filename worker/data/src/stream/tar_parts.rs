@@ -83,6 +83,8 @@ impl PartLocations {
         let entry = Arc::clone(locked(&self.by_shard).entry(shard.path.into()).or_default());
         // Other parts of this shard wait here, so that its index is read once.
         let mut locations = locked(&entry);
+        // The list is empty at the shard's first request. It is also rebuilt if a worker divides
+        // the shard differently.
         if locations.len() != part.parts as usize {
             let tar = match shard.read_index()? {
                 Some(tar) => tar,
@@ -141,6 +143,8 @@ impl RemoteShard<'_> {
         let mismatch = || self.index_error("does not match the shard");
         let tar = webdataset::index(&Files::default(), Cursor::new(&bytes), self.path);
         let mut tar = tar.map_err(|_| mismatch())?;
+        // Unless this is the last part, the last image parsed is the zero-filled one. Remove it,
+        // and check that it starts exactly where the downloaded bytes end.
         let ends_as_indexed = location.next_image_bytes.is_none()
             || tar
                 .images

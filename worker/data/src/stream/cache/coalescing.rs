@@ -80,6 +80,7 @@ impl ExpectedBlocks {
             return neighbours;
         };
         let mut range = block.bytes.clone();
+        // Extends `range` by a block. Returning `None` ends the search in that direction.
         let mut try_add = |(start, expectation): (&u64, &Expectation)| {
             let neighbour = Block {
                 bytes: *start..expectation.end,

@@ -152,6 +152,8 @@ impl Table {
     pub(super) fn start_read(&mut self, block: &Block, bytes: u64) -> bool {
         let ticket = self.next_number();
         self.change(block, |entry| {
+            // A reserved block keeps its ticket, so that reserved blocks stay in order of
+            // reservation.
             if entry.reservations == 0 {
                 entry.bytes = entry.bytes.max(bytes);
                 entry.ticket = ticket;
@@ -169,6 +171,7 @@ impl Table {
     /// should start now.
     pub(super) fn start_fetch(&mut self) -> Option<Arc<Block>> {
         let in_flight_with = |block: &Block| self.fetching_bytes + self.entries[block].bytes;
+        // Only a block without a waiting reader has to fit beside the other reserved blocks.
         let fits =
             |block: &&Arc<Block>| self.reserved_bytes + in_flight_with(block) <= self.capacity;
         let awaited = self.queue(Queue::Awaited).next();
@@ -254,6 +257,8 @@ impl Table {
         let known = self.entries.remove_entry(block);
         let (block, mut entry) =
             known.unwrap_or_else(|| (Arc::new(block.clone()), Entry::default()));
+        // Take the entry out of its queue and totals, change it, and add it to those of its new
+        // state.
         if let Some(queue) = entry.queue() {
             self.queues[queue as usize].remove(&entry.ticket);
         }
@@ -265,6 +270,7 @@ impl Table {
         if let Some(queue) = entry.queue() {
             self.queues[queue as usize].insert(entry.ticket, Arc::clone(&block));
         }
+        // An absent or failed block that nobody wants is forgotten, so a later read tries it again.
         let has_content = matches!(entry.status, Status::Fetching | Status::Cached { .. });
         if has_content || entry.reservations + entry.readers > 0 {
             self.entries.insert(block, entry);

@@ -33,6 +33,7 @@ use crate::stream::tar_parts::{PartLocation, RemoteShard};
 /// The settings of a spec with `data.lazy_index`.
 #[derive(Clone, Copy)]
 pub(crate) struct LazyIndex {
+    /// The target size of a part.
     part_bytes: u64,
     /// Whether the spec holds out a fraction of the data for evaluation. Whole shards are held out,
     /// which is rejected later if their labels turn out to be sorted.
@@ -94,6 +95,7 @@ pub(super) struct Counter<'a> {
 
 /// A shard that `_info.json` has a count for.
 struct Candidate<'a> {
+    /// The shard's position among those of its address.
     number: usize,
     file: &'a RemoteFile,
     counted: CountedShard,
@@ -166,6 +168,7 @@ impl Counter<'_> {
         Ok(listed.or(options.classes).or(recorded))
     }
 
+    /// Like [`Self::count`] for one split. Leaves out the shards that need a full index.
     fn count_split(
         &self,
         candidates: &[Candidate<'_>],
@@ -195,6 +198,8 @@ impl Counter<'_> {
         Ok(counted)
     }
 
+    /// Reads the full index of a split's first shard, and decides from it for the whole split.
+    /// Nothing is allowed unless its count is right and its labels are class indexes.
     fn examine(&self, first: &Candidate<'_>, info_name: &Path) -> Result<Allowed, ImagesError> {
         let lazy = self.indexer.options.lazy;
         let index_file = match lazy {
@@ -243,6 +248,7 @@ impl Counter<'_> {
             on_retry: &|_| progress.advance(0).is_ok(),
         };
         let block = shard.fetch(&PartLocation::new(tar, part), part)?;
+        // A block's items are its images, and then their labels.
         let labels = &block.items[part.images().len()..];
         Ok(!labels.is_empty() && labels.iter().all(|label| !label.is_empty()))
     }

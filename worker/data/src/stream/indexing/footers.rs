@@ -106,6 +106,7 @@ impl Indexes<'_> {
             let rows = footers.iter().map(|footer| footer.rows).sum();
             self.leave_out(split, self.indexer.stride_for(rows))?;
             for ((number, file), footer) in split.iter().zip(footers) {
+                // A file that a data check has just left out keeps its empty index.
                 if self.contents[*number].is_none() {
                     self.report_indexed(file)?;
                     self.contents[*number] = Some(footer.content);
@@ -122,6 +123,7 @@ impl Indexes<'_> {
         split: &[NumberedShard<'_>],
         options: &FooterOptions,
     ) -> Result<Option<Vec<StoredFooter>>, ImagesError> {
+        // All files must have the same columns as the first one that is read.
         let common_columns = OnceLock::new();
         let is_suitable = |index: &FooterIndex| {
             let configured = options.image_column.as_ref();
@@ -144,6 +146,7 @@ impl Indexes<'_> {
                 content: store(self.writer, &ShardIndex::Footer(index).to_json())?,
             }))
         })?;
+        // `None` if any file is unsuitable. In addition, at least one must have class indexes.
         let footers: Option<Vec<StoredFooter>> = footers.into_iter().collect();
         Ok(footers.filter(|footers| footers.iter().any(|footer| footer.has_class_indexes)))
     }

@@ -57,6 +57,7 @@ impl Indexer<'_> {
         let files = match &self.listing.index_files {
             Some(files) => Ok(files.clone()),
             None => {
+                // The names are sorted, so all share the prefix of the first and the last.
                 let prefix = common_prefix(&tars[0].name, &tars[tars.len() - 1].name);
                 self.listing.remote.list_starting_with(&prefix)
             }

@@ -104,6 +104,7 @@ impl<'a> ScanStore<'a> {
     /// the scans that were kept on behalf of other nodes.
     pub(crate) fn adopt(&self, pinned: &PinnedFiles) -> Result<(), ImagesError> {
         let files = objects::read_table(pinned, &self.root)?;
+        // Caches the check below by content, because many shards may share one index.
         let mut is_scan = BTreeMap::new();
         for shard in files.iter().filter(|file| sources::is_packed(&file.name)) {
             let name = self.name(shard);

@@ -56,6 +56,7 @@ impl<'a> SharedScans<'a> {
 
     /// Stores an index for each shard. Scans only those that no node has scanned.
     pub(super) fn index_all(&self, shards: &[&RemoteFile]) -> Result<Vec<ContentId>, ImagesError> {
+        // First collect the scans that this node or a peer already has.
         let found = parallel_map(SCANS_PER_NODE, shards.len(), |number| {
             self.indexer.disk.progress().advance(0)?;
             let json = self.find(shards[number]);
@@ -79,6 +80,7 @@ impl<'a> SharedScans<'a> {
             let peer = locked(&turns).pop_front().flatten();
             let json =
                 peer.and_then(|peer| (peer.send)(self.indexer.address, shard, ScanTask::Scan));
+            // Scan here if the slot is this node's, or if the peer failed.
             let json = match json.filter(|json| self.is_whole(shard, json)) {
                 Some(json) => json,
                 None => self.scan_locally(shard, number)?,
@@ -106,7 +108,8 @@ impl<'a> SharedScans<'a> {
         })
     }
 
-    /// Scans `shard` on this node, and asks one peer to keep a copy of the result.
+    /// Scans `shard` on this node, and asks one peer to keep a copy of the result. `number` only
+    /// selects the permit.
     fn scan_locally(&self, shard: &RemoteFile, number: usize) -> Result<Vec<u8>, ImagesError> {
         let permit = locked(&self.permits[number % SCANS_PER_NODE]);
         let json = scan(
