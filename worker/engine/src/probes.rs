@@ -44,7 +44,8 @@ impl<T> ProbesAhead<T> {
         let shards = self.probed_shards(step);
         for shard in &shards {
             let request = self.plan.request(step, *shard);
-            // A recomputation and a checkpoint may need the same shard.
+            // A recomputation and a checkpoint may probe the same shard. Each probe consumes its
+            // batch, so the shard is then loaded twice.
             let needed = shards.iter().filter(|other| *other == shard).count();
             let started = loading
                 .iter()

@@ -31,9 +31,11 @@ pub struct Readers {
     pub layout: Layout,
     /// If set, batches are copied to pinned memory, and a GPU finishes their transform.
     pub pin: Option<PinBatch>,
-    /// `None` for a classifier.
+    /// The network's named inputs and targets. `None` for a plain classifier.
     pub task: Option<Task>,
+    /// The job's seed, which determines the sample order and the augmentation.
     seed: u64,
+    /// The number of threads that prepare the batches for training and evaluation.
     threads: usize,
 }
 
@@ -49,6 +51,8 @@ impl Readers {
             .data
             .clone()
             .ok_or_else(|| EngineError::fatal("the job spec has no [data] section"))?;
+        // The memory size in bytes that the environment gives, if any. The cache of decoded images
+        // is sized from it.
         let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
         let memory = memory.and_then(|bytes| bytes.parse().ok());
         // A streamed dataset is too large for a cache of decoded images to get any hits.
@@ -96,13 +100,16 @@ impl Readers {
     ) -> Result<Pipeline, EngineError> {
         let threads = self.threads;
         tracing::info!(threads, "starting the data loader threads");
+        // Each thread needs a batch of its own to work on, so the depth is at least `threads`.
         let depth = (BATCHES_AHEAD_PER_SHARD * shards.len().max(1)).max(threads);
         self.pipeline(plan, plan.requests(shards, start), threads, depth)
             .map_err(EngineError::fatal)
     }
 
-    /// How many steps in advance to start loading a single batch with one thread. Training takes at
-    /// most this many steps in the time that the load needs.
+    /// How many steps before it is needed to request a batch with [`Self::start_one`].
+    ///
+    /// That pipeline has one thread. The main pipeline supplies at least one batch per step with
+    /// `threads` threads, so a single thread needs at most `threads` steps for a batch.
     #[must_use]
     pub fn prefetch_steps(&self) -> u64 {
         self.threads as u64
@@ -129,9 +136,10 @@ impl Readers {
         let (data, splits, seed) = (&self.data, &self.splits, self.seed);
         let shape = splits.train.shape();
         let evaluation = Transform::evaluation(shape, &data.mean, &data.std)?;
+        // Only a classifier's images are cropped and flipped by the transform.
         let training = match self.task.as_ref().is_none_or(|task| task.is_classifier) {
-            // For other tasks the dataset does the augmentation, since targets such as masks must
-            // be transformed along with the image.
+            // Other tasks only normalise here, as in evaluation. Their dataset does the
+            // augmentation, since targets such as masks must be transformed along with the image.
             false => evaluation.clone(),
             true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
         };

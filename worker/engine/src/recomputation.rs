@@ -10,6 +10,7 @@ pub fn recomputed_shard(step: StepIndex, every_steps: u64, shards: u64) -> Optio
     if step.0 == 0 || !step.0.is_multiple_of(every_steps) {
         return None;
     }
+    // The first check is at step `every_steps`, and takes shard 0.
     let round = step.0 / every_steps - 1;
     let shard = round.checked_rem(shards)?;
     u32::try_from(shard).ok().map(ShardIndex)

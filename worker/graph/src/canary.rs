@@ -40,6 +40,7 @@ pub fn numerics_class_on(
     gpu: Option<Result<String, CollectiveError>>,
 ) -> Result<NumericsClass, TrainingError> {
     let started_at = Instant::now();
+    // `Some` on any GPU, with an empty name if the GPU could not be described.
     let gpu_model = gpu.as_ref().map(|gpu| gpu.as_deref().unwrap_or_default());
     let (mut canary, is_nondeterministic) = compute_canary(engine, gpu_model)?;
     // The versions cover changes that the computation can't detect, such as in augmentation.
@@ -93,6 +94,7 @@ fn compute_canary(
     match (engine.spec.training.reproducibility, gpu_model) {
         (Reproducibility::Bitwise, _) => {
             let mut canary = trainer.canary(samples)?;
+            // On a GPU, compute the canary a second time to see whether it repeats.
             let is_nondeterministic = gpu_model.is_some() && trainer.canary(samples)? != canary;
             // The feature cache pads short data shards, which may change their results, so its use
             // is part of the canary.
@@ -113,6 +115,8 @@ fn compute_canary(
             Ok((canary, false))
         }
         (Reproducibility::Fast, None) => {
+            // On a CPU, loading enabled deterministic kernels for the canary. The job doesn't need
+            // them.
             let canary = trainer.canary(samples)?;
             convoy_torch::use_deterministic_kernels(false)?;
             Ok((canary, false))

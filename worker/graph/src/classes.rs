@@ -34,6 +34,7 @@ impl Confusions {
                 .unwrap_or_else(|| class.to_string())
         };
         let result = |class: usize| {
+            // The class's row, as pairs of predicted class and count.
             let row = self.0.range(class * classes..(class + 1) * classes);
             let row = row.map(|(cell, count)| (cell % classes, *count));
             let others = row.clone().filter(|(predicted, _)| *predicted != class);

@@ -158,6 +158,7 @@ impl Engine for GraphEngine {
         let inspection = self.trainer.inspect(request, &batch, samples);
         let mut inspection = inspection.map_err(engine_error)?;
         self.readers.annotate(&batch, &mut inspection.samples);
+        // Only the file name is still missing, so no picture is requested (`false`).
         for sample in &mut inspection.samples {
             let description = &mut sample.description;
             description.file = self.readers.describe_sample(description.index, false).file;

@@ -66,6 +66,8 @@ impl GraphEngine {
         // sample's cell index instead.
         let confusions = match cells {
             Some(mut cells) if group.version >= GroupVersion::MANY_CLASSES => {
+                // Each member has filled in only its own samples and has zeros elsewhere, so the
+                // sum joins the lists.
                 cells.resize(self.readers.splits.test.len(), 0);
                 Confusions::from_cells(&(group.sum)(cells)?)
             }

@@ -57,6 +57,7 @@ impl AllreduceTimer for AllreduceBench<'_> {
                 *element = test_value(rank, world_size, index);
             }
         });
+        // Run one all-reduce for its sums; the time is not needed.
         self.time(1)?;
         let mismatches = self
             .buffer

@@ -45,6 +45,7 @@ pub(crate) fn trainer_spec(
         data_shards: spec.data_shards(),
         memory_format: training.memory_format,
         loss: LossFunction::from_spec(training),
+        // `build_trainer` fills these in from the dataset.
         class_names: Vec::new(),
         class_weights: training.class_weights.clone(),
         optimizer: optimizer.clone(),

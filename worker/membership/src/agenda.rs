@@ -179,6 +179,7 @@ impl Agenda {
             generation_start,
             ..
         } = self.training_position;
+        // It is not due at the generation's first step, or if this step already had a checkpoint.
         let is_due = self.timeline.phase_after(step.next()) == Phase::Evaluate
             && self.may_stop_early_at(step.next(), best)
             && step > generation_start
@@ -192,6 +193,7 @@ impl Agenda {
     }
 
     fn may_stop_early_at(&self, step: StepIndex, best: BestEvaluation) -> bool {
+        // Assume the worst case: the evaluation does not improve on the best one.
         let unimproved = BestEvaluation {
             evaluations_since: best.evaluations_since + 1,
             ..best
@@ -255,6 +257,7 @@ impl Agenda {
             phase,
             generation_start,
         } = self.training_position;
+        // Whether the group switches before its first step, and so would not run a due evaluation.
         let is_postponed = successor.is_some() && step == generation_start;
         let is_last_group = successor == Some(Successor::NoGroup);
         // Whether an epoch's checkpoint has to wait for its evaluation.
@@ -270,6 +273,7 @@ impl Agenda {
                 position: self.position(),
                 epochs: self.timeline.epochs_after(step),
                 is_final: phase == Phase::Finish || step.0 == self.timeline.total_steps(),
+                // Reporting no writers keeps the checkpoint from being skipped.
                 writers: if must_be_written { 0 } else { self.writers },
             });
         }

@@ -228,11 +228,13 @@ impl Membership {
         reason: String,
         unreachable: Vec<Rank>,
     ) -> Vec<Output<C>> {
+        // The generation in which the failure is reported.
         let generation = if let Some(pending) = self.committed_generation(attempt) {
             // The next group broke during the switch to it.
             self.adopted = attempt;
             pending
         } else if attempt == self.adopted && self.phase.has_group() {
+            // The running group broke, or the adopted attempt's group could not be built.
             self.phase.generation()
         } else {
             return self.ignore_unexpected("a broken group", attempt);
@@ -268,6 +270,7 @@ impl Membership {
         if attempt < self.adopted {
             return self.ignore_stale("Go", attempt);
         }
+        // An attempt newer than the adopted one can only be a planned switch.
         if attempt > self.adopted {
             return self.on_next_committed(attempt, generation);
         }

@@ -88,6 +88,8 @@ fn match_boxes(
     // inside one is ignored.
     let (crowds, mut unmatched): (Vec<_>, Vec<_>) = truth.into_iter().partition(is_crowd_region);
     for detection in boxes {
+        // Whether the object has the detection's class, and their IoU. The flag of `iou` says
+        // whether its second box is a crowd region.
         let match_key = |index: usize| {
             (
                 unmatched[index].class == detection.class,

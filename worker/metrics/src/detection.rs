@@ -122,6 +122,7 @@ impl Metric for MeanAveragePrecision {
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], row: &mut [i64]) {
+        // A sample without a target is skipped. All values of such a target are `MISSING`.
         if target[0] == MISSING {
             return;
         }
@@ -166,6 +167,8 @@ impl Metric for MeanAveragePrecision {
         let mut records = rows.as_chunks::<RECORD_LEN>().0.to_vec();
         // Positive floats sort in the same order as their bit patterns.
         records.sort_by_key(|[class, score, _]| (*class, std::cmp::Reverse(*score)));
+        // One class's average precision at each IoU threshold. After the sort, its records are
+        // adjacent.
         let class_ap = |(class, objects): (i64, &i64)| -> [f64; IOU_THRESHOLDS] {
             let class_records = &records[records.partition_point(|record| record[0] < class)
                 ..records.partition_point(|record| record[0] <= class)];

@@ -80,6 +80,7 @@ struct MetricState {
 impl MetricState {
     fn add(&mut self, sample: u64, predicted: &[f32], target: &[f32]) {
         let (sum_count, width) = self.metric.state_size();
+        // The buffer grows on demand to include this sample's row. Rows of other samples stay zero.
         let start = sample as usize * width;
         self.buffer
             .resize(self.buffer.len().max(sum_count + start + width), 0);

@@ -141,6 +141,7 @@ impl Metric for PanopticQuality {
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
+        // PQ is the sum of IoUs over TP + FP/2 + FN/2, and that denominator is half of `sums[1]`.
         vec![vec![ratio(2 * sums[0], sums[1]) / FIXED_POINT_ONE]]
     }
 }

@@ -29,6 +29,7 @@ impl NetworkDescription {
 }
 
 fn writes_through_reshape(computation: &Computation) -> bool {
+    // The call that produces a value; `None` for an input.
     let producer = |index: usize| {
         computation
             .calls

@@ -40,6 +40,7 @@ impl BuiltInNetwork {
             let outputs = build_layers(&mut builder, x, name, spec);
             builder.finish(outputs)
         };
+        // One graph for training and one for evaluation. Both have the same tensors.
         let ((training, tensors), (evaluation, _)) = (build(true), build(false));
         let state = tensors.iter().map(|tensor| StateTensor {
             name: tensor.name.clone(),
@@ -103,6 +104,7 @@ fn build_layers(nn: &mut Builder, x: Activation, name: ModelName, spec: &ModelSp
     let classes = spec.outputs() as usize;
     let features = match name {
         ModelName::SmallCnn => return small_cnn::small_cnn(nn, x, classes),
+        // The arrays give the number of residual blocks in each of the four stages.
         ModelName::Resnet18 => backbone(nn, x, spec, basic_block, [2, 2, 2, 2]),
         ModelName::Resnet34 => backbone(nn, x, spec, basic_block, [3, 4, 6, 3]),
         ModelName::Resnet50 => backbone(nn, x, spec, bottleneck, [3, 4, 6, 3]),

@@ -52,6 +52,7 @@ pub(crate) fn check<'t>(
             return Err(format!("the tensor {name:?} is listed twice"));
         }
         match (tensor.role, types.get(name)) {
+            // A counter is not stored in the file, and a constant may have any type.
             (TensorRole::Counter, _) | (TensorRole::Constant, Some(_)) => {}
             (TensorRole::Parameter | TensorRole::Buffer, Some(Dtype::F32)) => {}
             (TensorRole::Parameter | TensorRole::Buffer, Some(other)) => {

@@ -54,6 +54,7 @@ fn prediction_json(task: &Task, name: &str, kind: Option<&FieldKind>, values: us
         ) => json["shape"] = json!(task.shape(kind)),
         Some(FieldKind::Classes | FieldKind::Numbers { .. }) | None => {}
     }
+    // A class target is an integer, but its prediction is a score for each class.
     json["is_integer"] = kind
         .is_some_and(|kind| kind.is_integer() && *kind != FieldKind::Class)
         .into();

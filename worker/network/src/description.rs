@@ -351,11 +351,13 @@ impl Computation {
     /// network's own tensors.
     #[must_use]
     pub fn last_uses(&self) -> Vec<Vec<usize>> {
+        // First find each value's last call. A result that nothing reads dies at its own call.
         let mut last_use = vec![None; self.result_index(self.calls.len())];
         for (index, call) in self.calls.iter().enumerate() {
             last_use[self.result_index(index)] = Some(index);
             call.for_each_ref(|value_index| last_use[value_index] = Some(index));
         }
+        // Then invert that, to list the values by call.
         let mut last_uses = vec![Vec::new(); self.calls.len()];
         for (value_index, index) in last_use.into_iter().enumerate() {
             let stays_live = value_index == self.output

@@ -49,6 +49,9 @@ fn metrics() -> Value {
     let at = |value_index: usize| json!({ "at": value_index });
     // The number of `c10::ScalarType::Double`.
     let float64 = 7;
+    // Values 0 and 1 are the logits and labels; the calls produce values 2 to 13. Value 4 counts
+    // the correct samples, 6 all samples and 7 the wrong ones. Value 11 sums the confidence of the
+    // correct samples. The result has a row of numerator and denominator per metric.
     json!({
         "inputs": [null, null],
         "calls": [
@@ -72,6 +75,7 @@ fn metrics() -> Value {
 fn computation(is_training: bool) -> Value {
     let at = |value_index: usize| json!({ "at": value_index });
     let number = |text: &str| json!({ "float": text });
+    // The inputs are values 0 to 9, so the first call produces value 10.
     json!({
         "inputs": [
             null, "conv.weight", "norm.weight", "norm.bias", "norm.running_mean", "norm.running_var", "factors", "order", "fc.weight", "fc.bias"

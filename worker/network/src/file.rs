@@ -81,6 +81,7 @@ impl NetworkFile {
             .metadata(NETWORK_KEY)
             .ok_or_else(|| unusable(only_weights.to_owned()))?
             .to_owned();
+        // Read the version alone first, since another version's description may not parse.
         let VersionHeader { version } = serde_json::from_str(&json).map_err(malformed)?;
         if version != VERSION {
             return Err(unusable(format!(
@@ -89,6 +90,7 @@ impl NetworkFile {
         }
         let mut network: NetworkDescription = serde_json::from_str(&json).map_err(malformed)?;
         if let Some(task) = &mut network.task {
+            // The file stores these two only once, outside the task.
             (task.images, task.classes) = (network.images, network.classes);
         }
         check(&network, weights.tensors()).map_err(invalid)?;

@@ -58,6 +58,7 @@ impl NetworkDescription {
         let has_mask = targets.any(|target| matches!(target.kind, FieldKind::Mask { .. }));
         let mut calls = self.with_gradients(&self.training, None);
         if let Some(loss) = &self.loss {
+            // The loss gets its gradient path from its first runtime input, the network's outputs.
             let outputs = loss.runtime_inputs().first().copied();
             calls.extend(self.with_gradients(loss, outputs));
         }
@@ -82,6 +83,7 @@ impl NetworkDescription {
             .filter(|tensor| tensor.role == TensorRole::Parameter);
         let parameters = BTreeSet::from_iter(parameters.map(|tensor| &tensor.name));
         let inputs = computation.inputs.iter().enumerate();
+        // One flag per value: first the inputs, then the result of each call.
         let mut needs_grad = Vec::from_iter(inputs.map(|(index, name)| match name {
             Some(name) => parameters.contains(name),
             None => Some(index) == outputs,

@@ -76,6 +76,7 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
         };
         // No argument may be uninitialised, except the one that this call fills.
         let skipped_arguments = usize::from(filled.is_some());
+        // The operator that allocated the first uninitialised argument, if there is one.
         let mut allocator = None;
         for value in call.values.iter().skip(skipped_arguments) {
             value.for_each_ref(&mut |read| allocator = allocator.or(unfilled.get(&read).copied()));

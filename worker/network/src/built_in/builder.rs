@@ -90,6 +90,7 @@ impl Builder {
         };
         let shape = [channels, inputs, kernel, kernel];
         let weight = self.add_tensor(name, "weight", TensorRole::Parameter, &shape, init);
+        // After the input come weight, bias, stride, padding, dilation and groups.
         let mut values = vec![weight, Value::None];
         values.extend([pair(stride), pair(padding), pair(1), Value::Integer(1)]);
         let [_, height, width] = x.output_shape(kernel, stride, padding);
@@ -114,6 +115,7 @@ impl Builder {
             init: Init::Constant(0.0),
         });
         let use_cudnn = Value::Bool(false);
+        // The `training` argument.
         values.push(Value::Bool(self.is_training && !self.is_frozen));
         values.extend([Value::Float(MOMENTUM), Value::Float(EPSILON), use_cudnn]);
         self.call("aten::batch_norm", x, values, x.shape)
@@ -152,6 +154,7 @@ impl Builder {
     pub(super) fn upsample(&mut self, x: Activation, like: Activation) -> Activation {
         let [_, height, width] = like.shape;
         let size = list([height as i64, width as i64]);
+        // After the input come the output size, `align_corners` and the scale factors.
         let values = vec![size, Value::Bool(false), Value::None];
         self.call(
             "aten::upsample_bilinear2d.vec",
@@ -207,6 +210,7 @@ impl Builder {
         stride: usize,
         padding: usize,
     ) -> Activation {
+        // After the input come kernel, stride, padding, dilation and `ceil_mode`.
         let mut values = Vec::from([kernel, stride, padding, 1].map(pair));
         values.push(Value::Bool(false));
         let shape = x.output_shape(kernel, stride, padding);
@@ -255,6 +259,7 @@ impl Builder {
         input
     }
 
+    /// Records `operator` with the arguments `x` and then `values`. `shape` is that of the result.
     fn call(
         &mut self,
         operator: &str,

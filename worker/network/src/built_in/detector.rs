@@ -28,6 +28,7 @@ pub(super) fn head(nn: &mut Builder, features: [Activation; 5], classes: usize) 
     // An eighth of the ResNet's last stage, but at least one channel per class.
     let width = (features[4].shape[0] / 8).max(classes.next_multiple_of(32));
     let width = width.min(MAX_WIDTH);
+    // Go from the coarsest level to the finest, adding each level's result to the next one's input.
     let (mut coarser, mut levels) = (None, Vec::new());
     for (stride, feature) in STRIDES.into_iter().zip(features.into_iter().rev()) {
         let name = |part: &str| format!("{HEAD}.p{}.{part}", stride.ilog2());
@@ -110,8 +111,10 @@ impl<'r> DecodedOutputs<'r> {
             let grid = |line: Var<'r>| line.expand([rows as i64, columns as i64]).flatten(0);
             let x = grid(centres(columns).view([1, -1]));
             let y = grid(centres(rows).view([-1, 1]));
+            // `x * 0.0 + stride` is a tensor of the shape of `x` that is filled with the stride.
             [x, y, x * 0.0 + stride as f64]
         });
+        // Join the levels, so that each of the three has one value per location.
         let [x, y, strides] =
             [0, 1, 2].map(|part| graph.cat(levels.map(|level| level[part].into()), 0));
         let distances = outputs.narrow(1, 0, 4).clamp_max(MAX_LOG_DISTANCE).exp() * strides;

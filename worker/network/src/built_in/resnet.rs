@@ -27,12 +27,14 @@ pub(super) fn backbone(
 ) -> [Activation; 5] {
     nn.conv_init = ConvInit::KaimingNormal;
     nn.is_frozen = *freeze == Freeze::FirstStage;
+    // The numbers are channels, kernel and stride.
     x = match stem {
         Stem::Imagenet => nn.conv2d("conv1", x, 64, 7, 2),
         Stem::Cifar => nn.conv2d("conv1", x, 64, 3, 1),
     };
     x = nn.batch_norm("bn1", x);
     x = nn.relu(x);
+    // Element 0 keeps this value; the loop replaces the other four.
     let mut features = [x; 5];
     if *stem == Stem::Imagenet {
         x = nn.max_pool2d(x, 3, 2, 1);
@@ -41,6 +43,7 @@ pub(super) fn backbone(
         for index in 0..depth {
             let name = format!("layer{}.{index}", stage + 1);
             let stride = if stage > 0 && index == 0 { 2 } else { 1 };
+            // The width is 64 in the first stage, and doubles in each later one.
             x = residual(nn, &name, x, &block(64 << stage, stride), stride);
         }
         features[stage + 1] = x;

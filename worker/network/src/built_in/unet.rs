@@ -43,8 +43,9 @@ pub(super) fn decoder(
 /// - the mean cross-entropy of the labelled pixels, with class weights `1 / sqrt(area)`;
 /// - the mean soft Dice loss (Milletari et al., 2016) of the classes present.
 ///
-/// It is multiplied by the number of samples, because the training step expects a sum over samples.
-/// A single sample's loss is the plain mean cross-entropy of its pixels.
+/// The `total` is their weighted sum, multiplied by the number of samples because the training step
+/// expects a sum over samples. `by_sample` is only for reports, and is simpler: the unweighted mean
+/// cross-entropy of each sample's labelled pixels.
 pub(super) fn loss<'r>(
     graph: &'r Recorder,
     logits: Var<'r>,
@@ -52,20 +53,28 @@ pub(super) fn loss<'r>(
     classes: usize,
 ) -> Loss<'r> {
     let mask = mask.unsqueeze(1).float();
+    // The mask in one-hot form, `[n, classes, height, width]`. An unlabelled pixel is negative in
+    // `mask`, and so 0 for all classes.
     let truth = mask.eq(graph.arange(classes as i64).view([1, -1, 1, 1]));
     let is_labelled = mask.ge(0.0);
     let log_probabilities = logits.contiguous().log_softmax(1);
     let by_class = |values: Var<'r>| values.sum([0, 2, 3]);
+    // The number of pixels of each class in the shard.
     let area = by_class(truth);
     let weights = (area + area.sum_all() * RARE_SHARE + 1.0)
         .sqrt()
         .reciprocal();
+    // Each pixel's log probability of its true class, and 0 for the other classes.
     let by_pixel = log_probabilities * truth;
+    // The closure sums over one sample's pixels. The next line reuses its name for the reported
+    // loss of each sample.
     let by_sample = |values: Var<'r>| values.detach().sum([1, 2, 3]);
     let by_sample = by_sample(by_pixel) * -1.0 / by_sample(is_labelled).clamp_min(1.0);
+    // First term: the class-weighted cross-entropy.
     let log_likelihood = (by_class(by_pixel) * weights).sum_all();
     let cross_entropy = log_likelihood * -1.0 / (area * weights).sum_all().clamp_min(EPSILON);
 
+    // Second term: the Dice loss. The added 1 smooths the ratio for small areas.
     let predicted = log_probabilities.exp() * is_labelled;
     let intersection = by_class(predicted * truth);
     let dice = (intersection * 2.0 + 1.0) / (by_class(predicted) + area + 1.0);

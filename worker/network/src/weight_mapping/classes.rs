@@ -28,6 +28,7 @@ impl WeightMapping {
         if self.new_layers.is_some() {
             return;
         }
+        // A file without class names is loaded as it is; only the message changes.
         let Ok(file_classes) = file.trained_model().map(|model| model.classes) else {
             let has_classes = self.head.is_some() && !names.is_empty();
             self.classes = has_classes.then_some(ClassMatch::Unnamed);

@@ -55,12 +55,15 @@ pub(in crate::built_in) fn loss<'r>(
         box_weight,
         loss_mask,
     } = assign(graph, &predicted, &objects, location_count(images));
+    // Looks up a column of the objects, such as the class, for each location's assigned object.
     let assigned = |column: Var<'r>| column.transpose(1, 2).gather(2, row);
 
     // All values of a missing target are negative.
     let is_labelled = target.narrow(1, 0, 1).amax(2).ge(0.0);
+    // From here on, `classes` is the tensor of all class indexes, `[1, classes, 1]`.
     let classes = graph.arange(classes as i64).view([1, -1, 1]);
     let class_weights = objects.class_weights(classes, is_labelled.sum_all());
+    // The one-hot class of each location's object, `[n, classes, locations]`.
     let is_class = assigned(objects.class).eq(classes);
     // The class weight of the object that is assigned to each location.
     let object_weight = (is_class * class_weights).sum([1]);
