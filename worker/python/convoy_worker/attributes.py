@@ -47,6 +47,7 @@ class Attributes:
         """Yields each object once, under its shortest path from the first root that reaches it."""
         names = [(f"{name}.{key}", value) for name, module in self.modules.items() for key, value in public_items(module)]
         ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
+        # Storing the objects keeps them alive, so that their ids are not reused during the walk.
         seen: dict[int, Any] = dict.fromkeys(self.skipped_ids)
         for root in [*self.roots.items(), *names]:
             queue, visited = deque([root]), 0
@@ -54,6 +55,8 @@ class Attributes:
                 path, value = queue.popleft()
                 visited += 1
                 if issubclass(type(value), PLAIN):
+                    # Plain values are yielded under every path, since equal ones are often the same
+                    # object.
                     yield path, value
                 elif id(value) not in seen and not issubclass(type(value), ignored) and not str(type(value).__module__).startswith("convoy_worker"):
                     seen[id(value)] = value

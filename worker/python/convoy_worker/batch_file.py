@@ -39,6 +39,8 @@ class Writer(pickle.Pickler):
         """Writes the elements of a subclass, such as torchvision's `Image`, as a plain tensor."""
         if not isinstance(value, Tensor) or type(value) is Tensor:
             return NotImplemented
+        # Replace PyTorch's recipe, which rebuilds the tensor from its storage, by one that takes a
+        # plain tensor. That tensor then goes through `persistent_id`.
         match reduced := value.__reduce_ex__(pickle.HIGHEST_PROTOCOL):
             case (rebuild, (torch._utils._rebuild_tensor_v2, subclass, _, state)) if not value.requires_grad:
                 return rebuild, (identity, subclass, (value.as_subclass(Tensor),), state)

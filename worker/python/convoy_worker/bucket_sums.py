@@ -38,6 +38,7 @@ class BucketSums:
         self.on_gpu: bool = device.type != "cpu"
         self.is_bitwise = is_bitwise
         sizes = [parameter.numel() for parameter in parameters]
+        # Each parameter's offset in `sums` and its bucket, and the length of each bucket.
         offsets, self.bucket_of, lengths = convoy_native.bucket_layout(sizes, groups, self.on_gpu)
         self.sums = torch.zeros(sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device)
         # On a CPU, integer sums are converted to floats in place, so `floats` shares memory with
@@ -76,6 +77,8 @@ class BucketSums:
         if not self.is_bitwise:
             torch._foreach_add_(views, values)
             return
+        # Scale the gradients in the float bucket, of which `views` are parts. Then round the whole
+        # bucket and add it to the integer sums.
         floats = self.float_buckets[bucket].zero_()
         torch._foreach_copy_(views, values)
         torch._foreach_mul_(views, [rounding.scales[index] for index in gradients])

@@ -38,6 +38,7 @@ class BufferCheck:
         """Warns of buffers whose value after this worker's last shard differs from the mean."""
         if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
             return
+        # Once a step's changes are applied, `start_views` hold the mean over all shards.
         are_close = {
             name: torch.isclose(own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True).all()
             for group in self.buffers.groups

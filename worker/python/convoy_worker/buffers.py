@@ -24,6 +24,7 @@ class BufferGroup:
     """The buffers of one dtype, handled as one flat vector."""
 
     def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
+        # Maps each buffer's full name to its module and its key in that module.
         self.slots = slots
         buffers = [module._buffers[key] for module, key in slots.values()]
         lengths = [buffer.numel() for buffer in buffers]
@@ -49,6 +50,7 @@ class BufferGroup:
         self.base = self.start.double().nan_to_num(NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE)
         # Clearing the 52 fraction bits of a float64 rounds it down to a power of two.
         power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
+        # For each element, the change that one integer of `sum` stands for.
         self.unit = power * 2.0**-FRACTION_BITS
         self.sum.zero_()
 

@@ -87,6 +87,7 @@ class Checks(ABC):
         self.review_first_batches()
         after_other = self.attribute_snapshot()
         repeated = self.probe(again, step, 0)
+        # `drift` compares later snapshots with this one.
         self.baseline = self.attribute_snapshot()
         self.require_unchanged(state, self.function)
         # Attributes that differ although the same batch was just computed, such as call counters.
@@ -97,6 +98,7 @@ class Checks(ABC):
         self.judge("when a determinism check runs the same micro-batch twice", [probe, repeated], counters)
         # In "fast", only the state and the order of the samples must be equal on all workers.
         compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
+        # The digests that all workers must agree on, by name.
         self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
         if self.replica.sampler:
             self.start["the order of sampler()"] = self.replica.sampler.digest(0)
@@ -114,6 +116,8 @@ class Checks(ABC):
         if not kernels.is_strict:
             return
         try:
+            # The digests are not needed. The probe fails if strict mode rejects an operator, and
+            # sets `may_have_fused_attention`.
             self.probe(source, 0, 0)
         except (RuntimeError, ConvoyError) as error:
             if not needs_unfused_attention(error):
@@ -171,6 +175,8 @@ class Checks(ABC):
         """Builds the error for differing probes, blaming either the dataset or the model."""
         is_data = not all_equal(probe.get("batch") for probe in probes)
         subject = "the samples of dataset()" if is_data else self.result if "result" in probes[0] else "the weights or the optimizer's state"
+        # Keep only the suspects on the side at fault: not the model's for a data mismatch, and not
+        # the datasets' otherwise.
         related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
         cure = DATASET_CURE if is_data else self.model_cure
         if self.replica.device.type != "cpu" and not is_data:
@@ -207,6 +213,7 @@ class Checks(ABC):
         returns if faulty hardware is likelier, which would affect one worker and no attributes.
         """
         suspects = explaining(drifts, probes)
+        # The second condition: there are more than two workers, and no two of them agree.
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
@@ -216,6 +223,7 @@ class Checks(ABC):
         """
         if all_equal(probes + repeated):
             return
+        # For each worker, whether it got the same result both times.
         is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]
         is_data = not all_equal(probe["batch"] for probe in probes + repeated)
         # After a handover (a state transfer to a new worker), hardware is not suspected: the new
@@ -250,6 +258,7 @@ def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
     """
 
     def groups(values: list[Any]) -> list[int]:
+        # Labels each value with the index of its first occurrence: [a, b, a] gives [0, 1, 0].
         return [values.index(value) for value in values]
 
     return [path for path in dict.fromkeys(differing(drifts)) if groups([drift.get(path) for drift in drifts]) == groups(probes)]

@@ -93,6 +93,8 @@ class CollectiveCheck:
         """
         if len(self.warned) >= MAX_WARNINGS or self.data_shards == 1:
             return
+        # The frames are innermost first. `callers[0]` is the code that made the call, and `own` is
+        # the nearest frame of the job's own code.
         stack = [frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if package_of(frame) != "convoy_worker"]
         if name == WORLD_SIZE and stack and package_of(stack[0]) == "torch":
             return

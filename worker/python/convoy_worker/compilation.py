@@ -1,8 +1,12 @@
 """Keeps the results of `torch.compile` independent of which batches a worker has seen.
 
-There are two hazards. First, a second batch size makes Dynamo compile a dynamic graph, which then
-serves the first size too; workers therefore compute both sizes at startup. Second, a function that
-exceeds the recompile limit would silently run uncompiled on some workers, so that is made an error.
+There are two hazards.
+
+First, a second batch size makes Dynamo compile a dynamic graph, which from then on also serves the
+first size. Workers therefore compute both sizes at startup; that is not done in this module.
+
+Second, a function that exceeds the recompile limit would silently run uncompiled on some workers.
+`never_run_uncompiled` makes that an error.
 """
 
 import contextlib

@@ -39,8 +39,10 @@ class Contents(Attributes):
 
     def children(self, value: Any) -> list[tuple[str, Any]]:
         if type(value) is CACHED_FUNCTION:
+            # The cache has no public accessor, so ask the garbage collector what it holds.
             return [(f"[{index}]", item) for index, item in enumerate(gc.get_referents(value)[-MAX_ENTRIES:])]
         first = [] if is_opaque(value) else super().children(value)
+        # The dict removes the entries that both lists have.
         return list(dict(first + self.indexed_entries(value)).items())
 
     def indexed_entries(self, value: Any) -> list[tuple[str, Any]]:
@@ -137,6 +139,7 @@ class ContentPickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if is_array(value):
             self.add_array(value)
+            # The content is in the checksum now, so only a placeholder is pickled.
             return str, ()
         if isinstance(value, type | types.FunctionType) and value is not str:
             # Local classes and lambdas can't be pickled.

@@ -84,6 +84,7 @@ class Datasets:
 
     def describe(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
         """The file and the image of a training sample, as far as they can be found."""
+        # Load the sample as a training batch of epoch 0 that holds it twice (rows 0 and 0).
         images = find_images(self.load(Request(True, 0, [index], [0, 0])), 2) if with_image else []
         return file_of(self.training, index), next(iter(images), None)
 

@@ -53,6 +53,7 @@ class Encoder:
         return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
 
     def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
+        # If the path is already taken, a number makes the name unique.
         name = f"{path}.{len(self.tensors)}" if path in self.tensors else path
         self.tensors[name] = tensor if tensor.dtype in DTYPE_NAMES else host_bytes(tensor)
         # Store the strides, because they select the kernel and so can change the result of an
@@ -90,6 +91,7 @@ class Decoder:
             case ["bytes", digits]:
                 return bytes.fromhex(digits)
             case ["numpy", digits, dtype, shape]:
+                # Indexing with `()` turns a 0-dimensional array back into a scalar.
                 return sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype).reshape(shape)[()]
             case ["object", path, state]:
                 if path not in self.objects:

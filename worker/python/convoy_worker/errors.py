@@ -72,6 +72,7 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     if isinstance(error, SystemExit):
         summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
     if type(error).__name__ == "BdbQuit":
+        # This exception has no message, so `summary` already ends with ": ".
         summary += "remove breakpoint(), since a worker has no terminal"
     if explanation := explain_missing(error):
         summary += f"; {explanation}"

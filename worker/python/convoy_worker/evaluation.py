@@ -32,6 +32,7 @@ class Evaluation:
             script.provided["metrics"] = self.metrics
         if self.metrics is not None and "evaluate" not in script.functions:
             raise ScriptError("the script defines metrics(), so it must also define evaluate(model, batch, metrics) to update them")
+        # The metrics by name. A single metric or collection gets the name "".
         self.named: dict[str, Any] = dict(self.metrics) if isinstance(self.metrics, dict) else {} if self.metrics is None else {"": self.metrics}
         for metric in self.named.values():
             if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
@@ -41,6 +42,7 @@ class Evaluation:
 
     def begin(self) -> None:
         """Starts a new evaluation, discarding the results of all shards."""
+        # Maps each finished shard to (sums, metric states, *outputs); see `enter_shard`.
         self.shards: dict[int, Any] = {}
         self.shard: int | None = None
         self.reset()
@@ -74,6 +76,7 @@ class Evaluation:
         if isinstance(results, BatchOutputs):
             self.outputs.append((first_sample, results.outputs))
         for name, value in (results or {}).items():
+            # A value is either a (sum, count) pair or a mean over the batch's samples.
             is_pair = isinstance(value, tuple | list) and len(value) == 2
             total, count = (as_number(name, value[0]), as_number(name, value[1])) if is_pair else (as_number(name, value) * samples, samples)
             self.sums.append((name, total, count))
@@ -103,7 +106,9 @@ class Evaluation:
     def merge(self, exports: list[Tensor]) -> dict[str, float]:
         """The metrics over the shards of all workers."""
         shards = {shard: result for packed in exports for shard, result in Decoder(unpack(packed), self.device, {}).value.items()}
+        # Per shard, in shard order: its rows of sums, and its list with a state per metric.
         sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
+        # The outputs of all batches, keyed by each batch's first sample.
         outputs = dict(batch for parts in shards.values() for batch in parts[2:])
         results = {name: total / count if count else float("nan") for name, total, count in add_up([row for rows in sums for row in rows])}
         for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
@@ -113,6 +118,7 @@ class Evaluation:
             summary = self.script.summarize_outputs([outputs[first_sample] for first_sample in sorted(outputs)])
         results.update((name, as_number(name, value)) for name, value in summary.items())
         self.begin()
+        # "Loss" and "Accuracy" are recognized in any case; other names are kept as they are.
         return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}
 
     def scalars(self) -> dict[str, Any]:

@@ -93,6 +93,7 @@ class Broadcast(Gather):
         rank = self.rank
         if self.source != 0:
             return super().answer_outside_step()
+        # Rank 0 records the broadcast, unless it already has one at this position.
         if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
             rank.broadcasts.append(self.tensor.to("cpu", copy=True))
         if rank.received_broadcasts == len(rank.broadcasts) or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape:
@@ -128,6 +129,7 @@ class AllReduce(Gather):
         return [max(magnitudes_of([call.tensor for call in contributing(calls)]), default=ABSENT)]
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
+        # Without a finite magnitude, gather the tensors and reduce them in rank order.
         if magnitudes and math.isfinite(magnitudes[0]):
             total = self.sum_in_fixed_point(calls, magnitudes[0], peers)
         else:
@@ -139,9 +141,11 @@ class AllReduce(Gather):
     def sum_in_fixed_point(self, calls: list[Any], magnitude: float, peers: Peers) -> Tensor:
         """Values down to a millionth of the largest lose no precision, even with 4,096 ranks."""
         size = Rank.world.size
+        # The largest power of two at which a sum over all ranks is sure to fit in SUM_BITS.
         scale = 2.0 ** (SUM_BITS - (size - 1).bit_length() - math.frexp(magnitude)[1])
         total = torch.zeros(self.tensor.shape, dtype=torch.int64, device=peers.device)
         for call in contributing(calls):
             total += call.tensor.to(peers.device, torch.float64).mul_(scale).round_().long()
         peers.reduce(total.view(-1))
+        # If only some ranks took part, scale their sum up to the world size.
         return total.double().mul_(size / len(peers.ranks) / scale).to(self.tensor.device, self.tensor.dtype)

@@ -25,6 +25,7 @@ def word_chunks(tensors: Iterable[Tensor], device: torch.device) -> Iterator[Ten
     parts: list[Tensor] = []
     free_bytes = CHUNK_BYTES
     for tensor in tensors:
+        # First the tensor's bytes, then its padding.
         for rest in (flat_bytes(tensor), zeros[: -tensor.nbytes % WORD_BYTES]):
             while len(rest):
                 parts.append(rest[:free_bytes].to(device, non_blocking=True))

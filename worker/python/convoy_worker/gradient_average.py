@@ -50,6 +50,7 @@ class GradientAverage:
         named = {name: value for name, value in module.named_parameters() if name not in ignored and value.is_floating_point() and value.numel()}
         self.names = list(named)
         self.parameters: list[Tensor] = list(named.values())
+        # The position among this rank's averages, which matches it with those of other ranks.
         self.number = len(rank.averages)
         rank.averages.append(self)
         self.sums = shared_sums(self.number, self.parameters)
@@ -138,6 +139,7 @@ class GradientAverage:
         broadcast = Broadcast("the broadcast of DistributedDataParallel's buffers", flat, 0)
         broadcast.is_from_script = False
         received = broadcast.send()
+        # During a step, rank 0 would only receive its own values back.
         if Rank.current.index == 0 and Rank.current.lockstep:
             return
         for buffer, part in zip(buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True):
@@ -194,6 +196,7 @@ class BucketAverage(Call):
         present = {index: magnitude for index, magnitude in zip(sums.members[self.bucket], magnitudes, strict=True) if magnitude != ABSENT}
         if not present:
             return
+        # Choose for each parameter the power of two that leaves room for the sum over all ranks.
         rank_bits = (Rank.world.size - 1).bit_length()
         exponents = {index: min(SUM_BITS - rank_bits - math.frexp(magnitude)[1], MAX_EXPONENT) for index, magnitude in present.items()}
         scales = {index: 2.0**exponent if sums.is_bitwise else 1.0 for index, exponent in exponents.items()}

@@ -54,6 +54,7 @@ class GradientSums(BucketSums):
         self.magnitudes = [ABSENT] * len(self.parameters)
         self.gpu_magnitudes: list[tuple[int, Tensor]] = []
         if self.on_gpu:
+            # An idle bucket that this worker did not write to is still zero. Clear the others.
             are_zero = set(idle_buckets) - self.written
             if others := [sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero]:
                 torch._foreach_zero_(others)
@@ -117,10 +118,12 @@ class GradientSums(BucketSums):
     def add_on_cpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
         rounding = Rounding(self.scales, self.limit)
         for index in self.members[bucket]:
+            # On a CPU the sums are not cleared in `begin`: the first gradient overwrites its sum.
             is_first = self.magnitudes[index] == ABSENT
             if index in gradients:
                 self.record(index, self.add_one_on_cpu(index, gradients[index], rounding, is_first))
             elif is_first and self.is_last:
+                # No shard had a gradient, so clear the previous step's values.
                 self.parts[index].zero_()
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:

@@ -126,6 +126,7 @@ class Adapter:
         self.set_position(progress.step)
         self.logged = {}
         inputs = trainer._prepare_inputs(batch)
+        # Called only for `items`, the count by which the Trainer would divide the loss, or None.
         _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
         # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
         # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
@@ -142,6 +143,7 @@ class Adapter:
 
     def predict(self, model: Any, batch: Any) -> Mapping[str, Any]:
         trainer = self.trainer
+        # The third argument is `prediction_loss_only`.
         loss, predictions, labels = trainer.prediction_step(model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys)
         means = {} if loss is None else {"loss": loss}
         if predictions is None or labels is None:

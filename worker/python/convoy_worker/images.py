@@ -61,11 +61,14 @@ def as_batch(name: str, image: Any) -> Tensor:
         raise ScriptError(f"report() returns a {type(image).__name__} as {name!r}, but an image must be {KINDS}")
     batch = image.detach().cpu()
     if batch.ndim in (2, 3):
+        # Add leading dimensions of size 1, up to four dimensions.
         batch = batch[(None,) * (4 - batch.ndim)]
     if batch.ndim == 4 and batch.shape[1] not in CHANNELS:
+        # The channels are last.
         batch = batch.permute(0, 3, 1, 2)
     if batch.ndim != 4 or batch.shape[1] not in CHANNELS or not batch.numel():
         raise ScriptError(f"report() returns an array of shape {list(image.shape)} as {name!r}, but an image must be {KINDS}")
+    # Drop an alpha channel, and repeat a grey one.
     return batch[:, :3].expand(-1, 3, -1, -1)
 
 

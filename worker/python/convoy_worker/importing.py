@@ -68,6 +68,7 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
         if not is_job_code(folder, path) and is_code_in(str(absolute), Path(START_FOLDER)):
             folder = str(code_folder(path) / absolute.relative_to(START_FOLDER))
         if not (is_job_code(folder, path) and Path(folder).is_dir()):
+            # This tells Python to try the next path hook.
             raise ImportError
         return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))
 
@@ -90,6 +91,7 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
     sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
+    # Any optimizer step during the import is an error.
     with register_optimizer_step_pre_hook(refuse_training), takeover.intercepting():
         loader.exec_module(module)
     return module, takeover.call

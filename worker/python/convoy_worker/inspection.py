@@ -86,6 +86,7 @@ class Inspection(ABC):
 
     def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:
         with contextlib.suppress(ConvoyError):
+            # As in `fails`, a single row is repeated.
             return largest_values(list(named_tensors(self.select(rows * 2 if len(rows) == 1 else rows)(), "batch"))) if rows else []
         return []
 

@@ -102,6 +102,8 @@ class Adapter:
         self.trainer = Trainer(current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy)
         # Remove the progress counters in loader processes, where they would never advance.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
+        # The (name, reduction, value, batch size) of each `self.log` call in the current validation
+        # hook.
         self.logged: list[Any] = []
         # The values that each rank has logged in its current training step.
         self.training_values: dict[int, dict[str, Any]] = {}
@@ -157,6 +159,7 @@ class Adapter:
         if is_function(builder):
             return self.script.bind(builder)
         found = {value for value in vars(self.script.module).values() if isinstance(value, type) and set(bases) & set(value.__mro__[1:])}
+        # Ignore classes that are only the base of another one that was found.
         leaves = [value for value in found if not found & set(value.__mro__[1:])]
         if not leaves:
             return lambda: None
@@ -236,6 +239,8 @@ class Adapter:
             metrics = self.module_metrics
         module = self.build_module()
         module.trainer = rank_trainer(self.trainer, module)
+        # This module is not passed to `set_up`: its warnings and `prepare_data` were handled for
+        # `self.module`.
         module.setup("fit")
         module.configure_model()
         # All of a worker's ranks share one set of metrics, which Convoy merges across workers.
@@ -257,6 +262,8 @@ class Adapter:
                 raise ScriptError(f"{hook}() must return one DataLoader: join several data sets with ConcatDataset or StackDataset")
             source = loaders[0]
         if not isinstance(source, data.DataLoader):
+            # `source` is a plain dataset. Give it the two attributes that callers read from a
+            # loader.
             return SimpleNamespace(dataset=source, collate_fn=self.collate if hook == "train_dataloader" else self.train_loader.collate_fn)
         vars(self.script.module)[f"{hook}().collate_fn"] = source.collate_fn  # Convoy searches the globals for generators to seed.
         if source.batch_sampler is None:
@@ -320,6 +327,7 @@ class Adapter:
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         entries = as_list(model.configure_optimizers())
+        # The form `[optimizers], [schedulers]` is converted to one dict per optimizer.
         if len(entries) == 2 and isinstance(entries[0], list | tuple):
             entries = [{"optimizer": optimizer, "lr_scheduler": entries[1]} for optimizer in entries[0]]
         if len(entries) != 1:
@@ -357,6 +365,7 @@ class Adapter:
         progress = self.epoch_progress(progress)
         # With ranks, the module has a trainer of its own.
         for trainer in (self.trainer, model.trainer):
+            # Validation follows the step, so it sees the step as completed.
             vars(trainer).update(current_epoch=progress.epoch, global_step=progress.step + (not training), is_last_batch=progress.ends_epoch)
             trainer.training = training
             trainer.validating = not training
@@ -365,6 +374,7 @@ class Adapter:
     def transfer(self, model: Any, batch: Any) -> Any:
         """Runs the three batch transfer hooks, preferring the data module's versions."""
         owners = [self.source if self.overrides(self.source, hook) else model for hook in BATCH_HOOKS]
+        # As in Lightning, this first hook gets the batch on the CPU. Each 0 is `dataloader_idx`.
         if self.overrides(owners[0], BATCH_HOOKS[0]):
             batch = owners[0].on_before_batch_transfer(self.utilities.move_data_to_device(batch, "cpu"), 0)
         return owners[2].on_after_batch_transfer(owners[1].transfer_batch_to_device(batch, model.device, 0), 0)
@@ -438,6 +448,8 @@ class Adapter:
         starts_shard = not self.records.batches
         if starts_shard:
             model.on_validation_epoch_start()
+        # If an end-of-epoch hook exists, check on each shard's first batch that `validation_step`
+        # changes no other attributes.
         before = own_attributes(model) if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
         # Lists that start empty collect outputs for on_validation_epoch_end. Move their items into
         # `records`, so that they are merged across workers.
@@ -464,6 +476,7 @@ class Adapter:
             self.warn(
                 "to track the best epoch, use training.best_by; these attributes set in on_validation_epoch_end may be lost before the next epoch", changed
             )
+        # `self.logged` now holds what `on_validation_epoch_end` logged, which takes precedence.
         return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
 
 

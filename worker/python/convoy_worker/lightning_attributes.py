@@ -31,6 +31,8 @@ class ModuleAttributes:
         self.excluded = {*vars(lightning_package(module).LightningModule()), "_hparams", "_hparams_initial"}
         self.excluded.update(name for name, value in self.attributes.items() if is_long(value))
         own = self.own_attributes()
+        # `initial` holds the storable attributes as of `setup()`, and `initial_arrays` copies of
+        # the tensors and arrays among them.
         self.initial = {name: value for name, value in own.items() if is_storable(value)}
         self.initial_arrays = {name: copy_of(value) for name, value in self.initial.items() if isinstance(value, Tensor) or is_array(value)}
         self.values = StateValues(StateParts(self.initial), global_ids)
@@ -54,6 +56,8 @@ class ModuleAttributes:
                 f"a step puts an object into self.{names[0]}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
         described = self.values.describe(StateParts(self.initial | self.storable()))
+        # The attributes that are to be saved, by name. The path "" is the top-level container.
+        # Deleting from this dict changes `described`.
         changed = described["values"][""]
         # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
         # parameters.
@@ -64,9 +68,12 @@ class ModuleAttributes:
 
     def load_state_dict(self, described: dict[str, Any]) -> None:
         changed = described["values"][""]
+        # An array that `state_dict` left out gets its initial content back.
         arrays = {name: copy_of(initial) for name, initial in self.initial_arrays.items()}
         entries = dict(self.initial)
         self.values.restore(StateParts(entries), described | {"values": {"": arrays | changed}})
+        # Remove the storable attributes, including any that a step has added, and set the restored
+        # ones. An attribute that remains is overwritten only if it was saved.
         for name in self.storable():
             del self.attributes[name]
         self.attributes.update({name: value for name, value in entries.items() if name in changed or name not in self.attributes})

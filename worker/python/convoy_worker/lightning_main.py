@@ -81,6 +81,7 @@ class MainAdapter(Adapter):
 
     def model(self, steps_per_epoch: int) -> Any:
         module = super().model(self.steps_per_pass or steps_per_epoch)
+        # Lightning counts batches here, and each of Convoy's steps is one accumulation of several.
         module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
         if self.steps_per_pass:
             module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
@@ -92,6 +93,7 @@ class MainAdapter(Adapter):
         evaluation_steps = self.script.provided["steps_per_epoch"]
         epoch_steps = self.steps_per_pass or evaluation_steps
         for options in schedulers:
+            # The number of steps between two updates of the scheduler.
             period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
             if isinstance(options["scheduler"], ReduceLROnPlateau):
                 options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))

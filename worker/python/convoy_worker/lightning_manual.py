@@ -72,6 +72,7 @@ class ManualOptimization:
         module.trainer.global_step = state["global_step"]
         metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
         module.trainer.callback_metrics = metrics | (dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {})
+        # This is the first step of a new epoch.
         if state["started_epochs"] <= progress.epoch:
             start_epoch(module, state["started_epochs"] > 0, progress)
             state["started_epochs"] = progress.epoch + 1

@@ -64,6 +64,7 @@ class LightningRecipe:
         # Ignore max_steps with manual optimization: there it counts every optimizer's updates, and
         # the hooks need whole epochs.
         has_steps = self.module.automatic_optimization and "max_steps" in self.options
+        # Each limit is a number of steps. In `epochs`, -1 stands for no limit.
         limits = [self.options.pop("max_steps")] if has_steps else []
         epochs = self.call.options.get("max_epochs", -1)
         if epochs == -1 and not limits:
@@ -87,6 +88,7 @@ class LightningRecipe:
         if not isinstance(interval, int | float):
             return None
         del self.options["val_check_interval"]
+        # A float is a fraction of an epoch, and an int is a number of batches.
         steps = int(interval * steps_per_pass) if isinstance(interval, float) else interval // self.call.trainer.accumulate_grad_batches
         return max(steps, 1)
 

@@ -48,6 +48,7 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
     """
 
     def state() -> list[Any]:
+        # A summary that changes if the hook changes a learning rate, weight or buffer.
         rates = [group.get("lr") for optimizer in module.trainer.optimizers for group in optimizer.param_groups]
         return [rates, *((tensor._version, tensor.requires_grad) for tensor in (*module.parameters(), *module.buffers()))]
 
@@ -55,6 +56,7 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
     names = sorted({name for collected in lists for name in collected if collected[name]})
     state_before, attributes, modes = state(), own_attributes(module), [(child, child.training) for child in module.modules()]
     updates = {path: metric.update_count for path, metric in metrics.items()}
+    # Give the module each list with the items of all batches, for the duration of the hook.
     vars(module).update({name: [item for collected in lists for item in collected.get(name, ())] for name in names})
     with torch.no_grad():
         module.eval()
@@ -74,6 +76,7 @@ def reduce_logged(logged: list[Any], metrics: dict[str, Any]) -> dict[str, Any]:
     reduction "metric", the value is a key of `metrics`.
     """
     results = {}
+    # Each name takes its reduction from its last entry, whose value is `last`.
     for name, (reduction, last) in {entry[0]: entry[1:3] for entry in logged}.items():
         pairs = [(value, weight or 1) for other, _, value, weight in logged if other == name]
         if reduction == "metric":

@@ -151,6 +151,7 @@ class LoaderProcess:
     def receive(self) -> None:
         """Waits for the oldest pending batch."""
         try:
+            # A reply is one byte that carries the descriptor of the batch's file.
             message, files, _, _ = socket.recv_fds(self.replies, 1, 1)
         except ConnectionError:
             self.report_exit()

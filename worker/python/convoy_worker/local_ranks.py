@@ -92,6 +92,8 @@ class LocalRanks:
         local = self.built.get(index)
         if local and local.version == self.snapshot.version:
             return local
+        # None if the snapshot has no state for this rank yet. The rank then starts with the
+        # per-rank state that `setup()` gives it, so it must be unchanged since it was built.
         private = self.snapshot.private_tensors(index)
         if local is None or (private is None and not local.is_as_built):
             local = self.build(index)
@@ -121,11 +123,13 @@ class LocalRanks:
         """Builds rank 0. If its state includes mutable globals, builds it again, so that it has its
         own copies of them.
         """
+        # The key "" holds the top-level entries of the dict that `setup()` returned.
         entries = self.build(0).state.initial.values[""]
         Rank.world.globals.find({key: value for key, value in entries.items() if is_mutable(value)})
         return self.build(0) if Rank.world.globals.listed else self.built[0]
 
     def build(self, index: int) -> LocalRank:
+        # Release any old copy of this rank, and enough others to stay within the capacity.
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
         rank = Rank(index, self.broadcasts, is_replica=True)

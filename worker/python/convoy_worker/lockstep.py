@@ -61,6 +61,7 @@ class Lockstep:
         self.tasks = {task.rank: task for task in tasks}
         self.last_rank = tasks[-1].rank
         self.peers = peers
+        # Each rank's calls that the last rank has not reached yet.
         self.unmatched_calls: dict[Rank, deque[Call]] = {rank: deque() for rank in self.tasks}
         # A single rank runs on the calling thread.
         self.threads: dict[Rank, RankThread] = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
@@ -104,6 +105,7 @@ class Lockstep:
         try:
             for rank, thread in self.threads.items():
                 self.switch_to(rank, functools.partial(thread.start, functools.partial(self.complete, rank)))
+            # Each round runs every rank up to its next blocking collective.
             while self.threads[self.last_rank].is_working:
                 for rank, thread in self.threads.items():
                     self.switch_to(rank, thread.resume)
@@ -116,12 +118,14 @@ class Lockstep:
         rank.activate()
         run()
         if self.threads[rank].error:
+            # This raises the thread's exception.
             self.threads[rank].take_result()
 
     def abort_threads(self) -> None:
         self.failure = StepAborted()
         for rank, thread in self.threads.items():
             rank.activate()
+            # A resumed rank finds `self.failure` in `send`, and unwinds.
             while thread.is_working:
                 thread.resume()
             with contextlib.suppress(BaseException):
@@ -184,6 +188,7 @@ class Lockstep:
     def perform(self, collective: Collective) -> Any:
         calls = collective.calls
         self.peers.wait()
+        # Another worker made a different call. Gather all descriptions, for the error message.
         if collective.header[:HASH_WORDS].tolist() != collective.hash_words:
             own = {call.rank.index: [pack_text(describe(call))] for call in calls if not call.rank.is_shadow}
             raise disagreement({rank: unpack_text(text) for rank, (text,) in self.peers.gather_words(own, 1).items()})

@@ -70,6 +70,7 @@ class LossChecks(Checks):
             replica.gradients.digests = None
 
     def state_digests(self) -> Snapshot:
+        # Flatten the state into one dict, with an entry for each weight, buffer and other part.
         weights, rest = self.loss_replica.state.describe("")
         entries = {**weights, **{f"model.{name}": value for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()}, **rest}
         return {name: self.replica.digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}

@@ -114,12 +114,14 @@ class LossReplica(Replica):
         """
         with self.kernels.strict_determinism():
             self.gradients.backward(loss * (share * loss_scale), link, is_last)
+        # A share of 0 comes from `contribute_zeros`. It has no results or values to report.
         self.is_spare = not share
         self.losses.append(loss.detach().to(self.device))
         self.sample_results += [self.latest_results] if self.latest_results and share else []
         self.logged += [self.latest_values] if share else []
         self.buffers_are_finite += self.buffers.add(share)
         self.buffers.restore()
+        # The buffers' sums are numbered after the gradient buckets; see `build_state`.
         for group in range(len(self.buffers.groups) if is_last else 0):
             link.submit(len(self.gradients.buckets) + group)
 
@@ -135,10 +137,12 @@ class LossReplica(Replica):
     def read_results(self) -> RunResults:
         """Reads all results of the run, including those per sample, with a single GPU sync."""
         shards = len(self.losses)
+        # Per-sample results are reported only if every shard has them.
         by_sample = self.sample_results if len(self.sample_results) == shards else []
         scalars = torch.stack(self.losses + self.buffers_are_finite)
         vectors = [scalars, self.gradients.unread_magnitudes(), *itertools.chain.from_iterable(by_sample)]
         contents, logged = read_with_values(vectors, self.logged)
+        # Take the results apart in the order of `vectors`.
         lists = iter(contents)
         values = next(lists)
         magnitudes = self.gradients.complete_magnitudes(next(lists))

@@ -42,6 +42,7 @@ class Observation(NamedTuple):
 class Changes(NamedTuple):
     # The changed paths. Unlike `objects`, this also names plain values, such as counters.
     paths: list[str]
+    # The paths of the objects whose contents changed, and of the containers whose length changed.
     objects: set[str]
     resized: set[str]
 
@@ -139,6 +140,8 @@ class Search:
         return Mutations(first.paths + second.paths + early.paths, accumulate=False)
 
     def watch(self, dataset: Any, indexes: list[int]) -> Watch:
+        # For each index: the dataset inside any wrappers that holds the sample, and its index
+        # there.
         places = [innermost(dataset, index) for index in indexes]
         inner_indexes = [int(index) for _, index in places]
         samples = min((len(part) for part, _ in places if hasattr(part, "__len__")), default=len(dataset))

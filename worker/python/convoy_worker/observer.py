@@ -73,6 +73,7 @@ class Observer(TorchDispatchMode):
         self.script = script
         self.operations: list[Operation] = []
         self.is_paused = False
+        # The names of the modules whose `forward` is running, outermost first.
         self.modules: list[str] = []
         self.latest_module: str | None = None
         # Both map to an index in `operations`: `writers` from a storage to the latest operation

@@ -114,6 +114,7 @@ class Optimization:
             epoch, within = divmod(step, steps_per_epoch)
             for schedule in schedules:
                 schedule.advance("step", step, {})
+            # If this step ends one of the completed epochs, advance the per-epoch schedulers too.
             for schedule in schedules if not within and epoch <= epochs else ():
                 schedule.advance("epoch", epoch, {})
 
@@ -154,6 +155,7 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
         raise ScriptError("timm's PlateauLRScheduler does not save its whole state: use torch.optim.lr_scheduler.ReduceLROnPlateau")
     if getattr(scheduler, "t_in_epochs", False):
         options = {"interval": "epoch", **options}
+    # A `T_max` far below the number of steps was probably meant in epochs.
     if "interval" not in options and (isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2):
         script.warnings.append(
             f'{name} advances after each step. If it counts epochs, return {{"scheduler": scheduler, "interval": "epoch"}}; otherwise set "interval": '

@@ -43,6 +43,7 @@ class Originals:
     def refill(self, location: Location, value: Any) -> Any:
         """Returns an object with the content of `value`, reusing originals wherever possible."""
         if isinstance(value, CONTAINER_TYPES):
+            # Refill the items first, and put those that are now originals into the container.
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
             value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
         if location in self.replaced or location not in self.objects:

@@ -51,6 +51,8 @@ class Peers:
         """An all-gather: takes `count` int64 vectors from each of this worker's ranks, and returns
         those of all present ranks. The vectors' lengths may differ.
         """
+        # Two sums over zeroed buffers, in which each rank fills only its own part: first the
+        # lengths, then the contents.
         lengths = torch.zeros(len(self.ranks), count, dtype=torch.int64, device="cpu")
         for rank, vectors in parts.items():
             lengths[self.ranks.index(rank)] = torch.tensor([len(vector) for vector in vectors], device="cpu")

@@ -55,6 +55,7 @@ def read_list() -> list[PinnedFile]:
     """The pinned files, in the order of the table."""
     if not COPY:
         return []
+    # Each entry of the list is "DIGEST NAME", ended by a NUL byte.
     entries = [os.fsdecode(entry).partition(" ") for entry in Path(COPY + LIST_SUFFIX).read_bytes().split(b"\0") if entry]
     folders = {os.path.dirname(name) for _, _, name in entries}
     originals = {folder: os.path.realpath(os.path.join(ORIGINAL, folder)) for folder in folders}
@@ -75,6 +76,7 @@ def read_written() -> set[str]:
 def redirect_reads() -> None:
     """Re-executes this process with the library preloaded, unless that has already happened."""
     descriptors = f"/proc/{os.readlink('/proc/self')}/fd"
+    # After the re-execution, the table's path is among this process's own descriptors.
     if not COPY or os.path.dirname(os.environ.get(TABLE_VARIABLE, "")) == descriptors:
         return
     library = f"{descriptors}/{memory_file('convoy-redirect', convoy_native.redirect_library())}"
@@ -102,6 +104,7 @@ def encode_table(files: list[PinnedFile], library: str) -> bytes:
     written = read_written()
     for file in files:
         original = add_text(file.original)
+        # The offset of the file's base name, which is the end of the text of its path.
         name = original + os.fsencode(file.original).rindex(b"/") + 1
         entries += ENTRY.pack(name, original, add_text(file.copy), WRITTEN if file.original in written else 0)
     # Use the working directory, which is the pinned copy if the original folder does not exist.
@@ -138,6 +141,7 @@ class Pins:
         """Yields one warning for each changed file that the script uses or may have seen."""
         has_unredirected_programs = HEADER.unpack_from(self.table)[UNREDIRECTED_FIELD] > 0
         # The dynamic linker bypasses the redirection, so find loaded libraries in the memory map.
+        # Their paths are kept without the leading slash.
         libraries = {line.partition(" /")[2] for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()}
         for file, state in self.states():
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
@@ -167,6 +171,7 @@ class Pins:
             # Opening with O_PATH bypasses the redirection, and so reaches the original.
             descriptor = os.open(file.original, os.O_PATH)
         except OSError:
+            # The file was deleted, unless this node lacks the original folder altogether.
             return os.path.isdir(ORIGINAL)
         try:
             status = os.fstat(descriptor)

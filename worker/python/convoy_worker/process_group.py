@@ -76,6 +76,8 @@ class ShardGroup(dist.ProcessGroup):
         return deliver(one_for_each_rank("gather", outputs[0]), parts) if self.rank() == opts.rootRank else deliver([], [])
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> Any:
+        # The source broadcasts all parts, and each rank keeps its own. Other ranks pass a
+        # placeholder of the same shape.
         parts = inputs[0] if self.rank() == opts.rootRank else outputs * self.size()
         return deliver(outputs, [Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()[self.rank()]])
 
@@ -149,6 +151,8 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     if not dist.is_available():
         raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a build with distributed support")
     Rank.world = world
+    # The placeholder rank that is current while the script is imported, and whenever no real rank
+    # is active.
     importing = Rank(0, [])
     importing.activate()
     # Each rank sees one device.
@@ -169,6 +173,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
 
     worker = os.getpid()
     replacements: dict[str, Any] = {"get_rank": get_rank, "new_group": new_group, "init_process_group": do_nothing, "destroy_process_group": do_nothing}
+    # These stay torch's own functions, and are only wrapped in `outside_graphs` below.
     replacements.update({name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)})
     replacements["monitored_barrier"] = lambda *_arguments, **_options: Barrier("barrier").send()
     replacements.update({name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather") for name in POINT_TO_POINT})

@@ -144,6 +144,7 @@ class RankChecks(Checks):
         if self.ranks.capacity < len(PAIR):
             return
         before = self.global_objects()
+        # Rank 1 is built here to see which globals `setup()` changes.
         self.ranks.build(1)
         # The globals that building another rank has reassigned or changed.
         rebound = differences(before, self.global_objects())
@@ -157,6 +158,7 @@ class RankChecks(Checks):
         del works
         # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
         for index in reversed(PAIR):
+            # If `setup()` writes globals, run it again, as on a worker that has only this rank.
             if rebound:
                 self.ranks.build(index)
             if self.trace_alone(self.work(index, sources[index]), step, recording) != together[index]:
@@ -237,6 +239,7 @@ class RankChecks(Checks):
         drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
         changed_metrics = self.find_changed_metrics(validation, step) if validation else []
+        # Replace rank 0 with a new one, which the next probe restores from the snapshot.
         self.ranks.build(0)
         if (probe := self.probe(source, step, 0)) != trained:
             raise self.fault(when, [trained, probe], drift)

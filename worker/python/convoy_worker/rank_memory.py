@@ -65,6 +65,7 @@ class Activations(RankObserver):
         """Updates the reference count of `storage`, which is (address, size in bytes)."""
         was_live = self.references[storage] > 0
         self.references[storage] += change
+        # A storage's size is added at its first reference and subtracted when its last is dropped.
         self.live_bytes += storage[1] * ((self.references[storage] > 0) - was_live)
         self.peak_bytes = max(self.peak_bytes, self.live_bytes)
 
@@ -99,6 +100,7 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     pending_bytes = total_bytes(pending)
     state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
     gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
+    # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
     sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
     # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
     # and the new per-rank part.
@@ -109,6 +111,8 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
         snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     if Rank.world.device.type == "cpu":
         snapshot_bytes += total_bytes(local.rank.broadcasts)
+    # What the running rank needs beyond `waiting_bytes`. Ranks take turns, so this counts only
+    # once.
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
     return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
 

@@ -189,6 +189,7 @@ class RankReplica(Replica):
             return TrainedStep([math.nan], [], [], False, 0.0, [])
         finally:
             first.rank.is_shadow = False
+        # The weights and optimizers are equal on all ranks, so only the first rank's are captured.
         captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
             self.warning_log.warn_once(LARGE_JSON_WARNING)
@@ -229,6 +230,8 @@ class RankReplica(Replica):
         self.ranks.snapshot.commit(self.update)
         self.update = None
         for local in self.stepped:
+            # These ranks already have the committed state, so `LocalRanks.get` need not restore
+            # them.
             local.version = self.ranks.snapshot.version
         self.stepped = []
 

@@ -60,6 +60,7 @@ class RankState:
             raise ScriptError("the dict that setup() returns has no torch.nn.Module: add your models to it")
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
+        # From here on, `parameters` holds only those that belong to no module.
         self.parameters = {path: parameter for path, parameter in self.parameters.items() if id(parameter) not in owned}
         # The modules, keyed by the prefix of their weights' names. A single module gets no prefix,
         # so that the saved weights load directly into it.
@@ -179,6 +180,7 @@ class RankState:
         parts = self.current_parts()
         private = {
             "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+            # The non-persistent buffers, which `state_dict` omits.
             "buffers": {name: buffer for name, buffer in self.named_buffers() if name not in entries},
             "gradients": pending_gradients.describe(self.named_parameters()),
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
@@ -204,6 +206,7 @@ class RankState:
 
     @torch.no_grad()
     def restore(self, state: Captured) -> None:
+        # The current state supplies the expected shapes, and the objects that are not stored.
         weights, buffers, own = self.describe()
         decoder = RankDecoder(state.private, Rank.world.device, RankEncoder(own).objects)
         private = decoder.value
@@ -242,6 +245,7 @@ class RankState:
         for path, optimizer in self.optimizers.items():
             load_optimizer(optimizer, states[path])
             loaded[path] = [dict(group) for group in optimizer.param_groups]
+        # Move the loaded settings into the original `param_groups` lists; see `self.groups`.
         for path, optimizer in self.optimizers.items():
             optimizer.param_groups = self.groups[path]
             for group, values in zip(optimizer.param_groups, loaded[path], strict=True):

@@ -65,6 +65,7 @@ class ReadAhead:
         """A new copy of the batch on the device. Reads it now unless it was prepared."""
         batch = self.prepared.pop(source, None)
         if batch is not None:
+            # This waits until the background thread is done with the batch.
             batch.in_progress.acquire()
         if batch is None or not batch.is_valid:
             return to_device(source(), self.device) if self.on_gpu else source()

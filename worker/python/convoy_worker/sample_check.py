@@ -55,8 +55,10 @@ class Split:
 
     references: list[Reference] = dataclasses.field(default_factory=list)
     was_compared: bool = False
+    # Whether the latest comparison found a difference.
     latest_differed: bool = False
     has_warned: bool = False
+    # Set after two differences in a row that were tolerated. It ends the comparisons.
     is_unreproducible: bool = False
 
 
@@ -95,6 +97,8 @@ class SampleCheck:
             self.datasets.set_epoch(epoch)
 
     def compare_and_load(self, split: Split, request: Request) -> Any:
+        # Without an earlier batch to use as the reference, make one by reading this batch an extra
+        # time.
         first_read = None if split.references else self.search.read(request)
         if first_read is not None:
             self.compare(split, Reference(request, first_read))
@@ -106,6 +110,8 @@ class SampleCheck:
         except NODE_ERRORS:
             raise
         except Exception as error:
+            # The extra read succeeded, so reading may have damaged the dataset. Say so if it
+            # changes attributes.
             if first_read is not None and (paths := self.search.find(request).paths):
                 raise classify(error, f"The first read worked, but {describe_fault(request, paths)}. {IN_PLACE_CURE}") from None
             raise

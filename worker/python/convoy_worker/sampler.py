@@ -55,11 +55,15 @@ class Sampler:
         if len(first) < data_shards:
             drawn = sum(map(len, first))
             raise ScriptError(f"sampler() draws {drawn} samples in full batches, too few for a step: lower training.global_batch or training.data_shards")
+        # The data shards in each pass, rounded down to whole steps.
         self.batch_count = len(first) - len(first) % data_shards
         self.draws = self.batch_count * self.shard_size
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
+        # `first` is pass 0. If pass 1 equals it, every epoch has the same order.
         if self.batches(1) == first[: self.batch_count]:
             self.report_repeated_order(first)
+        # `first` was not cached, so this lists pass 0 a second time, which must give the same
+        # result.
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
                 "sampler() draws different samples when it is asked for the same epoch again; its order must depend only on set_epoch() "
@@ -67,10 +71,16 @@ class Sampler:
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
-        """Maps each generator that `sampler()` seeds from its rank to a list that gives, for each
-        rank, the first rank with the same seed. Other generators get one seed on all ranks, since
-        the ranks may each take their part of a common permutation.
+        """Finds the generators that `sampler()` seeds from its rank, and which ranks share a seed.
+
+        For each such generator, the result has a list that gives, for each rank, the first rank
+        with the same seed. With four ranks, `torch.manual_seed(rank // 2)` gives "torch" the list
+        [0, 0, 2, 2]. `list_batches` mixes these numbers into the seeds that Convoy sets. Other
+        generators get one seed on all ranks, since the ranks may each take their part of a common
+        permutation.
         """
+        # The temporary ranks share this list. Rank 0 records in it what `sampler()` broadcasts, and
+        # the other ranks receive those values from it.
         broadcasts: list[Any] = []
 
         def states_of_rank(index: int) -> Snapshot:
@@ -82,6 +92,8 @@ class Sampler:
         names = self.find_rank_generators(states_of_rank)
         if not names:
             return {}
+        # Collect the states of all ranks, then rank 0's once more. If its states have changed, a
+        # seed came from a clock that advanced in between, so try again.
         for _ in range(MAX_SEED_COMPARISONS):
             states_by_rank = [states_of_rank(index) for index in range(self.data_shards)]
             if names.isdisjoint(differences(states_by_rank[0], states_of_rank(0))):
@@ -153,12 +165,15 @@ class Sampler:
         """
         if not self.script.has_ranks:
             return self.list_batches(epoch, 1)
+        # Shared by the ranks, so that the others receive what rank 0 broadcasts in `sampler()`.
         broadcasts: list[Any] = []
 
         def list_as_rank(index: int, parts: int) -> list[Keys]:
             with Rank(index, broadcasts).activated():
                 return self.list_batches(epoch, parts)
 
+        # If the compared ranks list the same as rank 0, the sampler ignores the rank, and its one
+        # list is the whole pass.
         whole = list_as_rank(0, 1)
         if all(list_as_rank(index, 1) == whole for index in self.compared_ranks):
             return whole
@@ -168,6 +183,7 @@ class Sampler:
                 "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all ranks. "
                 "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
             )
+        # Interleave the ranks' lists, so that each step has one batch of each rank.
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
 
     def create(self, seeder: Seeder, epoch: int) -> Iterable[Any]:
@@ -187,6 +203,7 @@ class Sampler:
         seeder.rank_by_generator = {name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()}
         seeder.seed("sampler's draws", epoch)
         set_epoch(sampler, epoch)
+        # Look at the first draw to see whether it is a batch, and put it back.
         draws = iter(sampler)
         first = list(itertools.islice(draws, 1))
         draws = itertools.chain(first, draws)
@@ -203,7 +220,10 @@ class Sampler:
         return batches
 
     def keep_batches_whole(self, sampler: Any) -> None:
-        """Warns if a sampler of single indexes may assume a different batch size than a shard's."""
+        """Only warns and suggests a batch size; it changes no batch. A sampler of single indexes
+        may order them for a batch size other than a shard's, so that its batches are cut apart.
+        """
+        # A range and torch's own samplers assume no batch size.
         if isinstance(sampler, range) or type(sampler).__module__.startswith("torch."):
             return
         size = assumed_batch_size(sampler)
@@ -226,6 +246,7 @@ class Sampler:
     def take_batches(self, draws: Iterator[Any]) -> list[Keys]:
         """Each batch is one data shard, as under DDP."""
         batches = [compact(keys) for keys in draws if len(keys)]
+        # The last batch may be short, so its size counts only if it is the only batch.
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
             self.script.notes.append(

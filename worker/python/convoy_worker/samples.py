@@ -50,6 +50,7 @@ def sample_results(losses: Tensor) -> SampleResults:
     """
     nodes: list[Any] = [losses.grad_fn]
     labels = predictions = torch.empty(0, dtype=torch.long)
+    # Search breadth-first. If the NLL loss is found, it is `nodes[0]`.
     while len(nodes) < MAX_SEARCHED_NODES and nodes and type(nodes[0]).__name__ != "NllLossBackward0":
         nodes += [following for following, _ in getattr(nodes.pop(0), "next_functions", ())]
     if nodes and type(nodes[0]).__name__ == "NllLossBackward0" and nodes[0]._saved_target.shape == losses.shape:

@@ -83,6 +83,7 @@ class Snapshot:
         """
         own_large: Tensors = {}
         own = {rank: self.split(state.private, own_large) for rank, state in captured.items()}
+        # Each rank sends two vectors: its small tensors, and the descriptions of its large ones.
         vectors = {rank: [part.packed, pack_text(json.dumps(part.large) if part.large else "")] for rank, part in own.items()}
         gathered = peers.gather_words({} if is_shadow else vectors, 2)
         private = {rank: PrivatePart(packed, json.loads(unpack_text(large) or "{}")) for rank, (packed, large) in gathered.items()}
@@ -93,6 +94,7 @@ class Snapshot:
                 if key not in self.large:
                     providers.setdefault(key, rank)
         provided = {key for key, rank in providers.items() if rank in own and not is_shadow}
+        # The new tensors that this worker has itself. It receives the others below.
         large = {key: flat_bytes(own_large[key]).clone() for key in providers if key in own_large}
         first = next(iter(captured.values()))
         return Update(first.weights, first.shared, private, large | exchange_missing(list(providers), large, provided, peers))
@@ -116,6 +118,7 @@ class Snapshot:
         for rank, part in update.private.items():
             self.private[rank] = part
         known = self.large | update.large
+        # Keep only the large tensors that some rank still refers to.
         self.large = {key: known[key] for part in self.private if part for key, _, _ in part.large.values()}
         self.keeps_gradients = True
         self.version += 1
@@ -182,6 +185,7 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
         return {}
     is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
     peers.reduce(is_lacked, "max")
+    # A key ends with the tensor's size in bytes; see `Snapshot.split`.
     sizes = {key: int(key.rpartition("-")[2]) for key, flag in zip(keys, is_lacked.tolist(), strict=True) if flag}
     if not sizes:
         return {}
@@ -202,6 +206,8 @@ def with_prefix(tensors: Tensors, prefix: str) -> Tensors:
 @torch.no_grad()
 def copy_into(previous: Tensors, tensors: Tensors) -> Tensors:
     """Copies `tensors`, reusing the memory of `previous`. Tied tensors stay tied."""
+    # `copies` maps the id of each source to its copy. `used` holds the ids of those copies, so that
+    # no memory of `previous` is given out twice.
     copies: dict[int, Tensor] = {}
     used: set[int] = set()
     sources = []

@@ -81,6 +81,8 @@ class Sources:
             self.imported.append(module)
             self.add(module, source)
             return
+        # This is an import after startup. Only a module from outside the pinned files can have
+        # changed.
         if self.pins.contains(module.path):
             return
         digest = self.digests.get(os.path.realpath(module.path))
@@ -147,6 +149,7 @@ def group(names: list[str]) -> dict[str, str]:
     remain. The largest groups of similar files are merged first.
     """
     groups = {name: name for name in names}
+    # Ever coarser patterns: one folder's files with one suffix, a top-level folder, everything.
     patterns: list[Callable[[PurePath], str]] = [lambda path: str(path.parent / f"*{path.suffix}"), lambda path: f"{path.parts[0]}/*", lambda _: "*"]
     for pattern_of in patterns:
         members = collections.defaultdict(set)

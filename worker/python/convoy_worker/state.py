@@ -98,6 +98,7 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
 def check_version(tensors: Tensors, version: int) -> None:
     if JSON_NAME not in tensors:
         raise StateMismatch("can't restore this checkpoint: it was not saved by a Python script")
+    # `Encoder` stores a dict as ["dict", [[key, value], ...]].
     _, entries = json.loads(to_text(tensors[JSON_NAME]))
     stored = dict(entries)["version"]
     if stored > RANKS_VERSION:

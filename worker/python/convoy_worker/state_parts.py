@@ -41,7 +41,8 @@ class StateParts:
         # The dicts and lists that hold such objects, and the attributes of the script's own
         # objects.
         self.containers: dict[str, Any] = {}
-        # The remaining entries of each container.
+        # The remaining entries of each container, by its path. The root's path is "", so {"model":
+        # m, "step": 0} gives {"": {"step": 0}}.
         self.values: dict[str, dict[Any, Any]] = {}
         self.seen: set[int] = set()
         self.add_container("", root)

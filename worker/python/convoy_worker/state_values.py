@@ -40,6 +40,8 @@ class StateValues:
         self.originals.replaced = set(described["replaced"])
         for path, container in parts.containers.items():
             initial = self.initial[path]
+            # Start from the initial entries, overlay the saved ones, and copy the result into the
+            # objects that `setup()` created.
             values = {key: copy_if_plain(value) for key, value in initial.items() if key not in described["removed"][path]}
             values.update((key, with_types_of(initial.get(key), value)) for key, value in described["values"][path].items())
             values = {key: self.originals.refill((path, key), value) for key, value in values.items()}

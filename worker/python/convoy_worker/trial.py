@@ -72,6 +72,7 @@ class Trial:
         checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
         # In "fast", a GPU may give other gradients each time.
         if is_equal and earlier["state"] != fresh["state"] and (self.replica.is_bitwise or self.replica.device.type == "cpu"):
+            # An empty probe makes the error name the weights and the optimizer's state.
             raise checks.fault(WHEN, [{}], changed or different)
         if names := differences(earlier["start"], fresh["start"]):
             raise ScriptError(f"two processes start with different values for {list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}")

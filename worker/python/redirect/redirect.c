@@ -149,10 +149,12 @@ WRAP(DIR *, opendir, (const char *path),
     DIR *stream = next(path);
     if (!deleted) return stream;
     if (!stream) {
+        // The original folder can't be opened, so list the folder of the pinned copies instead.
         const char *copy = text(deleted->copy);
         snprintf(real, sizeof real, "%.*s", (int)(strrchr(copy, '/') - copy), copy);
         return next(real);
     }
+    // Claim a free slot, from which `readdir` adds the deleted files after the real entries.
     for (struct Listing *listing = listings; listing < listings + MAX_LISTINGS; listing++) {
         DIR *unused = NULL;
         if (!atomic_compare_exchange_strong(&listing->stream, &unused, stream)) continue;
