@@ -54,9 +54,12 @@ fn trim_count(count: usize) -> usize {
     let mut cumulative = 0.0;
     for below in 0..count {
         cumulative += probability;
+        // With `below` values trimmed from each end, the interval misses the true median with
+        // probability `cumulative` on each side. Once that is too much, trim one fewer.
         if 2.0 * cumulative > ALPHA {
             return below.saturating_sub(1);
         }
+        // The next term of the binomial distribution follows from this one.
         probability *= (count - below) as f64 / (below + 1) as f64;
     }
     0

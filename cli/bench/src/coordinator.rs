@@ -122,6 +122,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> 
     }
     // Stop etcd, so that it takes no CPU time from the remaining measurements.
     drop(competitors.etcd.take());
+    // The two measurements with simulated agents: a leader kill, then steady load.
     let mut storm = None;
     let mut agents = None;
     if arguments.agents > 0 {
@@ -194,6 +195,7 @@ async fn measure(
 ) -> anyhow::Result<Row> {
     let duration = Duration::from_millis(u64::from(arguments.turn_ms));
     let count = competitors.count();
+    // Both lists are indexed by competitor. `turn` fills an empty list of clients.
     let mut clients: Vec<Vec<Client>> = (0..count).map(|_| Vec::new()).collect();
     let mut measurements = vec![Measurements::default(); count];
     // Round 0 is a warm-up that opens connections and allocates memory.
@@ -271,6 +273,7 @@ impl Competitors {
     ) -> anyhow::Result<TurnResult> {
         let mut tries = 1;
         loop {
+            // A member process that has exited is an error, and is not retried.
             self.convoy.coordinators.members.check()?;
             self.etcd
                 .as_ref()

@@ -89,11 +89,13 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
     )?;
     let splits = pack(&recognised.images, &packed, pack_options, &|| {})?;
     let archives_by_split = spec_lines(&packed, &splits);
+    // `archives` is the path that selects the archives of the first split.
     let (_, archives) = archives_by_split.first().context("there are no images")?;
     let outcome = |competitor| Outcome {
         competitor,
         images_per_second: Vec::new(),
     };
+    // Only with Python are there PyTorch competitors, so `run_pytorch` is not called without it.
     let mut outcomes: Vec<Outcome> = competitors.into_iter().map(outcome).collect();
     let run_pytorch = async |loader, images: &Path| {
         run_pytorch_epoch(&report, (loader, images), arguments.threads).await

@@ -167,6 +167,7 @@ async fn kill_worker(
         let (last, _) = timeline.newest_group()?;
         (last.at > at && last.members == WORKERS && timeline.recovery(at).is_some()).then_some(())
     });
+    // A timeout is not an error here. `supervise` reports a failed process or job.
     let has_rejoined = rejoin.await.is_ok();
     job.supervise().await?;
     let start_cpu_seconds = match has_rejoined {
@@ -193,6 +194,7 @@ impl GoodputResults {
         let before = rounds.iter().map(|round| &round.undisturbed);
         let undisturbed: Vec<f64> = before.chain([after]).map(rate).collect();
         let disturbed: Vec<f64> = rounds.iter().map(|round| rate(&round.disturbed)).collect();
+        // Round `i` lies between the undisturbed periods `i` and `i + 1`.
         let baseline = undisturbed.windows(2);
         let baseline = baseline.map(|pair| f64::midpoint(pair[0], pair[1]));
         let goodput = disturbed.iter().zip(baseline);

@@ -106,6 +106,7 @@ impl ModelCluster {
             unix_ms,
             ..command.into()
         });
+        // Workers that the command placed now begin to load.
         if let Ok(Outcome::Placed(workers)) = &result {
             let ready_ms = self.now_ms + self.start_ms;
             self.loading
@@ -229,6 +230,7 @@ impl ModelCluster {
             .started_jobs()
             .filter(|job| job.phase == JobPhase::Training);
         let replacements = jobs.filter_map(|job| {
+            // Every restart is due at once, and no node counts as already tried.
             let placements = plan.replacements(&self.state, job, |_| true, |_| false);
             (!placements.is_empty()).then(|| Command::ReplaceWorkers {
                 job: job.id.clone(),

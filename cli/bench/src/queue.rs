@@ -57,6 +57,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         .max()
         .unwrap_or(0)
         * u64::from(arguments.scale);
+    // A job that can't shrink must fit into the cluster at its full size.
     let max_workers = if arguments.no_shrinking {
         arguments.slots.min(MAX_DATA_SHARDS)
     } else {
@@ -75,6 +76,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);
     results.slowdowns.sort_by(f64::total_cmp);
+    // `settle` compared each plan with the longest queue so far. Compare again with the final one.
     let plans_near_peak = results
         .plans
         .iter()
@@ -112,6 +114,7 @@ async fn replay(
             (entry.submit_minute * 60e3) as u64
         }
     };
+    // `open_jobs` holds the jobs that are submitted and have not ended.
     let (mut upcoming, mut open_jobs) = (
         entries.iter().enumerate().peekable(),
         BTreeMap::<JobId, &TraceEntry>::new(),
@@ -160,6 +163,8 @@ fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow:
         entry.minutes * 60e3,
         SLOWEST_SHARD_MS / 100_f64.powf(speed_exponent),
     );
+    // At full size, each worker has one data shard, so a step takes `shard_ms`. That is adjusted
+    // below, so that a whole number of steps takes exactly the time in the trace.
     let steps = (total_ms / shard_ms).ceil();
     Ok(ModelJob {
         owner: Some(UserName::try_from(format!("user-{user}"))?),
@@ -179,6 +184,7 @@ fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow:
 fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Result<()> {
     loop {
         let started = Instant::now();
+        // The argument is the skew of the leader's clock.
         let plan = cluster.plan(0);
         let elapsed_ms = started.elapsed().as_secs_f64() * 1e3;
         let queue_length = cluster
@@ -211,6 +217,7 @@ fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Res
             match resize {
                 Some((job, Resize::Shrink { .. })) => {
                     has_shrunk = true;
+                    // A job that lost all its slots is back in the queue, which counts as a pause.
                     let is_paused = cluster.state.job(&job).is_some_and(|job| job.is_queued());
                     if is_paused {
                         results.pauses += 1;
@@ -222,6 +229,7 @@ fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Res
                 Some((_, Resize::Readmit { .. })) | None => {}
             }
         }
+        // Let the released workers exit, so that the next plan can use their slots.
         if has_shrunk {
             cluster.regroup()?;
         }

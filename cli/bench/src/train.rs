@@ -94,6 +94,8 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
         true => BenchReport::without_python(common.rounds.get(), &common.file)?,
         false => BenchReport::start(common).await?,
     };
+    // `Some(None)` is `--script` without a path. That selects the default script, which imports
+    // torchvision.
     if let (Some(None), Some(python)) = (&arguments.script, report.python()) {
         python.ensure_package(TORCHVISION, "pillow").await?;
     }
@@ -133,6 +135,7 @@ fn workloads(arguments: &TrainArguments, folder: &Path) -> anyhow::Result<Vec<Wo
     let built_in = |model: &ModelArgument| Workload::new(*model, batch, data.as_deref(), gpu);
     let workloads: Vec<_> = match (&arguments.script, &arguments.file) {
         (Some(Some(script)), _) => vec![Workload::from_script(script, batch)?],
+        // `--script` was given without a path.
         (Some(None), _) => {
             let script = write_code(folder, "resnet18.py", DEFAULT_SCRIPT)?;
             vec![Workload::from_script(&script, batch)?]

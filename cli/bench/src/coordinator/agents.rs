@@ -177,6 +177,7 @@ async fn send_heartbeats(
     let mut ticks = interval(HEARTBEAT_PERIOD / HEARTBEAT_BATCHES as u32);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let batch_size = agents.div_ceil(HEARTBEAT_BATCHES);
+    // The index of the first agent of the next batch.
     let mut next = 0;
     loop {
         ticks.tick().await;
@@ -200,6 +201,8 @@ async fn listen(
     loop {
         let message = directives.message().await;
         let message = message.context("a simulated agent lost its connection to the coordinator");
+        // The outer `Option` is `None` when the stream has ended, and the inner one when a message
+        // has no directive. `Desired` lists the workers that the agent should run.
         let result = match message.map(|message| message.map(|message| message.directive)) {
             Ok(Some(Some(Directive::Desired(desired)))) if desired.workers.is_empty() => continue,
             Ok(Some(Some(Directive::Desired(_)))) => Ok(Instant::now()),

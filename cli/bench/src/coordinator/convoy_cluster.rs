@@ -33,9 +33,11 @@ pub(super) struct ConvoyCluster {
 /// One writer or reader.
 pub(super) struct Client {
     stub: Stub<Connection>,
+    /// The job that this client annotates, under `key`.
     job: String,
     read_job: String,
     key: String,
+    /// With `sequence`, lets the coordinators recognize a repeated request.
     id: String,
     sequence: u64,
 }

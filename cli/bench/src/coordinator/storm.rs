@@ -112,6 +112,7 @@ impl FakeAgents {
                 fake_agents.next_welcome().await?;
             }
         }
+        // The loop above left this many welcomes outstanding.
         for _ in 0..count.min(MAX_CONCURRENT_ATTACHES) {
             fake_agents.next_welcome().await?;
         }
@@ -132,6 +133,7 @@ impl FakeAgents {
     /// first disconnect.
     async fn wait_for_reconnects(&mut self) -> anyhow::Result<f64> {
         let (mut lost, mut welcomed) = (Vec::new(), Vec::new());
+        // Continue until every agent has lost its session, and each loss has a welcome to match.
         while lost.len() < self.count || welcomed.len() < lost.len() {
             match self.next().await? {
                 AgentEvent::Welcomed(time) => welcomed.push(time),

@@ -42,6 +42,7 @@ pub(super) fn rows(rows: &[Row]) -> String {
             ("p50, us", &convoy.p50_us, &etcd.p50_us),
             ("p99, us", &convoy.p99_us, &etcd.p99_us),
         ] {
+            // A lower latency is better, so this ratio is the inverse of the one for the rate.
             add_row(unit, convoy, etcd, format_ratio(etcd, convoy));
         }
     }

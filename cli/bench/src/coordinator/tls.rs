@@ -38,6 +38,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> 
     let mut rows = Vec::new();
     for case in cases(arguments) {
         let turns = load::take_turns(&clusters, case, arguments).await?;
+        // The inverse of the throughput, in microseconds per answer. It is not a latency.
         let times_us = |turns: Vec<TurnResult>| turns.iter().map(|turn| 1e6 / turn.rate).collect();
         rows.push(Row {
             label: format!("{}, for each answer", table::name(case)),

@@ -56,6 +56,7 @@ impl ModelCluster {
         for command in commands {
             self.apply(command)?;
         }
+        // The cancellations are committed, so the workers of those jobs exit and free their slots.
         for (id, _) in &ended {
             self.runs.remove(id);
             let workers = self
@@ -111,6 +112,7 @@ impl ModelCluster {
             .state
             .job(&worker.job)
             .context("cannot find the job of a simulated worker")?;
+        // A worker that has been replaced is listed in `departing`, and any other in `workers`.
         let departing = job.departing.iter().find(|entry| entry.worker == worker);
         let current = || {
             job.workers
@@ -156,6 +158,7 @@ impl ModelCluster {
             .values()
             .filter(|worker| worker.is_live() && !self.loading.contains_key(&worker.incarnation));
         let world_size = u32::try_from(ready.count()).ok()?;
+        // The first `active` ranks own data shards, and the others are spares.
         let active = world_size.min(job.active_size());
         let is_unchanged = job.members().count() == world_size as usize
             && job.active_members().count() == active as usize

@@ -55,6 +55,7 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
         .flexible(true)
         .from_reader(bytes);
     let mut rows = reader.records();
+    // This consumes the header and any rows above it, such as a title.
     let (column_indexes, width) =
         rows.find_map(|row| parse_header(&row.ok()?))
             .with_context(|| {

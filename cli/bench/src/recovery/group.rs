@@ -254,7 +254,7 @@ impl ScriptRunner {
             .args(["--address", &host.address.to_string()])
             .env("OMP_NUM_THREADS", "1")
             .env("MKL_NUM_THREADS", "1")
-            // Use the same environment that Convoy gives its workers.
+            // Use the same environment that Convoy gives its workers that have no GPU.
             .envs(default_environment(false))
             .env("GLOO_SOCKET_IFNAME", host.interface())
             // Otherwise restarted workers find stale addresses in torchrun's store, and may retry

@@ -103,6 +103,8 @@ pub(super) async fn run_turn(
         let reason = format!("{error:#}");
         eprint_line(format_args!("{}: {}", competitor.name(), one_line(&reason)));
     }
+    // Each injected fault gets a sample. If the turn failed before the first one, the first target
+    // gets a sample without a time, so that the caller moves on.
     let attempted = targets.iter().enumerate().take(fault_times.len().max(1));
     Ok(TurnOutcome {
         recoveries: attempted

@@ -81,6 +81,7 @@ impl Baseline {
     /// Compares `steps` with the baseline, and attributes the lost time to recoveries, joins and
     /// other steps.
     pub(super) fn after_kills(self, steps: &[GroupStep], kill_times: &[UnixMicros]) -> Figures {
+        // The seconds from the kill at `at` to the first step of a later group of full size.
         let replacement = |at: &UnixMicros| {
             let group = steps.iter().rfind(|step| step.at <= *at)?.group;
             let is_full = |step: &&GroupStep| step.group > group && step.members == self.members;
@@ -117,6 +118,8 @@ impl Baseline {
     ) -> Option<Figures> {
         let mut tails = (0..steps.len()).map(|index| &steps[index..]);
         let recovered = tails.find(|tail| {
+            // `end` is the index of the first step at least `hold_s` after `tail[0]`. If it equals
+            // the length, that step has not been completed yet.
             let end = tail.partition_point(|step| step.at.seconds_after(tail[0].at) < hold_s);
             let holds_until = |last| self.rate_share(&tail[..=last]) >= RECOVERED_SHARE;
             end < tail.len() && holds_until(1) && holds_until(end)

@@ -144,6 +144,7 @@ impl<'a> Trial<'a> {
         spec["training"]["epochs"] = json!(1);
         spec["elastic"]["spares"] = json!(spares);
         spec["python"]["parameters"] = sleep;
+        // Size the dataset so that its single epoch has `self.steps()` steps.
         spec["python"]["parameters"]["samples"] = json!(self.steps() * batch);
         let config = ClusterConfig {
             coordinators: COORDINATORS,
@@ -178,6 +179,7 @@ impl<'a> Trial<'a> {
         for number in 0..kills {
             supervise_until(group, start.add_seconds(f64::from(number * every_s))).await?;
             let (index, pid) = self.target(group, number).await?;
+            // The time since the last step ended, which is how long the current step has run.
             let elapsed_s = -last_step_time(group)?.seconds_after(UnixMicros::now());
             let phase = (f64::from(number) + 0.5) / f64::from(kills);
             let delay_s = seconds_until_phase(phase, elapsed_s, baseline.step_seconds);
@@ -207,6 +209,7 @@ impl<'a> Trial<'a> {
 
     /// The data shard that fault `number` hits, and the PID of its worker.
     async fn target(&self, group: &WorkerGroup, number: u32) -> anyhow::Result<(usize, u32)> {
+        // The shard is pseudo-random, and the same for every case with this seed and worker count.
         let shard = mix(mix(self.arguments.seed) ^ u64::from(number + 1)) as u32 % self.workers;
         let pid = match group {
             WorkerGroup::Convoy(job) => job.shard_owner_pid(shard).await?,
@@ -241,6 +244,7 @@ impl<'a> Trial<'a> {
         let WorkerGroup::Convoy(job) = group else {
             return Ok(None);
         };
+        // A factor of 0 in the file that applies to all processes turns the sleep off.
         self.set_sleep_factor("factor", 0)?;
         job.audited_weights(JOB_TIMEOUT).await.map(Some)
     }
@@ -248,6 +252,7 @@ impl<'a> Trial<'a> {
     /// Runs the same job on one worker that does not sleep.
     pub(super) async fn undisturbed_weights(&self) -> anyhow::Result<Vec<u8>> {
         let folder = self.folder.join("undisturbed");
+        // No sleep and no loading time; one worker and no spares.
         let job = self.start_convoy(&folder, sleep_parameters(&folder, 0, 0), 1, 0);
         let weights = job.await?.audited_weights(JOB_TIMEOUT).await;
         weights.context("the reference run without faults failed")

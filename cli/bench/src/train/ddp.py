@@ -83,6 +83,7 @@ class Training:
         progress.ends_epoch = (progress.step + 1) % progress.steps_per_epoch == 0
         self.optimizer.zero_grad(set_to_none=True)
         for index in range(micro_batches):
+                        # DDP skips the all-reduce for every micro-batch but the last.
             accumulates = self.member.world > 1 and index + 1 < micro_batches
             with self.objective.no_sync() if accumulates else contextlib.nullcontext():
                 (self.objective(next(batches), progress) / micro_batches).backward()
@@ -93,6 +94,7 @@ class Training:
     def turn(self, turn: dict[str, int]) -> list[float]:
         """The seconds of each timed step. As in Convoy, a step ends when all members finish it."""
         variant = turn["micro_batches"], turn["loader_workers"]
+                # Each variant keeps its iterator across turns. `load` is a generator, so an unused one costs nothing.
         batches = self.loaders.setdefault(variant, self.load(*variant))
         ends = torch.zeros(turn["warm_up"] + turn["steps"], dtype=torch.float64)
         for index in range(len(ends)):
@@ -100,6 +102,7 @@ class Training:
             ends[index] = time.monotonic()
         if self.member.world > 1:
             torch.distributed.all_reduce(ends, torch.distributed.ReduceOp.MAX)
+                # A step's time is the gap since the previous step ended. The slice drops the warm-up.
         return ends.diff()[-turn["steps"] :].tolist()
 
 

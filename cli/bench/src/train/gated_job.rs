@@ -85,14 +85,17 @@ impl GatedJob {
         let previous = gate_file(self.folder.path(), self.gate);
         let first_timed = self.gate + u64::from(warm_up);
         self.gate = first_timed + u64::from(steps);
+        // Moving the gate releases the workers, and stops them again after the last timed step.
         fs::rename(previous, gate_file(self.folder.path(), self.gate))
             .context("can't unpause the benchmark's job")?;
         let mut seconds = self.wait_for_gate().await?;
+        // Steps 1 to `gate - 1` each have a duration, unless the group changed in between.
         ensure!(
             seconds.len() as u64 + 1 == self.gate,
             "the job lost a worker, so its times can't be compared: measure on an idle machine"
         );
         let shards = self.shards.poll()?;
+        // A step was repeated if its data shards were computed at least twice.
         let is_repeated = |step: &u64| {
             let computed = shards.iter().filter(|shard| shard.step == *step);
             computed.count() >= 2 * self.data_shards as usize

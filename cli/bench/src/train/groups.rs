@@ -51,11 +51,13 @@ impl CompetitorGroups {
                 runners.push(Runner::Job(Box::new(job)));
                 continue;
             }
+            // With `--memory` no group is shared, so that each peak belongs to one competitor.
             let shared = groups.iter().position(|(first, _)| {
                 first.framework() == framework
                     && first.uses_tls() == competitor.uses_tls()
                     && !arguments.memory
             });
+            // If no group fits, the one that is started below gets the next index.
             runners.push(Runner::Group(shared.unwrap_or(groups.len())));
             if shared.is_some() {
                 continue;
