@@ -83,6 +83,7 @@ pub fn inspect(
 /// `split` itself and sees its errors then, and other splits may be unreadable.
 #[must_use]
 pub fn warnings(files: &Files, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
+    // The readers report to `record` as they go, so only that side effect is needed.
     let record = Arc::<Record>::default();
     let _ = read_all_splits(&record, &files.audited(record.clone()), spec, task, split);
     record.messages()

@@ -67,6 +67,7 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
         };
         boxes.iter().map(score_box).sum()
     };
+    // The default format gets `MARGIN` as a bonus, and the others get none.
     let margin =
         |format| usize::from(format == default_format) * (MARGIN * boxes.len() as f64) as usize;
     // On a tie, the last candidate wins.
@@ -85,11 +86,13 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
 
 /// Warns if boxes that were read in the default format fit their images better in another.
 pub(crate) fn check_default(files: &Files, list: &SampleList) {
+    // `cells` has `fields` entries for each image, one image after another.
     let (fields, mut boxes) = (list.cells.len() / list.images.len(), Vec::new());
     for index in spread_indexes(files.example_span(list.images.len()), MAX_IMAGES_MEASURED) {
         let objects = list.cells[index * fields..][..fields]
             .iter()
             .flat_map(|cell| cell.boxes());
+        // Keep only boxes in pixels for which the dataset states no image size.
         let mut objects = objects
             .filter(|object| matches!(object.unit, CoordinateUnit::Pixels([0.0, 0.0])))
             .peekable();
@@ -98,6 +101,8 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
             .peek()
             .and_then(|_| list.images.read(files, index).ok());
         if let Some(image) = bytes.and_then(|bytes| decode::decode(&bytes).ok()) {
+            // Undo the default reading as (left, top, width, height), to get the dataset's own
+            // numbers.
             boxes.extend(
                 objects
                     .map(|object| object.edges)

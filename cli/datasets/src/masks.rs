@@ -27,7 +27,8 @@ pub(crate) const VOC_VOID: [u8; 3] = [224, 224, 192];
 /// The guessed settings, and a note that explains them to the user.
 type MasksGuess = (MasksSpec, String);
 
-/// Infers how masks encode their classes.
+/// Infers how masks encode their classes. A shade, the key of `histogram.shades`, is `(grey value
+/// or palette index, RGBA)`; the first is `None` for a pixel that has only a colour.
 pub(crate) struct MaskEncoding<'a> {
     pub(crate) histogram: &'a MaskHistogram,
 }
@@ -104,7 +105,9 @@ impl MaskEncoding<'_> {
             .shades
             .iter()
             .map(|((number, _), flat_count)| Some(((*number)?, *flat_count)));
+        // `None` if any shade has no number.
         let numbers: Option<Vec<_>> = numbers.collect();
+        // In lossy files, the numbers count only if all colours are nearly grey.
         let numbers = numbers.filter(|_| !self.histogram.is_lossy || colours.iter().all(is_grey));
         // If the label map lists all colours, it decides the classes, not the pixel values.
         let all_listed =
@@ -154,6 +157,7 @@ impl MaskEncoding<'_> {
         if !self.histogram.is_lossy && fits_defaults {
             return None;
         }
+        // Far more values than classes indicate blurred edges.
         let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
         if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);

@@ -136,12 +136,14 @@ fn pack_split(
     on_image: &dyn Fn(),
 ) -> Result<PackedSplit, ImagesError> {
     let count = images.len() as u64;
+    // The shuffle has the fixed seed 0, so packing is repeatable.
     let order = SampleOrder::new(0, EpochIndex(0), count);
     let mut split = PackedSplit {
         name,
         shards: Vec::new(),
         unscaled: 0,
     };
+    // The position in `order` of the next image to write. Each iteration writes one shard.
     let mut next = 0;
     while next < count {
         let path = output_dir.join(split.shard_name(split.shards.len()));
@@ -156,6 +158,8 @@ fn pack_split(
                     .map(|position| order.sample_at(position) as usize)
                     .collect();
                 let prepare = |index: usize| prepare_image(files, images, samples[index], options);
+                // Each image's own result is wrapped in `Ok`, so that errors are handled in order
+                // below.
                 let Ok(prepared) = parallel_map(threads, samples.len(), |index| {
                     Ok::<_, Infallible>(prepare(index))
                 });
@@ -234,6 +238,7 @@ fn prepare_image(
     // Always decode, so that a broken image is reported now rather than during training.
     let decoded = decode::decode(&bytes);
     let mut is_unscaled = false;
+    // `Ok(None)` means that the original file is packed unchanged.
     let downscaled = decoded.and_then(|image| {
         let is_exceeded = |side: &u32| image.width().max(image.height()) > *side;
         let Some(side) = options.longest_side.filter(is_exceeded) else {

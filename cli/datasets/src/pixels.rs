@@ -105,6 +105,7 @@ pub(crate) fn suggest_pixels(
 /// The range of the values without their minimum and maximum, if it is a small part of
 /// `[black, white]`.
 fn without_outliers(stats: &PixelStats, [black, white]: [f64; 2]) -> Option<[f32; 2]> {
+    // `low` and `high` are the second-smallest and second-largest values.
     let [min, low, _, high, max] = stats.extremes[..] else {
         return None;
     };
@@ -161,6 +162,8 @@ fn value_range(stats: &PixelStats) -> Option<[f64; 2]> {
     } else {
         high.abs().max(1.0)
     };
+    // Round outwards to multiples of the largest power of ten within the span. For example, 3020 to
+    // 3180 becomes 3000 to 3200.
     let exponent = libm::floor(libm::log10(span));
     let step = libm::exp10(exponent);
     let (first, last) = ((low / step).floor(), (high / step).ceil());
@@ -171,6 +174,8 @@ fn value_range(stats: &PixelStats) -> Option<[f64; 2]> {
 
 /// A colour that the visible parts stand out against, if anything is transparent.
 fn background(stats: &PixelStats) -> Option<Colour> {
+    // `sum / visible` is the mean brightness of the opaque parts, and `hidden` is the amount of
+    // transparent area.
     let [[sum, visible], [_, hidden]] = stats.brightness_sums;
     let level = if sum > MAX_ON_WHITE * visible { 0 } else { 255 };
     (hidden > 0.0).then(|| [level; 3].into())

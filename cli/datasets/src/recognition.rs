@@ -113,6 +113,7 @@ pub fn recognise(
         is_training_split: false,
         mask_count: None,
     };
+    // Shards and Parquet files hold their own labels, so no folder needs to be listed.
     if let Some(layout) = packed_layout(files, local)?
         .filter(|layout| choices.layout.is_none_or(|chosen| chosen == *layout))
     {
@@ -125,6 +126,7 @@ pub fn recognise(
         return Ok(single_split(layout, "it contains images with their labels"));
     }
     files.check_archive(local)?;
+    // Try each possible root, and report the nearest one's reason if none has labels.
     let mut first_reason = None;
     for root in candidate_roots(files, local, is_remote(path)) {
         let named_path = local
@@ -278,6 +280,7 @@ fn label_notes(labels: &LabelsSpec) -> Vec<String> {
 fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
     let mut parts = Vec::from_iter(interpretation.parts());
     // From here on, index 0 is the training split, 1 the test split and 2 the validation split.
+    // `false` sorts first, so a test split comes before a validation split.
     parts[1..].sort_by_key(|part| part.role != Some(SplitRole::Test));
     let path = |index: usize| parts.get(index).map(|part| path_or_dot(&part.path));
     let subset = |index: usize| parts.get(index).and_then(|part| part.subset.clone());

@@ -19,6 +19,7 @@ pub(crate) fn sample_evenly<T>(items: &[T], count: usize) -> impl Iterator<Item 
 pub(crate) struct StreamSampler<T> {
     pub(crate) items: Vec<T>,
     pub(crate) offered: usize,
+    /// One run in `stride` is kept.
     stride: usize,
 }
 

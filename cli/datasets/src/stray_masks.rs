@@ -37,6 +37,8 @@ pub(crate) fn check(files: &Files, images: &Listing) {
             || has_label_word(&name.to_string_lossy())
     });
     let read = |index: &usize| images.read(files, *index);
+    // Warn only if the suspects look like masks and the other images don't. If all images have few
+    // colours, that says nothing about the suspects.
     if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
         return;
     }

@@ -117,6 +117,7 @@ impl<'a> Survey<'a> {
                 self.other_files.push(file);
                 continue;
             }
+            // Register each folder above the image as a child of its parent.
             for ancestor in file
                 .ancestors()
                 .skip(1)
@@ -200,6 +201,8 @@ impl<'a> Survey<'a> {
                     .labels
                     .as_ref()
                     .is_some_and(|labels| labels.ends_with(file));
+            // A file that is named like an image is that image's label file, unless it has a usual
+            // name for a whole dataset's labels.
             let is_usual = is_label_file_name(file) && !stem(file).contains(char::is_numeric);
             let is_per_image_file = || !is_usual && !self.index().matches(&stem(file)).is_empty();
             is_named || !(is_output || is_per_image_file())
@@ -316,6 +319,8 @@ impl<'a> Survey<'a> {
         let max_votes = votes.values().copied().max()?;
         // Higher is better, and earlier criteria outweigh later ones.
         let rank = |(base, votes): (&&'_ Path, &usize)| {
+            // Whether the folder is named after the document's split, or `None` if its name shows
+            // no split. A document without a split is matched with a training folder.
             let matches_role = match (SplitRole::from_path(base), role) {
                 (Some(folder_role), Some(role)) => {
                     Some(folder_role == role || (folder_role.is_training() && role.is_training()))
@@ -326,6 +331,7 @@ impl<'a> Survey<'a> {
             let is_right_kind = has_label_word(&file_name(base)) == are_labels;
             let is_other_split = matches_role == Some(false);
             (
+                // First of all, the folder must have more than half as many votes as the best.
                 2 * votes > max_votes,
                 !is_other_split,
                 is_right_kind,

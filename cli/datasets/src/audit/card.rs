@@ -67,9 +67,11 @@ fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> 
 }
 
 /// The declared row count of each split. With several configurations, uses the one whose folder
-/// contains `shard`.
+/// contains `shard`, or else the one named `default`.
 fn declared_rows(files: &Files, card: &Path, shard: &Path) -> Option<BTreeMap<String, usize>> {
     let card = sheet::read_text(files, card).ok()?;
+    // The card begins with YAML between two `---` lines. Its `dataset_info` lists configurations,
+    // each with `splits` that have a `name` and `num_examples`.
     let (front_matter, _) = card.strip_prefix("---")?.split_once("\n---")?;
     let (nodes, root) = yaml::parse_document(front_matter, None).ok()?;
     let text = |map: &Node, key| map.get(key, &nodes)?.text.as_deref();

@@ -38,7 +38,8 @@ pub(super) fn check(
         is_applied: names == applied_names,
         names,
     };
-    // Two lists never conflict if each is used for its own labels.
+    // Two lists never conflict if each is used for its own labels. Otherwise they conflict if they
+    // give an index different names; one may be longer than the other.
     let conflicts = |other: &&LocalClasses| {
         !(list.is_applied && other.is_applied)
             && list.names.iter().zip(&other.names).any(|(a, b)| a != b)

@@ -34,6 +34,7 @@ impl ShardName {
             let leading_number: u32 = text[..digits].parse().ok()?;
             (leading_number <= MAX_INDEX).then_some((leading_number, digits))
         };
+        // Split `train-00001-of-00003` into the head `train-00001` and the total 3.
         let with_total = stem.rsplit_once("-of-").or(stem.rsplit_once("_of_"));
         let with_total = with_total.and_then(|(head, tail)| Some((head, leading_number(tail)?.0)));
         let head = with_total.map_or(&*stem, |(head, _)| head);
@@ -58,7 +59,10 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
     if file_name(pattern).contains('{') {
         return Ok(());
     }
+    // `series` maps `((prefix, total), repeat)` to its shards. `repeats` counts the files seen for
+    // each `((prefix, total), index)`.
     let (mut series, mut repeats) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, u32>::new());
+    // The first file name of each series. A file without an index counts as a series of its own.
     let mut first_names = Vec::new();
     for file in shards {
         let Some(shard) = ShardName::parse(file) else {
@@ -80,8 +84,9 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
         first_names.len(),
         format_names(&first_names)
     );
-    // `train-*-of-00002` beside `train-*-of-00003` is two versions of the same data. Other series
-    // may belong together, so they only get a warning.
+    // `train-*-of-00002` beside `train-*-of-00003` is two versions of the same data. `series` is
+    // sorted by prefix, so the two are adjacent. Other series may belong together, so they only get
+    // a warning.
     let has_two_versions = first_shards
         .array_windows()
         .any(|[a, b]| a.prefix == b.prefix && a.total.is_some());
@@ -90,6 +95,7 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
     } else if first_names.len() > 1 && first_shards.iter().any(|shard| shard.index <= 1) {
         files.audit.warn(message);
     }
+    // The missing shards according to the file names, used if no `_info.json` lists this split.
     let gaps = || {
         series
             .values()
@@ -119,6 +125,7 @@ fn missing_names(shards: &[ShardName]) -> Vec<String> {
     let [first, last] = [present.first(), present.last()].map(|end| end.copied().unwrap_or(0));
     // Whether about half or more of the indexes from `start` are present.
     let is_dense = |start: u32| ((last - start) as usize) < 2 * present.len();
+    // The ranges that end at `last` exclude it, since that shard is present.
     let expected = match *total {
         // `3-of-3` exists, so the series counts from 1.
         Some(total) if last == total => 1..total,
@@ -151,6 +158,7 @@ fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
         ));
     }
     let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));
+    // The split that lists any of these shards is the one being checked.
     info["splits"].as_object()?.values().find_map(|split| {
         let names = split["filenames"]
             .as_array()?

@@ -31,6 +31,7 @@ pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
             .skip(1)
             .any(|ancestor| folders.contains(ancestor));
         if !is_nested {
+            // Examples begin with the folder's name, unless the spec has a root folder.
             let name = resolved
                 .spec
                 .root

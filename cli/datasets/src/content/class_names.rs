@@ -15,8 +15,11 @@ const TYPO_LENGTHS: std::ops::RangeInclusive<usize> = 5..=64;
 pub fn similar_classes(names: &[String], counts: &[u64]) -> Vec<[usize; 2]> {
     let mut classes =
         Vec::from_iter((0..names.len().min(counts.len())).filter(|index| counts[*index] > 0));
+    // Most frequent first, so that each class is compared only with those that are at least as
+    // frequent.
     classes.sort_by_key(|class| std::cmp::Reverse(counts[*class]));
     let mut pairs = Vec::new();
+    // Maps a normalised name to the most frequent class that has it.
     let mut by_key = HashMap::new();
     // Two names that are one typo apart share a deletion variant.
     let mut by_variant: HashMap<String, Vec<usize>> = HashMap::new();

@@ -31,6 +31,8 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         }
         Some(_) | None => without_split_folders(survey, top),
     };
+    // With `--layout class_folders`, fall back to the top folder even if its subfolders don't look
+    // like classes.
     let is_forced = survey.choices.layout == Some(DataLayout::ClassFolders);
     match parts.is_empty() && is_forced {
         true => vec![build_part(survey, Path::new(""))],
@@ -87,6 +89,7 @@ fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<DatasetPart> {
     };
     let children = survey.children(top);
     let names = |folder| BTreeSet::from_iter(survey.children(folder).iter().map(|f| file_name(f)));
+    // In `cats/train` and `cats/test`, each split name selects a subset of the whole.
     if has_splits_in_each(survey, top) {
         let splits = BTreeSet::from_iter(children.iter().flat_map(|class| names(class)));
         return splits

@@ -16,6 +16,7 @@ use crate::survey::Survey;
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
         let head = read_head(survey.files, &survey.root.join(path));
+        // Only the start of the file is read, so any one of COCO's keys is enough.
         let keys = [
             "\"categories\"",
             "\"file_name\"",
@@ -37,6 +38,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         let is_secondary = ["keypoints", "stuff"]
             .iter()
             .any(|word| stem(path).contains(word));
+        // `true` is `is_only_source`: this file must provide every field of the task.
         let fit = content.fit(survey.task, true);
         let fit = if is_secondary {
             // `TaskFit` is ordered best first, so this is `Guessed` at best.
@@ -44,6 +46,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         } else {
             fit
         };
+        // Some of the image names that the file lists, to find the images' folder with.
         let names = Vec::from_iter(sample_evenly(&outline.images, MAX_EXAMPLES).cloned());
         let plural = if outline.objects == 1 { "" } else { "s" };
         let part = DatasetPart {

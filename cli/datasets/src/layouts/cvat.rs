@@ -21,6 +21,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
 }
 
 fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
+    // `subsets` maps the `subset` attribute of images to their file names.
     let (mut subsets, mut content) = (
         BTreeMap::<String, Vec<String>>::new(),
         AnnotationContent::default(),
@@ -33,6 +34,7 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
                 .any(|child| names.contains(&&*child.name))
         };
         content.has_masks |= has(&["polygon", "mask", "ellipse"]);
+        // A box can be derived from any outline.
         content.has_boxes |= content.has_masks || has(&["box"]);
         content.has_tags |= has(&["tag"]);
         let names = subsets
@@ -54,6 +56,7 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
         subsets = BTreeMap::from([(String::new(), subsets.into_values().flatten().collect())]);
     }
     let part = |(subset, names): (String, Vec<String>)| {
+        // The `true` passed to `fit` says that this file must provide every field of the task.
         let part = DatasetPart {
             role: SplitRole::from_name(&subset).or(SplitRole::from_path(path)),
             subset: Some(subset).filter(|subset| !subset.is_empty()),

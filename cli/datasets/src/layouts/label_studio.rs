@@ -28,6 +28,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         if !is_export(survey.files, &file) {
             return None;
         }
+        // In Label Studio, a task is one image with its annotations.
         let tasks = survey.ok_or_record(path, read_tasks(survey.files, &file))?;
         let results = || {
             tasks
@@ -35,6 +36,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
                 .flat_map(Task::completions)
                 .flat_map(|completion| &completion.result)
         };
+        // Whether the value of any annotation has one of these keys.
         let has = |keys: &[&str]| {
             results().any(|result| keys.iter().any(|key| !result["value"][*key].is_null()))
         };
@@ -55,6 +57,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             ..DatasetPart::new(
                 DataLayout::LabelStudio,
                 path,
+                // `true` is `is_only_source`: this file must provide every field of the task.
                 content.fit(survey.task, true),
             )
         };

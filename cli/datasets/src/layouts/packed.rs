@@ -30,6 +30,8 @@ pub(crate) fn recognise_shards(survey: &Survey<'_>) -> Vec<DatasetPart> {
 /// Whether the archives are shards: their images have label files, or there are several archives
 /// with class folders. Any other archive is read as a folder.
 fn are_shards(files: &Files, archives: &[PathBuf]) -> bool {
+    // Only the first archive is inspected. `scan` fills `images`, and `label_by_folder` is called
+    // only to see whether it succeeds.
     let mut images = Vec::new();
     let first = archives
         .first()
@@ -76,6 +78,7 @@ fn series(
     extensions: &[&str],
     has_layout: fn(&Files, &[PathBuf]) -> bool,
 ) -> Vec<(DatasetPart, Vec<PathBuf>)> {
+    // `x.parquet.tar` holds the images that Convoy unpacked from `x.parquet`, and is not a shard.
     let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
     let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for file in survey.other_files.iter().filter(|file| {
@@ -111,6 +114,8 @@ pub(crate) fn packed_layout(files: &Files, path: &Path) -> Result<Option<DataLay
     if plain_files.is_dir(path) {
         return Ok(None);
     }
+    // A pattern always counts as packed. A single `.tar` or Parquet file counts only if its content
+    // shows it.
     Ok(match sources::find(&plain_files, "the data", path)? {
         Source::Shards(archives)
             if !plain_files.is_file(path)

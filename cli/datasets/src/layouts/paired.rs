@@ -94,6 +94,7 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
             .flat_map(|pair| &pair.examples)
             .map(|file| file.to_path_buf()),
     );
+    // The pattern `*` is the default, so it is left out of the spec.
     let [image_name, label_name] = pairs[0]
         .patterns
         .clone()
@@ -127,6 +128,7 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
         FileType::Xml => (DataLayout::Voc, voc_content(&texts())?),
         FileType::Json => (DataLayout::Labelme, labelme_content(&texts())?),
     };
+    // `false` is `is_only_source`: the label files need only provide the main target.
     let fit = content.fit(survey.task, false);
     Some(DatasetPart {
         layout,
@@ -167,6 +169,7 @@ fn are_class_names(texts: &[String]) -> bool {
 /// A task with masks accepts either. Any other task needs the content.
 fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart> {
     let labels = part.labels.as_deref()?;
+    // The folder names that set the two paths apart, such as `masks` and `images`.
     let (label_folders, image_folders) = (
         unique_components(labels, &part.path),
         unique_components(&part.path, labels),
@@ -192,7 +195,8 @@ fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart>
     let is_named_as_mask = matches_alias
         || count_label_words(&label_folders) + count_label_words(std::slice::from_ref(&pattern))
             > image_words;
-    // Remove the masks from the example images.
+    // Remove the masks from the example images. They are the files in the label folder or, if that
+    // folder also holds the images, those that match the label pattern.
     part.examples.retain(|file| {
         !file.starts_with(labels)
             || (part.path.starts_with(labels) && label_stem(&pattern, file).is_none())
@@ -206,6 +210,7 @@ fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart>
         are_masks(&part.masks)
             && (is_named_as_mask || (image_words == 0 && !are_masks(&part.examples)))
     };
+    // `target` is `Some` if the task's main target is a mask. Each `?` rejects the part.
     part.fit = match target {
         Some(_) if matches_alias || (is_named_as_mask && !is_other_kind) => TaskFit::Named,
         Some(_) => (is_named_as_mask || is_mask_by_content()).then_some(TaskFit::Guessed)?,
@@ -269,6 +274,7 @@ pub(crate) fn unlabelled(survey: &Survey<'_>) -> Vec<DatasetPart> {
         .other_files
         .iter()
         .any(|file| file.extension().is_some_and(|extension| extension == "txt"));
+    // These tasks need labels that one of the other layouts must find.
     if has_objects
         || task.without_image
         || task.is_classifier

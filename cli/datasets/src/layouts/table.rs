@@ -42,6 +42,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             return is_list_of_objects(&read_head(survey.files, &file))
                 && !label_studio::is_export(survey.files, &file);
         }
+        // Parquet files that are partitioned or embed their images are recognised in `packed`.
         let is_packed =
             || survey.partition_root(path).is_some() || have_embedded_images(survey.files, &[file]);
         !has_extension(path, &["parquet"]) || !is_packed()
@@ -76,6 +77,8 @@ fn parts(survey: &Survey<'_>, table: &TableProfile, template: &DatasetPart) -> V
         split_column: split.as_ref().map(|(column, _)| (*column).clone()),
         ..LabelsSpec::default()
     };
+    // The splits, each with the value of the split column that selects it. Without such a column,
+    // the whole table is one split.
     let subsets = match split {
         Some((_, values)) => values
             .into_iter()
@@ -124,6 +127,7 @@ fn complete_part(
         .cloned();
     let columns = columns.unwrap_or_default();
     let is_class = target.is_some_and(|target| target.kind == FieldKind::Class);
+    // With one label column, collect its classes. `1.0` and `1` are the same class.
     if let [column] = &columns[..] {
         let is_numeric = part.labels_spec.numeric_labels;
         part.classes = values(column)
@@ -299,6 +303,9 @@ fn agrees_with_folders(part: &DatasetPart, rows: &[&Value], columns: &[String]) 
     let [column] = columns else {
         return false;
     };
+    // `pairs` has the distinct (label, folder) combinations. Labels and folders correspond one to
+    // one if there are as many of each as there are pairs. Rows and examples line up only if every
+    // image was found.
     let labels = rows.iter().map(|row| scalar(&row[column_name(column)]));
     let pairs =
         BTreeSet::from_iter(labels.zip(part.examples.iter().map(|file| file_name(parent(file)))));

@@ -90,6 +90,7 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
     let Some(config) = read_config(survey, path) else {
         return Vec::new();
     };
+    // A minimal spec and request, so that the YOLO reader can list the images of each split.
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
     let part = |key: &String| {
         // A split's key is short, like `train` or `val2017`. Longer keys are ignored even if they

@@ -80,6 +80,7 @@ pub(super) fn choose(
         .iter()
         .filter(|candidate| matches!(candidate.train.fit, TaskFit::OtherTask(_)))
         .max_by_key(|candidate| candidate.samples());
+    // `other_task` is the largest interpretation whose labels are for another task.
     match (&best[..], other_task) {
         ([candidate], Some(other))
             if candidate.train.layout == DataLayout::ClassFolders
@@ -238,6 +239,7 @@ fn exclude_masks(
         .into_iter()
         .chain(&mut interpretation.held_out)
     {
+        // The class folder reader skips files that match the masks' name pattern.
         part.labels_spec
             .label_name
             .clone_from(&masks.labels_spec.label_name);
@@ -277,6 +279,8 @@ fn restrict_to_named_path(
         part.path == *named_path || (part.images.is_none() && part.path.starts_with(named_path))
     };
     let named_parts = Vec::from_iter(interpretation.parts().filter(is_named));
+    // Keep all splits if the path covers several, or if it names the training split and the user
+    // didn't ask for exactly that. Otherwise the named part becomes the only split.
     let keeps_all_splits =
         named_parts.len() > 1 || (is_named(&&interpretation.train) && !survey.choices.is_exact);
     let train = (*named_parts.first()?).clone();

@@ -143,6 +143,8 @@ fn split_by_folders(part: DatasetPart) -> Vec<DatasetPart> {
         let relative = parent(file.strip_prefix(folder).ok()?);
         relative.iter().find(is_split).map(PathBuf::from)
     };
+    // The split folders of all examples. It is `None`, and so no split is made, if any example is
+    // outside such a folder.
     let names: Option<BTreeSet<PathBuf>> = part.examples.iter().map(split_of).collect();
     let names = Vec::from_iter(names.unwrap_or_default());
     match are_splits(&names) {
@@ -166,6 +168,7 @@ fn is_compatible(train: &DatasetPart, other: &DatasetPart) -> bool {
         pattern.and_then(SplitRole::from_name).is_some()
     });
     let has_same_format = train.layout == other.layout
+        // `<= LastResort` means usable for this task. Both parts must be, or neither.
         && (train.fit <= TaskFit::LastResort) == (other.fit <= TaskFit::LastResort)
         && has_same_columns
         && in_train.label_name == in_other.label_name
@@ -284,6 +287,7 @@ pub(super) fn format_options(survey: &Survey<'_>, interpretations: &[&Interpreta
             .iter()
             .filter(|other| other.train.label_source() == source)
             .count();
+        // Name only the flags that are needed to tell this interpretation from the others.
         let mut flags = Vec::new();
         if same_layout.len() < interpretations.len() {
             flags.push(format!("--layout {}", layout.name()));

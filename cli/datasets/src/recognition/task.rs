@@ -212,6 +212,7 @@ fn classify_label_lists(list: &SampleList, classifier_failed: bool) -> LabelForm
     if are_combinations || (classifier_failed && multi_label_count > 0) {
         return LabelForm::Lists;
     }
+    // The case is ambiguous if some label occurs both alone and as part of a combination.
     let (single, combined): (Vec<_>, Vec<_>) = samples.iter().partition(|labels| labels.len() == 1);
     let [single, combined] =
         [single, combined].map(|sets| BTreeSet::from_iter(sets.into_iter().flatten()));

@@ -89,6 +89,7 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
 
 /// The pattern that marks a file as a label: `*_mask` for `001_mask`, `mask_*` for `mask_001`.
 fn label_affix(stem: &str) -> Option<String> {
+    // Try the last two suffixes and take the longer that fits: `_mask_1` rather than `_1`.
     let starts = stem.rmatch_indices(SEPARATORS).take(2);
     let suffixes = starts.map(|(start, _)| &stem[start..]);
     let starts_with_label_word =
@@ -126,6 +127,8 @@ impl Group<'_> {
         let suffixes = first.rmatch_indices(SEPARATORS).take(2);
         let suffixes = Vec::from_iter(suffixes.map(|(start, _)| &first[start..]));
         let prefix = prefix(&first);
+        // For `img_001_a`, the candidates are `*`, `*_a`, `*_001_a`, `img_*` and `img_*_a`. Those
+        // that repeat, or don't match every file, are removed below.
         let mut patterns = vec!["*".to_owned()];
         patterns.extend(self.affix.clone());
         patterns.extend(suffixes.iter().map(|suffix| format!("*{suffix}")));
@@ -299,7 +302,9 @@ fn pairs_of<'s>(
     labels: &Group<'s>,
     sample_size: usize,
 ) -> Vec<Pair<'s>> {
+    // Every `step`-th file is sampled, so each match stands for `step` files.
     let (patterns, step) = (labels.patterns(), labels.files.len().div_ceil(sample_size));
+    // Maps `(image group, image pattern, label pattern)` to the label files that matched it.
     let mut votes: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for file in labels.files.iter().step_by(step) {
         if let Some(matched) = index.find_image_group(labels, &patterns, file) {

@@ -47,6 +47,8 @@ pub(super) fn candidate_specs(
     if let Some(label_kind) = other_task_by_type(survey, table, labels_spec).or(by_content) {
         return vec![(labels_spec.clone(), TaskFit::OtherTask(label_kind))];
     }
+    // Assign the fields one after another. Each candidate so far is extended with each guess for
+    // the next field, and stays `Named` only while all its guesses are confident.
     let mut candidates = vec![(labels_spec.clone(), TaskFit::Named)];
     for field in task.fields().filter(|field| field.kind != FieldKind::View) {
         let extend_with_field = |(labels_spec, fit): &(LabelsSpec, TaskFit)| {
@@ -110,6 +112,7 @@ fn other_task_by_content(
     table: &TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Option<LabelKind> {
+    // `true` is `is_main`: the usual names of label columns count too.
     let class_column = find_by_name(survey, table, class_target(survey)?, true);
     let image_count = table.distinct(labels_spec.image_column.as_ref()?).len();
     let has_repeated_images = image_count < table.rows.len();
@@ -320,6 +323,7 @@ fn find_column_group<'t>(
 
 /// Whether the column's values are plausible for a field of this kind.
 pub(super) fn may_hold(table: &TableProfile, column: &str, kind: &FieldKind) -> bool {
+    // Makes a test for cells that name an image, or a file with one of `extensions`.
     let is_file = |extensions: &'static [&str]| {
         move |cell: &Value| {
             let name = Path::new(cell.as_str().unwrap_or_default());

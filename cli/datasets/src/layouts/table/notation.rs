@@ -39,6 +39,8 @@ pub(super) fn guess_notation(
             let has_class_column = matches!(columns.len(), 2 | 5);
             let edges = &columns[usize::from(has_class_column)..];
             if let Some(boxes) = table.boxes(edges).filter(|boxes| !boxes.is_empty()) {
+                // Prefer the format that `box_columns` found for these columns, and else guess from
+                // the values.
                 let named = table
                     .box_columns()
                     .filter(|(box_columns, _)| box_columns == edges);
@@ -109,7 +111,8 @@ fn guess_markers(
 ) {
     let is_applicable = match field.kind {
         FieldKind::Class | FieldKind::Classes | FieldKind::Image => columns.len() == 1,
-        // The class comes before the box or the run lengths.
+        // The first column may hold classes or file names, unless there are just the four
+        // coordinates of a box.
         FieldKind::Boxes { .. } | FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
             columns.len() != 4
         }
@@ -151,6 +154,7 @@ pub(super) fn guess_object_list_format(
             image,
         ))
     });
+    // Use only the rows that have boxes and don't state their image size.
     let pairs = Vec::from_iter(pairs.filter(|(list, _)| {
         list.boxes().is_some_and(|items| !items.is_empty()) && list.0["image_size"].is_null()
     }));

@@ -105,10 +105,12 @@ impl TableProfile {
         let name = column_name(column);
         let has_names = self.types.class_names.contains_key(&name);
         let holds_classes = has_names || CLASS_KEYS.contains(&&*name) || name == "tags";
+        // A bare list of lists counts as boxes only if the column's name says so.
         let has_objects = |cell: &Value| {
             (name.contains("box") || !cell[0].is_array())
                 && ObjectList::new(cell, &Value::Null).is_some()
         };
+        // An image column that is used as a label holds masks.
         if self.types.images.contains(&name) {
             Some(LabelKind::Masks)
         } else if self.cells(column).any(has_objects) {
@@ -189,6 +191,7 @@ impl TableProfile {
         if self.types.has_images() {
             return self.types.input_column(&survey.choices.columns);
         }
+        // Reversed, because `max_by_key` returns the last of equal scores.
         let scored = self.leading_columns().rev().filter_map(|column| {
             let step = self.rows.len().div_ceil(MAX_NAMES_SAMPLED).max(1);
             let names = self.cells(column).step_by(step).filter_map(scalar);
@@ -198,6 +201,7 @@ impl TableProfile {
             let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
             let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
             let is_confident = (is_usual || has_extensions) && !has_label_word(column);
+            // Reversed, so that an earlier name in `FILE_COLUMNS` gets a higher rank.
             let mut usual_names = FILE_COLUMNS.iter().rev();
             let usual_rank = usual_names.position(|name| *name == column_name(column));
             // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
@@ -209,6 +213,8 @@ impl TableProfile {
             let is_row_number =
                 column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
             let has_image_word = has_prefix(&["im", "file", "photo", "pic"]);
+            // The share of the names that lead to distinct files, in quarters, so that small
+            // differences don't outweigh the later criteria.
             let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
             let score = (
                 is_confident,
@@ -307,6 +313,8 @@ impl TableProfile {
     /// Finds the column with run-length encoded masks.
     pub(super) fn runs_column(&self) -> Option<&String> {
         self.leading_columns().find(|column| {
+            // In a column without a telling name, some cell must have more than two runs. A run is
+            // two numbers.
             let is_long = |cell: &Value| {
                 cell.as_str()
                     .is_some_and(|text| text.split(' ').count() > 4)

@@ -50,6 +50,8 @@ pub(super) fn split_by_lists(
     if full_part.subset.is_some() || yolo::is_config(&full_part.path) {
         return interpretation;
     }
+    // A list applies if all its images are in the part's folder. A part with an annotation file
+    // (`images` is set) can be narrowed only by a text list.
     let is_inside = |list: &&DatasetPart| {
         let mut files = list.examples.iter();
         files.len() > 0
@@ -133,6 +135,8 @@ fn restrict_to_list(full_part: &DatasetPart, list: &DatasetPart) -> DatasetPart 
             ..restricted
         };
     }
+    // Otherwise the list becomes the split's path. A list that is a table brings its own column
+    // settings, and the settings for finding label files are kept.
     let labels_spec = match has_extension(&list.path, &["txt"]) {
         true => full_part.labels_spec.clone(),
         false => LabelsSpec {

@@ -20,6 +20,7 @@ impl TableProfile {
     /// `path` is relative to the survey's root.
     pub(crate) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
         let file = survey.root.join(path);
+        // Assume at first that the file has a header. It is opened again if it has none.
         let mut sheet = Sheet::open(survey.files, &file, true)?;
         let is_file = |name: &String| {
             let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
@@ -72,6 +73,7 @@ impl TableProfile {
         Ok(table.with_rows(survey, rows))
     }
 
+    /// Offers each row to the sampler `rows`, and updates `markers` and `filled_columns`.
     fn scan(&mut self, sheet: &Sheet, rows: &mut StreamSampler<Value>) -> Result<(), ImagesError> {
         let columns = Vec::from_iter(self.leading_columns().map(|name| column_name(name)));
         sheet.for_each_row(&mut |_, row| {

@@ -37,8 +37,11 @@ impl TableProfile {
         let flag_role = SplitRole::from_name(column)
             .filter(|_| self.all_cells(column, is_binary_flag))
             .filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
+        // A column whose type declares class names holds indexes into them.
         let names = self.types.class_names.get(&column_name(column));
         let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
+        // In a flag column, 1 selects the split that the column is named after. 0 selects the
+        // training split, or the test split if the column is named after the training split.
         let role = |value: &String| match flag_role {
             Some(role) if parse_number(&value.as_str().into()) == Ok(1.0) => Some(role),
             Some(SplitRole::Train) => Some(SplitRole::Test),
@@ -56,6 +59,8 @@ impl TableProfile {
             let unmarked = self.blank_values(column).into_iter();
             roles.extend(unmarked.map(|value| (value, SplitRole::Train)));
         }
+        // Group the values by split, drop those that differ only in case, and join the rest into
+        // one selector such as `val|valid`.
         roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
         roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
         let join_spellings = |group: &[Subset]| {
