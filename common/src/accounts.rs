@@ -293,6 +293,8 @@ impl Tables {
     fn begin_rotation(&mut self, old: Digest, new: Digest) -> Result<(), AccountError> {
         let step = RotationStep::Trust;
         let is_past_first_step = self.rotation.is_some_and(|current| current.step != step);
+        // Reject a stale request: a rotation is too far along to be replaced, or `old` has been
+        // replaced already.
         if is_past_first_step || self.former_authorities.contains(&old) {
             return Err(AccountError::RotationChanged);
         }
@@ -305,6 +307,7 @@ impl Tables {
             return Err(AccountError::RotationChanged);
         }
         match rotation.step {
+            // From the next step on, the new authority signs.
             RotationStep::Trust => self.former_authorities.push(rotation.old),
             // Whoever had the old key may have made or intercepted join tokens.
             RotationStep::Sign => self.join_tokens.clear(),

@@ -112,6 +112,8 @@ fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
         Some(end) if end + 1 == rest.len() => (rest, None),
         Some(end) => (
             &rest[..=end],
+            // Text without a colon after the bracket becomes an empty port, which `parse_port`
+            // rejects.
             Some(rest[end + 1..].strip_prefix(':').unwrap_or("")),
         ),
         None => rest

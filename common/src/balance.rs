@@ -67,6 +67,8 @@ impl ShardAssignment {
     #[must_use]
     pub fn balanced(data_shards: u32, shard_us: &[u64]) -> Self {
         let equal = Self::equal(data_shards, shard_us);
+        // Every member starts with one shard; `unassigned` counts the rest. With fewer shards than
+        // members there is nothing to balance.
         let Some(mut unassigned) = (data_shards as usize).checked_sub(shard_us.len()) else {
             return equal;
         };
@@ -75,7 +77,9 @@ impl ShardAssignment {
         }
         // Greedily give each shard to the member that would finish it first. This is optimal: no
         // other member could finish one of the slowest member's shards earlier.
-        // Every member starts with one shard, so its first candidate is its second shard.
+        //
+        // The min-heap holds one candidate per member: (its finish time with one more shard, that
+        // shard count, its rank). The first candidates are thus for 2 shards.
         let candidate = |shards: u32, rank: usize| {
             let done_us = shard_us[rank].saturating_mul(u64::from(shards));
             Reverse((done_us, shards, rank))

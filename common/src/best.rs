@@ -57,6 +57,7 @@ impl RankingMetric {
     /// # Errors
     /// If the network has no such metric.
     pub fn from_spec(spec: &TrainingSpec, names: &[String]) -> Result<Self, UnknownMetric> {
+        // By default, the network's first metric ranks the evaluations.
         let name = spec.best_by.as_ref().or(names.first());
         let metric = name.cloned().unwrap_or_default();
         if !names.contains(&metric) {
@@ -66,9 +67,9 @@ impl RankingMetric {
                 known,
             });
         }
-        // The standard metrics `cer` and `mae` measure errors, so lower is better. A network that
-        // measures accuracy has no such standard metrics: there these names are custom, and the
-        // spec sets their direction.
+        // Lower is better for the standard metrics `cer` and `mae`, which measure errors and may
+        // have a prefix that ends in a dot. A network that measures accuracy has no such standard
+        // metrics: there these names are custom, and the spec sets their direction.
         let is_error_metric = matches!(metric.rsplit('.').next(), Some("cer" | "mae"))
             && !names.iter().any(|name| name == ACCURACY);
         let direction = match is_error_metric || metric == LOSS {
@@ -104,6 +105,7 @@ fn to_ordered_bits(value: f64) -> u64 {
         _ if value.is_nan() => 0,
         // The bits of negative numbers ascend as the numbers descend, so invert them.
         _ if bits & SIGN_BIT != 0 => !bits,
+        // Setting the sign bit puts the other numbers above all negative ones.
         _ => bits | SIGN_BIT,
     }
 }

@@ -42,6 +42,7 @@ pub fn is_bucket(address: &str) -> bool {
 
 /// A garde validator: accepts `s3://` or `gs://`, a bucket, and optional plain folder names.
 pub(crate) fn bucket_address(address: &str, (): &()) -> garde::Result {
+    // Skip the scheme and the empty part between its slashes, leaving the bucket and the folders.
     let mut parts = address.trim_end_matches('/').split('/').skip(2).peekable();
     let is_plain = |part: &str| !["", ".", ".."].contains(&part) && !part.contains(['?', '%']);
     match is_bucket(address) && parts.peek().is_some() && parts.all(is_plain) {

@@ -126,6 +126,8 @@ pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
     let is_for_script = |name: &str| {
         spec.python.is_some() && SCRIPT_PREFIXES.iter().any(|start| name.starts_with(start))
     };
+    // Variables with a script prefix need no check. Of the others, a script may set the cache
+    // variables, and the rest must be in `MEMBER_VARIABLES`.
     for (name, value) in spec.env.iter().filter(|(name, _)| !is_for_script(name)) {
         let name = name.clone();
         if spec.python.is_some() && SCRIPT_CACHE_VARIABLES.contains(&name.as_str()) {

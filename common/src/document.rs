@@ -95,6 +95,7 @@ pub fn parse<D: Document>(
     let shape = Shape::from_schema(&json_schema::<D>());
     normalize_enums(document.get_mut(), &shape);
     let mut findings = check_shape(document.get_ref(), &shape);
+    // Deserialize even if the shape has errors, so that rule violations are reported with them.
     let deserialized = D::deserialize(toml::de::Deserializer::from(document.clone()));
     match deserialized {
         Ok(mut value) => {
@@ -110,6 +111,7 @@ pub fn parse<D: Document>(
         Err(error) if findings.is_empty() => {
             return Err(syntax_errors(source, file_name, &[error]));
         }
+        // The shape check has already reported why deserialization failed.
         Err(_) => {}
     }
     Err(attach_locations(

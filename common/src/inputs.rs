@@ -95,6 +95,7 @@ impl FromStr for Digest {
     type Err = InvalidDigest;
 
     fn from_str(text: &str) -> Result<Self, InvalidDigest> {
+        // The pattern rejects an odd number of digits, and `try_into` any other wrong length.
         let (pairs, []) = text.as_bytes().as_chunks::<2>() else {
             return Err(InvalidDigest);
         };

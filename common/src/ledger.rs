@@ -197,6 +197,7 @@ impl Ledger {
         }
         self.check_chain(&chain, &mut audit);
         self.check_epochs(&plan, &mut audit);
+        // Each rollback repeats the steps between its start and the step that had been reached.
         for restore in self
             .generations
             .iter()
@@ -248,6 +249,8 @@ impl Ledger {
     /// Checks that the chain covers all steps from the job's first to its current one, and fills in
     /// `audit.history`.
     fn check_chain(&self, chain: &[&LedgerGeneration], audit: &mut Audit) {
+        // Walk from the newest generation to the oldest. Each one ends where its successor started,
+        // and the newest ends at the job's current step.
         let mut end = self.reached.max(self.first_step());
         for generation in chain {
             let start = self.start_of(generation);
@@ -267,6 +270,7 @@ impl Ledger {
             end = start;
         }
         audit.history.reverse();
+        // The oldest generation must have no parent, and must start at the job's first step.
         let Some(oldest) = chain.last() else {
             if self.reached > StepIndex(0) {
                 let reached = self.reached;
@@ -306,9 +310,13 @@ impl Ledger {
                 plan.total_steps()
             ));
         }
+        // Pruned epochs have no records left, but were complete and had equal sums, so they count
+        // as proven.
         let pruned_epochs = complete_epochs.min(self.forgotten_epochs.into());
         audit.proven_epochs = u32::try_from(pruned_epochs).unwrap_or(u32::MAX);
         audit.proven_samples = pruned_epochs * plan.epoch_samples(EpochIndex(0));
+        // `gaps` are the ranges of epochs whose records a recovery of the cluster may have lost.
+        // The epochs in them that really have no record go into `lost`.
         let gaps = self.recovery_gaps(steps_per_epoch);
         let mut lost = Vec::new();
         for epoch in pruned_epochs..complete_epochs {

@@ -73,6 +73,7 @@ impl Metrics {
     /// coordinators of all versions must store the same event text.
     #[must_use]
     pub fn with_unmeasured(encoded: EncodedEvaluation) -> Self {
+        // Builds a metric by applying `value` to the counts of each split.
         let from_counts = |name: &str, value: fn(EvaluationCounts) -> f64| Metric {
             name: name.to_owned(),
             value: value(encoded.test),
@@ -90,7 +91,8 @@ impl Metrics {
             direction: BestIs::Highest,
         });
         let ranking = encoded.ranking.or(by_accuracy);
-        // Move the ranking metric to the front. The sort is stable, so the others keep their order.
+        // Move the ranking metric to the front: only its key is false. The sort is stable, so the
+        // others keep their order.
         all.sort_by_key(|metric| {
             ranking
                 .as_ref()

@@ -24,6 +24,7 @@ impl SampleOrder {
     /// The order of `samples` samples in `epoch` of a job with this seed.
     #[must_use]
     pub fn new(seed: u64, epoch: EpochIndex, samples: u64) -> Self {
+        // The bits needed for the largest index, `samples - 1`.
         let bits = u64::BITS - samples.saturating_sub(1).leading_zeros();
         let half_bits = bits.div_ceil(2).max(1);
         let mut rng = SplitMix64::new(mix(seed ^ hash_u64(u64::from(epoch.0))));
@@ -55,6 +56,7 @@ impl SampleOrder {
         value
     }
 
+    /// One pass of the Feistel network: a bijection on the numbers of `2 * half_bits` bits.
     fn permute(&self, value: u64) -> u64 {
         let mask = (1u64 << self.half_bits) - 1;
         let (mut left, mut right) = (value >> self.half_bits, value & mask);

@@ -117,6 +117,7 @@ fn decode_name(encoded: &str) -> Option<String> {
     let mut bytes = Vec::new();
     let mut rest = encoded;
     while let Some(first) = rest.bytes().next() {
+        // Each byte of the name is spelled either as itself or as `%XX`.
         let is_encoded = first == b'%';
         let (spelling, after) = rest.split_at_checked(if is_encoded { 3 } else { 1 })?;
         let byte = if is_encoded {
@@ -124,6 +125,7 @@ fn decode_name(encoded: &str) -> Option<String> {
         } else {
             first
         };
+        // Encode the byte again, to reject any spelling but the canonical one.
         if spelling != encode_byte(byte, bytes.is_empty()) {
             return None;
         }

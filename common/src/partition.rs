@@ -53,6 +53,7 @@ impl EpochPlan {
             return Err(PlanError::NoBatch { samples });
         }
         let (global_batch, data_shards) = (global_batch.max(1), data_shards.max(1));
+        // The most steps for which every shard still gets its minimum of samples.
         let max_steps = samples / (MIN_SHARD_SAMPLES * u64::from(data_shards));
         if max_steps == 0 {
             return Err(PlanError::TooFewSamples {

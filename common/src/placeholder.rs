@@ -60,6 +60,7 @@ impl PlaceholderFile {
     }
 }
 
+/// The page's title on one line. `lower` is `text` in lowercase, and is used to find the tags.
 fn title(text: &str, lower: &str) -> Option<String> {
     let tag = lower.find("<title")?;
     let start = tag + lower[tag..].find('>')? + 1;

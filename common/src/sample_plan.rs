@@ -34,6 +34,7 @@ pub struct SamplePlan {
     pub pass: EpochPlan,
     steps_per_epoch: u64,
     total_steps: u64,
+    /// Whether the audit hashes draws instead of sample indexes; see `audited_entry`.
     counts_draws: bool,
 }
 
@@ -148,6 +149,8 @@ impl SamplePlan {
     /// running time is proportional to the epoch's samples.
     #[must_use]
     pub fn epoch_hash_sum(&self, epoch: EpochIndex) -> u64 {
+        // With or without draws, an epoch's entries are the numbers from 0 to below its sample
+        // count.
         dataset_hash_sum(self.epoch_samples(epoch))
     }
 
@@ -159,6 +162,8 @@ impl SamplePlan {
         if !self.counts_draws {
             return sample;
         }
+        // All batches are full here. The draw's index is the number of draws in the epoch's earlier
+        // steps, plus its offset in this step's batch.
         let batch = self.pass.samples() / self.pass.steps();
         step.0 % self.steps_per_epoch * batch + position % batch
     }

@@ -111,6 +111,7 @@ impl Schedule {
 fn one_cycle(peak: f64, total_steps: u64, step: u64) -> f64 {
     let initial_rate = peak / ONE_CYCLE_INITIAL_DIVISOR;
     let final_rate = initial_rate / ONE_CYCLE_FINAL_DIVISOR;
+    // Both ends are zero-based step indexes, hence the -1.
     let rise_end = ONE_CYCLE_RISE_FRACTION * total_steps as f64 - 1.0;
     let fall_end = total_steps as f64 - 1.0;
     let clamped_step = (step as f64).min(fall_end);

@@ -36,6 +36,7 @@ impl FailedStep {
         if message.contains(STEP_MARKER) {
             return message;
         }
+        // Drop the marker's leading newline, since `with_second_line` adds its own.
         with_second_line(message, line.trim_start())
     }
 

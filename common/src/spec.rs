@@ -265,6 +265,8 @@ impl JobSpec {
     /// The fewest samples that a data shard (micro-batch) may have.
     #[must_use]
     pub fn min_shard_samples(&self) -> u64 {
+        // The minimum of two samples exists for BatchNorm. A script with equal shards is exempt
+        // from it.
         if self.python.is_some() && self.has_equal_shards() {
             return 1;
         }

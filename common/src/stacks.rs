@@ -99,6 +99,7 @@ pub fn group<'a>(
     stacks: impl IntoIterator<Item = (WorkerId, &'a ProcessStack)>,
 ) -> Vec<StackGroup> {
     let mut groups = Vec::new();
+    // Maps each distinct stack to the index of its group in `groups`.
     let mut indexes = BTreeMap::new();
     for (WorkerId(worker), stack) in stacks {
         // Stacks without Python frames are grouped by their activity.
@@ -109,6 +110,7 @@ pub fn group<'a>(
         };
         let key = (stack.is_loader, distinction);
         let index = *indexes.entry(key).or_insert(groups.len());
+        // The stack is new if it has just been given the next free index.
         if index == groups.len() {
             groups.push(StackGroup {
                 workers: Vec::new(),
@@ -118,6 +120,8 @@ pub fn group<'a>(
             });
         }
         let group = &mut groups[index];
+        // Several loaders of one worker may be in a group. They are adjacent, so comparing with the
+        // last entry lists the worker once.
         if group.workers.last() != Some(&worker) {
             group.workers.push(worker);
         }

@@ -302,6 +302,7 @@ impl Task {
                 self.images[0]
             ));
         }
+        // Starting with `EMBEDDING` makes that reserved name fail like a duplicate.
         let mut names = BTreeSet::from([EMBEDDING]);
         for Field { name, kind } in self.fields() {
             if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !names.insert(name) {
@@ -332,6 +333,7 @@ impl Task {
         }
     }
 
+    /// Whether the prediction's size fits the kind of its target. An embedding needs no target.
     fn matches_target(&self, prediction: &Prediction) -> bool {
         let values = prediction.values;
         if prediction.name == EMBEDDING {

@@ -52,6 +52,7 @@ impl JobTimeline {
     /// The epoch that ends exactly after `step` steps, if any.
     #[must_use]
     pub fn completed_epoch(&self, step: StepIndex) -> Option<EpochIndex> {
+        // The zero-based index of the step that has just completed.
         let last_step = step.0.checked_sub(1)?;
         let is_epoch_end =
             step.0.is_multiple_of(self.steps_per_epoch) || step.0 == self.total_steps();

@@ -59,13 +59,18 @@ pub fn neighbourhood(rank: Rank, world: u32) -> BTreeSet<Rank> {
 }
 
 /// Adds the partners of `rank` within `ranks`, and returns its position in the merge of `ranks`.
+///
+/// For example, the ranks `0..5` have the halves `0..3` and `3..5`. Their own merges are in the
+/// orders `0 2 1` and `3 4`, so the merge of all five is `0 3 2 4 1`.
 fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u32 {
     let merged_size = ranks.end - ranks.start;
     if merged_size == 1 {
         return 0;
     }
     let [lower, upper] = halves(&ranks);
-    // `first` and `second` are the positions on either side of this rank's own.
+    // The recursion gives the rank's position within its half, which the interleaving doubles.
+    // `first` is the position that pairs with it (0 with 1, 2 with 3, and so on), and `second` is
+    // the position on its other side.
     let (own_position, first, second) = if lower.contains(&rank.0) {
         let even = 2 * add_partners(rank, lower, partners);
         (even, even + 1, even.checked_sub(1))
@@ -76,6 +81,7 @@ fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u
     // Halves of equal size pair up exactly, so only an odd-sized merge has a second partner.
     let second = second.filter(|_| merged_size % 2 == 1);
     for position in [first].into_iter().chain(second) {
+        // The last position of an odd-sized merge has no successor.
         if position < merged_size {
             partners.push(Partner {
                 rank: rank_at(position, &ranks),
@@ -92,10 +98,13 @@ fn add_partners(rank: Rank, ranks: Range<u32>, partners: &mut Vec<Partner>) -> u
 fn rank_at(position: u32, ranks: &Range<u32>) -> Rank {
     match position {
         0 => Rank(ranks.start),
+        // Undo the interleaving: the parity selects the half, and `position / 2` is the position
+        // within that half.
         _ => rank_at(position / 2, &halves(ranks)[position as usize % 2]),
     }
 }
 
+/// The lower and the upper half. If the size is odd, the lower half is the larger one.
 fn halves(ranks: &Range<u32>) -> [Range<u32>; 2] {
     let middle = ranks.start + (ranks.end - ranks.start).div_ceil(2);
     [ranks.start..middle, middle..ranks.end]

@@ -89,6 +89,7 @@ impl TrainedModel {
     /// The invalid keys, with reasons.
     pub fn check_keys(&self) -> Result<(), String> {
         let ImageInput { pixels, masks, .. } = &self.images;
+        // The spec is only validated, so the file name is a placeholder.
         let model = self.model_spec(Path::new("model.safetensors"));
         if self.task.is_some() && self.network.is_none_or(|name| name == ModelName::SmallCnn) {
             return Err("model.task is set, but the model is not a ResNet".to_owned());

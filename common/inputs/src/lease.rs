@@ -43,7 +43,10 @@ impl Lease {
             system.nodename().to_string_lossy(),
             namespace.display()
         );
+        // The lease file's modification time when last seen, and the polls since it changed.
         let (mut last_renewal, mut polls) = (None, 0);
+        // Creating the file acquires the lease. The rest of the loop runs while another holder has
+        // it.
         let mut file = loop {
             match File::create_new(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => polls += 1,
@@ -68,6 +71,7 @@ impl Lease {
         let holder = format!("{local_prefix}{}", std::process::id());
         // On a full disk the file stays empty; continue, so that the holder can free space.
         let _ = file.write_all(holder.as_bytes());
+        // Nothing is ever sent: dropping `sender` disconnects the channel, which ends the renewals.
         let (sender, dropped) = mpsc::channel();
         let renew = move || {
             while dropped.recv_timeout(RENEWAL_PERIOD) == Err(RecvTimeoutError::Timeout) {
@@ -82,7 +86,8 @@ impl Lease {
         })
     }
 
-    /// False once another process has taken it over.
+    /// False once another process has taken it over. An empty file counts as ours, because
+    /// `acquire` can't write the holder's name on a full disk.
     pub(crate) fn is_held(&self) -> bool {
         fs::read_to_string(&self.path).is_ok_and(|text| text.is_empty() || text == self.holder)
     }

@@ -131,7 +131,8 @@ impl ListOrigin {
         if base == self.base || !nearest.is_some_and(|root| root.is_relative) {
             return name.to_path_buf();
         }
-        // Also try the base's ancestors, for paths that started with `..`.
+        // Replace the old base with the new one. A path that started with `..` may lie outside the
+        // old base, so go up from both bases in step until the old one contains the name.
         let mut levels = self.base.ancestors().zip(base.ancestors());
         let rebased = levels.find_map(|(from, to)| Some(to.join(name.strip_prefix(from).ok()?)));
         rebased.unwrap_or_else(|| name.to_path_buf())
@@ -285,19 +286,22 @@ impl FileList {
     #[must_use]
     pub fn children(&self, folder: &Path) -> BTreeMap<PathBuf, bool> {
         let prefix = folder_prefix(folder);
+        // Visit each child with one binary search. `from` is the smallest name still to visit.
         let (mut from, mut children) = (prefix.clone(), BTreeMap::new());
         while let Some(entry) = self.lower_bound(&from) {
             let Some(rest) = entry.name.as_os_str().as_bytes().strip_prefix(&*prefix) else {
                 break;
             };
+            // For the entry `folder/a/b`, `rest` is `a/b`, `child` is `a`, and `is_deeper` is true.
             let child = rest.split(|byte| *byte == b'/').next().unwrap_or(rest);
             let is_deeper = child.len() < rest.len();
             if !matches!(child, b"" | b"..") {
                 let is_folder = is_deeper || entry.kind == EntryKind::Folder;
                 children.insert(OsStr::from_bytes(child).into(), is_folder);
             }
-            // Continue at the smallest name after this child. `child0` sorts after all of
-            // `child/...`, because '0' is the byte after '/'.
+            // Continue at the next name after this entry, which appending a NUL gives. For a deeper
+            // entry, skip all of `child/...`: `child0` sorts right after those names, because '0'
+            // is the byte after '/'.
             from = [&*prefix, child, if is_deeper { b"0" } else { b"\0" }].concat();
         }
         children

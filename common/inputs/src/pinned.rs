@@ -152,6 +152,7 @@ impl PinnedFiles {
     pub fn read(&self, name: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
         let (entry, content) = self.file(name)?;
         let path = self.path_of(entry, content);
+        // The capacity includes the extra byte that is read below.
         let mut bytes = Vec::with_capacity(content.bytes.min(max_bytes) as usize + 1);
         let file = File::open(&path)?;
         // Read one extra byte, so that a file that has grown fails verification.
@@ -180,8 +181,10 @@ impl PinnedFiles {
         stamps: &Stamps,
         progress: &Progress,
     ) -> Result<Vec<u32>, InputError> {
+        // `in_place` holds the list index, name and pinned content of each file to verify.
         let (mut needed, mut in_place) = (Vec::new(), Vec::new());
         for (index, entry) in self.list.entries() {
+            // Advancing by 0 signals activity and checks for cancellation.
             progress.advance(0)?;
             match entry.kind {
                 EntryKind::InPlace(content) if !self.store.has(&content.digest) => {
@@ -234,6 +237,7 @@ impl PinnedFiles {
     fn external_path(&self, entry: Entry<'_>) -> Option<PathBuf> {
         match &self.fallback {
             Fallback::SingleFile(path) => Some(path.clone()),
+            // Without a fallback, only `InPlace` entries may be read from outside the store.
             Fallback::None if !matches!(entry.kind, EntryKind::InPlace(_)) => None,
             Fallback::None | Fallback::OriginalPath => {
                 Some(self.list.origin().location(entry.name, &self.base))

@@ -95,6 +95,7 @@ impl Progress {
         match &mut *stage {
             Some(stage) if stage.description == description => stage.total_bytes = total_bytes,
             Some(_) | None => {
+                // `start_stage` takes the same lock.
                 drop(stage);
                 self.start_stage(description, total_bytes);
             }
@@ -124,6 +125,8 @@ impl Progress {
         let time_left = remaining_bytes
             .filter(|_| elapsed >= MIN_ELAPSED_FOR_ETA)
             .and_then(|remaining_bytes| {
+                // Extrapolate from the rate so far. With no bytes done this is not finite, which
+                // gives `None`.
                 let seconds = elapsed.as_secs_f64() * remaining_bytes as f64 / done_bytes as f64;
                 Duration::try_from_secs_f64(seconds).ok()
             });

@@ -43,6 +43,7 @@ impl Stamp {
     #[must_use]
     pub fn new(parts: &[&[u8]]) -> Self {
         let digest = digest_of(&parts.join(&0));
+        // Keep the first 16 bytes of the digest.
         Self(std::array::from_fn(|index| digest.0[index]))
     }
 
@@ -157,6 +158,7 @@ impl Stamps {
             };
             Ok::<_, InputError>(file.map(cached))
         })?;
+        // Restart the stage, now that the number of bytes to hash is known.
         let uncached_bytes = |file: &io::Result<Result<ContentId, u64>>| file.as_ref().ok()?.err();
         progress.start_stage(description, lookups.iter().filter_map(uncached_bytes).sum());
         let misses: Vec<usize> = (0..count)
@@ -164,6 +166,7 @@ impl Stamps {
             .collect();
         let computed = parallel_map(THREADS, misses.len(), |position| {
             let content = self.hash_uncached(&path(misses[position]), progress);
+            // Only cancellation stops the other files; a read error is this file's result.
             progress.advance(0).map(|()| content)
         })?;
         // Merge the hits with the computed digests, which are in the order of the misses.
@@ -203,6 +206,7 @@ impl Stamps {
             return;
         }
         let file_bytes = fs::metadata(path).map_or(0, |file| file.len());
+        // Skip the rewrite if the file already holds just the used records, judging by its length.
         if !unwritten.is_empty() || file_bytes != used.len() as u64 {
             rewrite(path, &used);
         }
@@ -260,6 +264,8 @@ pub fn parallel_map<T: Send, E: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
+    // Each thread takes the next free index from this counter. A failure sets it to `count`, which
+    // stops all threads.
     let next = AtomicUsize::new(0);
     let run = || {
         let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
@@ -315,6 +321,7 @@ pub(crate) fn regular_file_metadata(path: &Path) -> io::Result<Metadata> {
 fn is_safe_to_cache(file: &Metadata, now: SystemTime) -> bool {
     let nanoseconds = u32::try_from(file.ctime_nsec()).unwrap_or_default();
     let changed = Duration::new(file.ctime().unsigned_abs(), nanoseconds);
+    // A ctime without nanoseconds suggests a file system that stores whole seconds.
     let tick = if nanoseconds == 0 {
         COARSE_CLOCK_TICK
     } else {
@@ -324,6 +331,7 @@ fn is_safe_to_cache(file: &Metadata, now: SystemTime) -> bool {
     now.is_ok_and(|now| now > changed.saturating_add(tick))
 }
 
+/// Creates the folder that contains `path`, and returns whether that succeeded.
 fn ensure_parent(path: &Path) -> bool {
     path.parent()
         .is_some_and(|folder| ensure_folder(folder).is_ok())

@@ -93,6 +93,7 @@ impl Store {
                 .join("convoy")
         };
         let store = Self::new(Self::folder_from_env().unwrap_or_else(default_folder), None);
+        // An empty set enables eviction: only live claims protect inputs in this store.
         store.set_pinned(BTreeSet::new());
         store
     }

@@ -111,6 +111,7 @@ impl<'a> ObjectWriter<'a> {
         let folder = claim.incoming_folder();
         ensure_folder(&folder)?;
         let lock = open_to_append(&folder.join(".lock"))?;
+        // The lock may fail on a file system without locks; the lease below also works there.
         let _ = lock.lock();
         Ok(Self {
             claim,
@@ -163,7 +164,8 @@ impl<'a> ObjectWriter<'a> {
         self.reopen(key, synced, progress)
     }
 
-    /// Rehashes the partial file up to `resume_offset(length)` and continues from there.
+    /// Rehashes the partial file up to `resume_offset(length)` and continues from there. Any bytes
+    /// beyond that offset will be overwritten.
     fn reopen(
         &self,
         key: &Digest,
@@ -182,6 +184,8 @@ impl<'a> ObjectWriter<'a> {
             hasher: &mut hasher,
             progress,
         };
+        // This read also moves the file's cursor to the resume offset. `hashing` ticks the real
+        // progress, so `copy` gets a dummy one.
         copy(&mut prefix, bytes, &mut hashing, &Progress::default()).map_err(to_error)?;
         Ok(PartialObject { path, file, hasher })
     }
@@ -223,6 +227,7 @@ impl<'a> ObjectWriter<'a> {
         group.wait()
     }
 
+    /// Adds an object to `group`, and publishes the group if it is full.
     fn add(
         &self,
         group: &mut SyncGroup,
@@ -240,6 +245,7 @@ impl<'a> ObjectWriter<'a> {
     /// Waits for the previous group, then publishes this one on a background thread.
     fn publish(&self, group: &mut SyncGroup) -> Result<(), InputError> {
         group.wait()?;
+        // An object must be recorded in the claim before it appears under its final name.
         if !group.unclaimed.is_empty() {
             let pending_bytes = 0;
             self.claim.extend(&group.unclaimed, pending_bytes)?;
@@ -314,6 +320,7 @@ fn publish_objects(
         let path = &incoming_path.with_extension(std::process::id().to_string());
         fs::rename(incoming_path, path)
             .map_err(|source| FileError::new("rename", incoming_path, source))?;
+        // Another writer that shared the partial file may have changed its length.
         if path
             .metadata()
             .is_ok_and(|file| file.len() != content.bytes)

@@ -125,6 +125,7 @@ fn first_sequence(bytes: &[u8]) -> Token {
         match byte {
             b'm' => return Token::Colour(index + 1),
             b'0'..=b'9' | b';' | b':' if index < MAX_COLOUR_BYTES => {}
+            // Replace only the ESC byte. What follows it is then harmless text.
             _ => return Token::Unsafe(1),
         }
     }
@@ -139,6 +140,8 @@ fn first_character(bytes: &[u8]) -> Token {
         Some(character) if character.is_control() => Token::Unsafe(character.len_utf8()),
         Some(character) => Token::Text(character.len_utf8()),
         None => {
+            // The bytes don't begin with a valid character. `error_len` is `None` if they are only
+            // cut short, and otherwise the number of invalid bytes.
             let error = str::from_utf8(head).err();
             let invalid_bytes = error.and_then(|error| error.error_len());
             invalid_bytes.map_or(Token::Incomplete, Token::Unsafe)

@@ -69,6 +69,8 @@ impl JobEnvironment {
             };
             Ok::<_, PackagesError>(Arc::new(layer))
         };
+        // A layer's key lists everything that affects its build, and its digest names the layer's
+        // folder in the store.
         let key = format!("{} {variables:?} {}", installer.cache_key(), lock.to_toml());
         let dependencies = claim_layer(key, lock, LayerKind::Dependencies)?;
         let mut environment = Self {
@@ -107,6 +109,7 @@ impl JobEnvironment {
     #[must_use]
     pub fn variables(&self, job_variables: &Environment) -> Environment {
         let venv = self.venv().display().to_string();
+        // The entries of `PATH` and of `PYTHONPATH`, in search order.
         let mut programs = vec![format!("{venv}/bin")];
         let mut modules = Vec::from_iter(job_variables.get("PYTHONPATH").cloned());
         if let Some(local) = &self.local {

@@ -72,6 +72,7 @@ impl Layer {
         progress: &Progress,
     ) -> Result<Option<Build>, PackagesError> {
         let Some(folder_build) = self.claim.begin_build(progress)? else {
+            // The layer is already built, but is usable only if its Python still exists.
             return self.check_interpreter().map(|()| None);
         };
         // Make room for the estimated size. A failure is ignored, because the estimate may be too
@@ -98,6 +99,7 @@ impl Layer {
     /// not deleted, because other nodes may share the folder and still have that Python.
     fn check_interpreter(&self) -> Result<(), PackagesError> {
         let link = self.folder().join(VENV_FOLDER).join("bin/python");
+        // `exists` follows links, so this detects a dangling one.
         if !self.installer.is_sandboxed && link.is_symlink() && !link.exists() {
             return Err(PackagesError::InterpreterGone(self.folder()));
         }
@@ -143,6 +145,7 @@ impl Layer {
         command.env("UV_PREVIEW_FEATURES", "pylock");
         command.envs(&self.variables).env("PYTHONPATH", "");
         if let Some(python) = &self.installer.python {
+            // Put the folder of the machine's Python first on `PATH`, so that uv finds it.
             let mut path = python.with_file_name("").into_os_string();
             path.push(":");
             path.push(env::var_os("PATH").unwrap_or_default());

@@ -48,6 +48,7 @@ impl Lock {
         Self::from_table(parse_table(bytes)?, version)
     }
 
+    /// Takes the whole lock file as `header`, from which it removes `tool` and `packages`.
     fn from_table(mut header: Table, python_version: String) -> Result<Self, PackagesError> {
         if !header.contains_key("lock-version") {
             return Err(invalid("it has no lock-version"));
@@ -169,6 +170,7 @@ fn sources(package: &mut Table) -> impl Iterator<Item = &mut Table> {
     let entries = package
         .iter_mut()
         .filter(|(key, _)| SOURCE_KEYS.contains(&key.as_str()));
+    // `wheels` is an array of tables; each of the other keys holds a single table.
     let values = entries.flat_map(|(_, value)| {
         if let Value::Array(wheels) = value {
             wheels.as_mut_slice()
@@ -185,6 +187,7 @@ fn normalize_url(source: &mut Table) {
     let Some(mut url) = text.and_then(|text| Url::parse(text).ok()) else {
         return;
     };
+    // The `file:` URL of a Git repository stays a URL.
     let is_repository = source.contains_key("commit-id");
     if url.scheme() == "file"
         && !is_repository

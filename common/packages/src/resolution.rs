@@ -140,6 +140,7 @@ impl Resolver<'_> {
             .map_err(PackagesError::NoPythonVersion)?;
         let mut command = self.command();
         match self.format {
+            // A pylock file is already resolved, so uv is not run on it.
             Format::Pylock => return Lock::for_python(&read(&self.file)?, python_version),
             Format::UvLock => {
                 command.args(["export", "--locked"]);

@@ -53,6 +53,7 @@ pub(crate) fn capture(mut command: Command, progress: &Progress) -> Result<Strin
         .spawn()
         .map_err(describe)?;
     let pid = child.id();
+    // Wait for uv on another thread, so that this one can poll for cancellation and the timeout.
     let (sender, ended) = mpsc::channel();
     std::thread::spawn(move || sender.send(child.wait_with_output()));
     let started = Instant::now();

@@ -155,6 +155,8 @@ impl Child {
         self.stop_with(grace, kill_process);
     }
 
+    /// Sends `SIGTERM` through `kill`, which targets either the process or its group. The `SIGKILL`
+    /// after `grace` always goes to the group.
     fn stop_with(&self, grace: Duration, kill: fn(Pid, Signal) -> Result<(), Errno>) {
         if self.shared.stopping.swap(true, Ordering::AcqRel) {
             return;

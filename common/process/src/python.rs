@@ -75,6 +75,8 @@ pub fn find_tool(name: &Path, first_folders: &[PathBuf]) -> Option<PathBuf> {
     search_paths.find_map(|search_path| locate(name, &search_path))
 }
 
+/// Resolves `name` to an executable. Only a bare name is looked up in `search_path`, a list of
+/// folders in the format of `PATH`.
 fn locate(name: &Path, search_path: &OsStr) -> Option<PathBuf> {
     let mut candidates = match name.components().count() {
         1 => Vec::from_iter(env::split_paths(search_path).map(|folder| folder.join(name))),

@@ -27,6 +27,7 @@ pub fn cpus_per_slot(slots: u32) -> u32 {
 /// The minimum of the host's memory and the limits of this process's cgroups.
 #[must_use]
 pub fn memory_limit_bytes() -> u64 {
+    // A missing file sets no limit, and neither does the value `max`, which fails to parse.
     let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
     let cgroups = cgroup_files("memory", ["memory.limit_in_bytes", "memory.max"]);
     let host = rustix::system::sysinfo();

@@ -78,7 +78,9 @@ pub fn environment() -> Result<Option<(String, String)>> {
 /// 2. for `TREE/target/PROFILE/convoy`, `TREE/.libtorch`,
 /// 3. the download in each of `data_folders`.
 fn search(program: &Path, data_folders: impl Iterator<Item = PathBuf>) -> Option<LibtorchInstall> {
+    // Two levels above the program: `PREFIX` in case 1, and `TREE/target` in case 2.
     let prefix = program.ancestors().nth(2).unwrap_or(Path::new("/"));
+    // Folders and entries that can't be read are skipped.
     let libraries = ["lib", "lib64"]
         .into_iter()
         .flat_map(|name| fs::read_dir(prefix.join(name)))

@@ -206,6 +206,7 @@ impl Document for CoordinatorConfig {
         findings.extend(rules::check_webhook_names(self));
         findings.extend(rules::check_reachable(self));
         findings.extend(rules::check_election_timeout(&self.timings));
+        // This rule allows time to fail over to another coordinator, which a single one can't do.
         if !self.peers.is_empty() {
             findings.extend(rules::check_silence_timeout(&self.timings));
         }

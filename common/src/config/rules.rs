@@ -325,6 +325,7 @@ pub(super) fn check_webhook_names(config: &CoordinatorConfig) -> Option<Finding>
 
 /// A coordinator that listens on a wildcard address needs another address to advertise.
 pub(super) fn check_reachable(config: &CoordinatorConfig) -> Option<Finding> {
+    // With `peers`, the coordinator advertises the address of its own entry.
     let has_advertised_address = config.advertised_address.is_some() || !config.peers.is_empty();
     (config.listen.ip().is_unspecified() && !has_advertised_address).then(|| {
         Finding::value(

@@ -12,12 +12,15 @@ use super::problem::{DocumentErrors, Problem, SourceLocation};
 /// a hint.
 pub fn decode_text<'a>(bytes: &'a [u8], file_name: &str) -> Result<Cow<'a, str>, DocumentErrors> {
     let decoded: Result<Cow<'a, str>, EncodingError> = match bytes {
+        // Byte-order marks: UTF-32 is matched first, because its little-endian mark begins with
+        // that of UTF-16.
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(EncodingError::at_start("UTF-32")),
         [0xff, 0xfe, units @ ..] => decode_utf16(units, u16::from_le_bytes).map(Cow::Owned),
         [0xfe, 0xff, units @ ..] => decode_utf16(units, u16::from_be_bytes).map(Cow::Owned),
         // TOML contains no NUL and starts with an ASCII character, so a NUL in the first two bytes
         // means UTF-16.
         [0, ..] | [_, 0, ..] => Err(EncodingError::at_start("UTF-16 without a byte-order mark")),
+        // UTF-8, with or without a byte-order mark.
         [0xef, 0xbb, 0xbf, text @ ..] | text => decode_utf8(text).map(Cow::Borrowed),
     };
     decoded.map_err(|error| error.into_errors(file_name))
@@ -82,6 +85,7 @@ fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String
             Err(_) => return Err(invalid(text)),
         }
     }
+    // `rest` is the leftover byte of a file with an odd length.
     if rest.is_empty() {
         Ok(text)
     } else {

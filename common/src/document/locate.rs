@@ -45,6 +45,8 @@ impl Spans {
 /// was found.
 fn walk(document: &DeTable<'_>, path: &KeyPath) -> (Spans, bool) {
     let mut spans = Spans::default();
+    // `value` is the value reached so far, and `table` is the same value if it is a table. The root
+    // is only a table.
     let mut table = Some(document);
     let mut value: Option<&Spanned<DeValue<'_>>> = None;
     for segment in path.segments() {
@@ -65,6 +67,7 @@ fn walk(document: &DeTable<'_>, path: &KeyPath) -> (Spans, bool) {
                 let Some(inner) = array.and_then(|array| array.get(*index)) else {
                     return (spans, false);
                 };
+                // An array element has no key, so its own span serves as both.
                 spans = Spans {
                     key: inner.span(),
                     value: inner.span(),

@@ -20,6 +20,7 @@ pub(super) fn normalize_enums(document: &mut DeTable<'_>, root: &Shape) {
                 normalize_value(value.get_mut(), element);
             }
         }
+        // A table where the schema expects no table is left to the shape check.
         Shape::Bool | Shape::Text | Shape::Formatted(_) | Shape::Enum(_) | Shape::Any => {}
         Shape::Integer(..) | Shape::Number(..) | Shape::List(..) | Shape::Unsupported => {}
     }

@@ -31,6 +31,7 @@ pub fn expand_home(
         if !first.as_encoded_bytes().starts_with(b"~") {
             continue;
         }
+        // This strips a whole component, so it fails for `~user`.
         let rest = path.strip_prefix("~");
         let (Some(home), Ok(rest)) = (home, rest) else {
             let (quoted_path, first) = (quoted(&path.to_string_lossy()), first.to_string_lossy());

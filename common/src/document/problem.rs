@@ -90,7 +90,9 @@ impl SourceLocation {
         let line_end = source[start..]
             .find('\n')
             .map_or(source.len(), |newline| start + newline);
+        // The zero-based column: the number of characters before the span on its line.
         let before = source[line_start..start].chars().count();
+        // The underline ends with the span, the line or the excerpt, whichever comes first.
         let end = source.floor_char_boundary(span.end).clamp(start, line_end);
         let text = source[line_start..line_end].trim_end_matches('\r');
         let (excerpt, excerpt_column) = excerpt(text, before);
@@ -153,6 +155,7 @@ fn write_problem(f: &mut fmt::Formatter<'_>, file_name: &str, problem: &Problem)
         write!(f, ": {}", problem.path)?;
     }
     write!(f, ": {}", problem.reason)?;
+    // The width of the line-number column, which aligns the `|` and `=` below it.
     let mut margin = 1;
     if let Some(location) = &problem.location
         && !location.excerpt.trim().is_empty()

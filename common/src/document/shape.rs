@@ -116,11 +116,14 @@ impl Shape {
                 )
             }
             Some("object") => Self::from_object_schema(schema),
+            // The schema `true` accepts every value.
             None if *schema == Value::Bool(true) => Self::Any,
             Some(_) | None => Self::Unsupported,
         }
     }
 
+    /// An object with fixed `properties` and no others is a `Table`. One with only
+    /// `additionalProperties` is a `Map`.
     fn from_object_schema(schema: &Value) -> Self {
         match (schema.get("properties"), schema.get("additionalProperties")) {
             (Some(Value::Object(properties)), Some(Value::Bool(false))) => {
@@ -136,6 +139,8 @@ impl Shape {
                     let optional_with = alternatives_to(name, schema);
                     let field = Field {
                         shape: Self::from_schema(field),
+                        // `required` is true if the key is required in any situation.
+                        // `optional_with` and `condition` record the exceptions.
                         required: required_by_case
                             || required.contains(&name)
                             || !optional_with.is_empty(),
@@ -191,7 +196,12 @@ struct Case<'a> {
 }
 
 /// Parses a table's `allOf`. Each entry has an `if` with a constant selector value, and a `then`
-/// that requires some keys and forbids others with `false`.
+/// that requires some keys and forbids others with `false`. For example:
+///
+/// ```text
+/// {"if":   {"properties": {"format": {"const": "cifar10"}}},
+///  "then": {"required": ["folder"], "properties": {"train": false}}}
+/// ```
 fn parse_cases(schema: &Value) -> Vec<Case<'_>> {
     let all_of = schema.get("allOf").and_then(Value::as_array);
     all_of
@@ -203,7 +213,7 @@ fn parse_cases(schema: &Value) -> Vec<Case<'_>> {
 
 /// The keys that can stand in for the required key `name`. The schema expresses this as a chain of
 /// `if: {required: [other]}` and `else`, whose last `else` requires `name`. Empty if there is no
-/// such chain.
+/// such chain. In a job spec, for example, either `command` or `python` can stand in for `model`.
 fn alternatives_to(name: &str, mut schema: &Value) -> Vec<String> {
     let mut alternatives = Vec::new();
     while let Some(otherwise) = schema.get("else") {
@@ -240,6 +250,8 @@ fn parse_case(schema: &Value) -> Option<Case<'_>> {
 
 /// The condition under which `key` is allowed; `None` if no case forbids it.
 fn key_condition(key: &str, cases: &[Case<'_>]) -> Option<KeyCondition> {
+    // Any case that forbids the key identifies its selector. The selector's remaining cases give
+    // the values that allow the key.
     let forbidding = cases.iter().find(|case| case.forbidden.contains(&key))?;
     let accepting = cases
         .iter()

@@ -36,6 +36,7 @@ impl ShapeCheck<'_> {
         table: &DeTable<'_>,
         fields: &BTreeMap<String, Field>,
     ) {
+        // The absent keys for which an unknown key is probably a typo.
         let mut misspelt = BTreeSet::new();
         for (key, value) in table.iter() {
             let path = path.key(key.get_ref());
@@ -116,6 +117,7 @@ impl ShapeCheck<'_> {
             .copied()
             .filter(|name| !table.contains_key(*name));
         let in_this_table = nearest(key, absent);
+        // Failing that, look for a key of this exact name elsewhere in the schema.
         let in_other_table = || self.root.paths_to(key).into_iter().next();
         let suggestion = in_this_table.map(str::to_owned).or_else(in_other_table);
         let reason = match suggestion {
@@ -187,6 +189,7 @@ fn applicability<'a>(
     let Some(condition) = &field.condition else {
         return Applicability::Allowed;
     };
+    // The selector's expected shape, and its value in this table.
     let selector = fields.get(&condition.selector).map(|field| &field.shape);
     let name = table
         .get(condition.selector.as_str())
@@ -258,6 +261,7 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
         (Shape::Number(min, max), DeValue::Float(float)) => {
             check_number(*min, *max, float, float.as_str().parse().ok())
         }
+        // A number or boolean that was written in quotes.
         (Shape::Integer(..) | Shape::Number(..) | Shape::Bool, DeValue::String(text))
             if parses_as(shape, text) =>
         {

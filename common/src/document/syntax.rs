@@ -100,6 +100,7 @@ fn detect_deep_key(source: &str, errors: &[toml::de::Error]) -> Option<Problem> 
     if !errors.iter().any(is_deep_key) {
         return None;
     }
+    // Assume that the culprit is the key with the most dots.
     let mut deepest = 0..0;
     let mut max_dots = 0;
     let mut start = 0;
@@ -126,6 +127,7 @@ fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str
     let before_comment = text.split('#').next().unwrap_or_default();
     before_comment.match_indices('=').map(move |(equals, _)| {
         let value = text[equals + 1..].trim_start();
+        // `value` runs to the end of the line, so its length gives its offset.
         (line.end - value.len(), value)
     })
 }
@@ -137,12 +139,14 @@ fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     values(source, line).find_map(|(start, value)| {
         let sign_len = usize::from(value.starts_with('-'));
+        // `integer` includes the sign, so it has no digits if its length is `sign_len`.
         let (integer, rest) = value.split_at(sign_len + digits(&value[sign_len..]));
         let rest = rest.strip_prefix(',')?;
         let fraction = &rest[..digits(rest)];
         if integer.len() == sign_len || !(1..=MAX_DIGITS).contains(&fraction.len()) {
             return None;
         }
+        // `1,000` may mean a thousand, but `0,001` can only be a fraction.
         let may_group_thousands = fraction.len() == 3 && !integer[sign_len..].starts_with('0');
         let note = match may_group_thousands {
             true => format!("write {integer}{fraction}, or {integer}.{fraction} for a fraction"),
@@ -158,6 +162,7 @@ fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
 fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
     values(source, line).find_map(|(start, value)| {
         let text = value.strip_prefix('"')?.split('"').next()?;
+        // Ignore escaped backslashes, which are valid. The span includes both quotes.
         text.replace("\\\\", "").contains('\\').then(|| {
             problem(
                 source,

@@ -26,6 +26,7 @@ impl fmt::Display for StagingStatus {
         f.write_str(&self.stage)?;
         match (self.done_bytes, self.total_bytes) {
             (0, 0) => Ok(()),
+            // This includes an unknown total, which is 0.
             (done, total) if done > total => write!(f, ": {}", size(done)),
             (done, total) => write!(f, ": {} of {}", size(done), size(total)),
         }?;

@@ -38,6 +38,7 @@ impl Ledger {
                 ..retained_steps.0.saturating_sub(1) / steps_per_epoch;
             // Only the latest `MAX_EVALUATIONS` records are retained. `forgotten_epochs` counts the
             // dropped ones only up to the first gap, so those dropped after it are missing too.
+            // A gap that starts at most one epoch after the pruned ones counts as the first gap.
             if !gap.is_empty() && gap.start <= pruned_epochs + 1 {
                 let expired =
                     (furthest_step.0 / steps_per_epoch).saturating_sub(MAX_EVALUATIONS as u64);

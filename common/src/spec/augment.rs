@@ -117,6 +117,7 @@ impl AugmentSpec {
     /// two are fused into normalisation; erasing and mixing run on whole micro-batches.
     #[must_use]
     pub fn needs_pipeline(&self) -> bool {
+        // Compare with a spec in which only the augmentations outside the pipeline are set.
         *self
             != Self {
                 crop_padding: self.crop_padding,
@@ -181,6 +182,7 @@ impl AugmentPreset {
 pub(super) fn with_preset<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<AugmentSpec, D::Error> {
+    // Merge as JSON maps, because only there can an absent key be told from a default value.
     let mut overrides = Map::deserialize(deserializer)?;
     let preset = overrides.remove("preset").unwrap_or_default();
     let preset: Option<AugmentPreset> = serde_json::from_value(preset).map_err(D::Error::custom)?;

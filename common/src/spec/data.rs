@@ -78,6 +78,7 @@ impl DataFiles {
     /// All paths and URLs.
     #[must_use]
     pub fn locations(&self) -> Vec<PathBuf> {
+        // Reuse `locations_mut` on a copy, and move the paths out of that copy.
         let mut files = self.clone();
         files
             .locations_mut()

@@ -55,6 +55,7 @@ impl JobSpec {
     /// As [`JobSpec::from_json`], except that masked values are accepted.
     pub fn from_masked_json(json: &str) -> Result<Self, SpecErrors> {
         let spec = Self::from_json_unchecked(json)?;
+        // Validation rejects `MASK` as a value, so check a copy without the masked variables.
         let mut visible = spec.clone();
         visible.env.retain(|_, value| value != MASK);
         visible.check()?;
@@ -74,6 +75,7 @@ impl JobSpec {
         let parse_error =
             |error: serde_json::Error| SpecErrors::whole_file(ORIGIN, error.to_string());
         let mut spec: Self = serde_json::from_str(json).map_err(parse_error)?;
+        // Parse again as plain JSON, because the struct does not show which keys were present.
         let raw: serde_json::Value = serde_json::from_str(json).map_err(parse_error)?;
         check_keys(&raw, spec.command.is_some())
             .map_err(|reason| SpecErrors::whole_file(ORIGIN, reason))?;

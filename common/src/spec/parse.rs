@@ -25,6 +25,7 @@ impl Document for JobSpec {
                 .iter_mut()
                 .filter_map(WeightsSource::path_mut),
         );
+        // A content address (`sha256:...`) in `model.file` is not a path.
         paths.extend(self.model.file.as_mut().filter(|_| !is_content_addressed));
         paths.push(&mut self.checkpoints.folder);
         paths.extend(&mut self.logging.tensorboard);
@@ -50,6 +51,7 @@ impl Document for JobSpec {
         if has_key("elastic", "max_workers") {
             return;
         }
+        // Without `training.data_shards`, use the most shards that a batch can be split into.
         let max_shards = self.training.global_batch / self.min_shard_samples() as u32;
         let shards = self.training.data_shards.unwrap_or(max_shards);
         let elastic = &mut self.elastic;

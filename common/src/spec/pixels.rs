@@ -94,6 +94,7 @@ impl Colour {
         let is_hex =
             |text: &&str| text.len() == 6 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let digits = self.0.strip_prefix('#').filter(is_hex)?;
+        // Six digits fill the lower three bytes.
         let [_, rgb @ ..] = u32::from_str_radix(digits, 16).ok()?.to_be_bytes();
         Some(rgb)
     }

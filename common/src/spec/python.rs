@@ -100,8 +100,9 @@ impl PythonSpec {
     pub fn move_to(&mut self, folder: &Path) {
         let inside = self.script.strip_prefix(self.code_folder()).ok();
         let name = Path::new(self.script.file_name().unwrap_or_default());
-        // With the project "." and the script "tools/train.py", `strip_prefix` fails, but the
-        // script's path is already relative to the project.
+        // Use the script's path within the old code folder, or else only its file name. With the
+        // project "." and the script "tools/train.py", `strip_prefix` fails, but the script's path
+        // is already relative to the project; `in_dot` covers that case.
         let relative = Some(self.script.as_path()).filter(|script| script.is_relative());
         let in_dot = relative.filter(|_| self.code_folder() == Path::new("."));
         self.script = folder.join(inside.or(in_dot).unwrap_or(name));

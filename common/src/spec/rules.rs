@@ -147,6 +147,7 @@ fn check_stem(spec: &JobSpec) -> Option<Finding> {
 }
 
 fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
+    // `freeze_epochs` works only with "backbone". Otherwise report the key, if it is set.
     let reason = match spec.model.freeze {
         Freeze::None => "has no effect, because no layers are frozen",
         Freeze::FirstStage => {
@@ -161,6 +162,7 @@ fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
 }
 
 fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
+    // A custom model's file may contain its own weights.
     let has_random_weights = spec.model.init.is_none() && spec.model.file.is_none();
     let (key, reason) = match (spec.model.freeze, spec.model.freeze_batch_norm) {
         (Freeze::None, false) => return None,
@@ -182,6 +184,7 @@ fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
 
 fn check_channels(data: &DataSpec) -> Option<Finding> {
     let (means, stds) = (data.mean.len(), data.std.len());
+    // An empty list stands for the default, and matches any length.
     (means != stds && means.min(stds) > 0).then(|| {
         Finding::value(
             path("data.std"),
@@ -244,6 +247,8 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
         "{batch} samples cannot be split into {shards} data shards, because BatchNorm needs at \
          least {MIN_SHARD_SAMPLES} samples per shard. The number of shards comes from {source}"
     );
+    // Suggest a larger batch and, if the batch fills at least one shard, fewer shards. Name each
+    // key that would have to be lowered for that.
     let note = match batch / MIN_SHARD_SAMPLES {
         0 => format!("raise training.global_batch to {min_batch} or more"),
         max_shards => {
@@ -272,6 +277,7 @@ fn unequal_shards(spec: &JobSpec) -> Finding {
     let batch = u64::from(spec.training.global_batch);
     let shards = u64::from(spec.data_shards());
     let reason = format!("{batch} samples cannot be split into {shards} data shards of equal size");
+    // The next larger batch that splits evenly into shards of at least the minimum size.
     let suitable = batch.div_ceil(shards).max(spec.min_shard_samples()) * shards;
     Finding::value(path("training.global_batch"), reason)
         .or_at(path("training.data_shards"))

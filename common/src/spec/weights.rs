@@ -93,6 +93,7 @@ impl HubAddress {
         let (owner, rest) = rest.split_once('/').ok_or_else(invalid)?;
         let (name, path) = split_path(rest);
         let (name, revision) = name.split_once('@').unwrap_or((name, DEFAULT_REVISION));
+        // Check every segment of the address; the revision and the path may have several.
         let parts = [revision, path]
             .into_iter()
             .flat_map(|path| path.split('/'));
@@ -122,6 +123,7 @@ impl HubFile {
 /// after the first slash. The exceptions are the Hub's own revisions, such as `refs/pr/3` and
 /// `refs/convert/parquet`, which contain two slashes themselves.
 fn split_path(text: &str) -> (&str, &str) {
+    // An `@` after the first slash belongs to the file's path, not to a revision.
     let revision = text.split_once('@').filter(|(name, _)| !name.contains('/'));
     let is_reference = revision.is_some_and(|(_, revision)| {
         revision.starts_with("refs/pr/") || revision.starts_with("refs/convert/")

@@ -36,7 +36,8 @@ pub fn parse_dump(
         let lines = block.lines();
         Vec::from_iter(lines.filter_map(|line| parse_frame(line, &prefix, &read_line)))
     };
-    // The main thread is the oldest, and so is printed last.
+    // Blank lines separate the threads. Read them backwards, because the main thread is the oldest,
+    // and so is printed last.
     let mut threads = dump.trim_end().rsplit("\n\n").map(parse_thread);
     let main = threads.next().unwrap_or_default();
     let mut frames = format_frames(&main);
@@ -69,6 +70,8 @@ fn parse_frame(
     if path.starts_with('<') {
         return None;
     }
+    // The path relative to a package folder or to the job's code, if it lies in one. A package that
+    // is installed inside the code folder does not count as the job's code.
     let mut folders = PACKAGE_FOLDERS.iter();
     let in_package = folders.find_map(|folder| Some(path.rsplit_once(folder)?.1));
     let in_code = path.strip_prefix(code_prefix);

@@ -23,6 +23,7 @@ impl Task {
         };
         let (augment, training) = (&data.augment, &spec.training);
         let has_target = |kind: FieldKind| self.targets.iter().any(|target| target.kind == kind);
+        // The two reasons whose wording depends on whether the network is built in or exported.
         let (size_reason, loss_reason) = match self.is_built_in {
             true => (
                 "it takes whole images, resized to model.input_shape",
@@ -33,7 +34,8 @@ impl Task {
                 "its loss() method defines the loss",
             ),
         };
-        // (is violated, key, reason)
+        // Each entry: whether the spec violates the rule, the key to report, and the reason.
+        // `self.images[1..]` is the network's height and width.
         let keys = [
             (
                 images

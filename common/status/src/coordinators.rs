@@ -158,6 +158,7 @@ fn health(status: &v1::StatusReply, coordinators: &[Coordinator]) -> String {
             "coordinator {} has no leader: an election is in progress, or fewer than {quorum} of {total} coordinators are up",
             status.id
         ),
+        // Only the leader knows which coordinators respond.
         Some(leader) if leader != status.id => {
             format!("coordinator {leader} is the leader; ask it for the status of the others")
         }

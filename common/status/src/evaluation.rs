@@ -113,6 +113,7 @@ impl From<v1::Evaluation> for Evaluation {
             results: results.collect(),
             best_by: ranking.map(|ranking_metric| ranking_metric.metric.clone()),
             best_is: ranking.map(|ranking_metric| ranking_metric.direction.name().to_owned()),
+            // `correct` is meaningful only if accuracy was measured.
             correct: parsed.get(ACCURACY).map(|_| correct),
             loss,
             validation_accuracy: validation_value(ACCURACY),

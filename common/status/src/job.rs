@@ -251,6 +251,7 @@ impl From<v1::JobView> for Job {
             goodput: view.goodput.map(Goodput::from),
             test_accuracy: evaluations.last().and_then(Evaluation::accuracy),
             best_step: view.best_step,
+            // A checkpoint that was kept but has lost all its copies gets no note about keeping it.
             best_not_kept: best
                 .filter(|best| !view.lost_checkpoints.contains_key(&best.step))
                 .and_then(|best| missing_best_note(best, &checkpoints, state)),

@@ -245,6 +245,7 @@ fn reason_with_warnings(node: &v1::NodeView) -> String {
     }
     parts.extend(sandbox_error(node).map(|error| format!("has no sandbox: {error}")));
     parts.extend(node.drain_waits_for.clone());
+    // A warning about data that would be lost replaces the other warnings.
     match &node.would_lose {
         Some(lost) => parts.push(format!("warning: {lost}")),
         None => parts.extend(
@@ -261,6 +262,7 @@ fn reason(node: &v1::NodeView) -> String {
     if let Some(lost) = &node.lost {
         return lost.clone();
     }
+    // Counts by job and kind of worker, such as `("mnist-3", "spare")`.
     let mut workers_by_job: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     for used in &node.used {
         let noun = match (used.is_spare, used.is_slow) {

@@ -34,6 +34,8 @@ impl UnsavedWork {
     }
 
     pub(crate) fn from_summary(job: &v1::JobSummary) -> Option<Self> {
+        // An unknown rate becomes 0, so that the quotient is not finite, which `new` takes as
+        // unknown.
         let total_seconds = job.samples as f64 / job.images_per_second.unwrap_or(0.0);
         Some(Self::new(job.recovery_point?, job.step?, total_seconds))
     }

@@ -87,6 +87,8 @@ impl Location {
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (plain_name, revision) = name.split_once('@').unwrap_or((name, "main"));
         let path = url_decode(path.trim_matches('/'));
+        // A path is regular if normalizing leaves it unchanged: it has no empty, `.` or `..`
+        // segment.
         let is_regular = |path: &str| relative_name(path).is_ok_and(|regular| regular == path);
         let is_valid = is_safe_name(owner)
             && is_safe_name(plain_name)

@@ -132,7 +132,8 @@ impl Bucket {
 
     /// Whether the file `name` has an irregular key. The first call lists the folder to find out.
     pub(crate) fn find_irregular_key(&self, name: &str) -> bool {
-        // If listing fails, the caller reports the file as missing.
+        // The listing is done only for its side effect: `insert` records the irregular keys. If it
+        // fails, the caller reports the file as missing.
         self.searched_irregular_keys
             .call_once(|| drop(self.list("", None)));
         self.irregular_key(name).is_some()
@@ -280,6 +281,7 @@ impl Bucket {
         let mut changed_region = false;
         let mut reloaded_credentials = false;
         loop {
+            // `region` is the one that this request is signed for, and `None` for Google.
             let (request, region) = match &self.service {
                 Service::Aws(aws) => {
                     let region = aws.region();
@@ -296,10 +298,13 @@ impl Bucket {
                 None => self.client.send(request)?,
             };
             let status = response.status();
+            // Status 412 for a write is left to the writer, since it may mean that the object
+            // exists.
             if is_file_response(status) || (!is_read && status == StatusCode::PRECONDITION_FAILED) {
                 return Ok(response);
             }
             let error = ErrorBody::read(&mut response);
+            // If S3 names another region for the bucket, switch to that and send the request again.
             let reported_region = header_text(response.headers(), "x-amz-bucket-region");
             if let (Service::Aws(aws), Some(reported_region)) =
                 (&self.service, reported_region.or(error.region.as_deref()))
@@ -311,6 +316,7 @@ impl Bucket {
                 continue;
             }
             let code = error.code.as_deref();
+            // These codes are temporary failures, whatever their status.
             if let Some(code @ ("ConditionalRequestConflict" | "RequestTimeout")) = code {
                 return Err(AttemptError::transient(format!(
                     "the server returned {code}"
@@ -323,6 +329,8 @@ impl Bucket {
             if !is_access_denied(status) && !is_credential_error {
                 return Err(status_failure(&response, code));
             }
+            // Access is denied. The first time, look up the credentials again and retry, since they
+            // may have been rotated.
             if reloaded_credentials {
                 return Err(self.denial(status, code, is_read));
             }

@@ -128,6 +128,7 @@ impl Client {
             .timeout_send_body(body_timeout)
             .build();
         let response = agent.run(request);
+        // The link may just be slow, so allow later uploads more time.
         if let Err(ureq::Error::Timeout(Timeout::SendBody)) = response {
             self.min_upload_rate.lower();
         }
@@ -213,6 +214,7 @@ fn root_certificates(
     if roots.is_empty() {
         return Ok(RootCerts::PlatformVerifier);
     }
+    // Specific roots replace the platform's verifier, so add the system's roots to them.
     let system = rustls_native_certs::load_native_certs().certs;
     roots.extend(
         system

@@ -161,6 +161,7 @@ impl HubClient {
     /// # Errors
     /// If the address can't be parsed, or the settings are wrong.
     pub fn open_parent(&self, address: &str) -> Result<Remote, StoreError> {
+        // `true` says that the address names a file, not its folder.
         Remote::new(address, true, &self.environment)
     }
 }

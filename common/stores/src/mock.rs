@@ -227,12 +227,14 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar)
     loop {
         let mut lines = reader.by_ref().lines().map_while(Result::ok);
         let first = lines.next().unwrap_or_default();
+        // There is no request line once the client has closed the connection.
         let [method, target, _] = Vec::from_iter(first.split(' '))[..] else {
             return Ok(());
         };
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut fields =
             Fields::from_iter(url::form_urlencoded::parse(query.as_bytes()).into_owned());
+        // The headers end at the blank line, which has no colon.
         fields.extend(lines.map_while(|line| {
             let (name, value) = line.split_once(": ")?;
             Some((name.to_lowercase(), value.to_owned()))
@@ -257,6 +259,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar)
             locked.affected_requests += 1;
             outage_changed.notify_all();
         }
+        // During a silent outage, hold the request until the outage ends.
         let is_silent = |state: &mut State| state.outage_of(&key, &fields) == Some(Outage::Silent);
         let (status, headers, body) = outage_changed
             .wait_while(locked, is_silent)

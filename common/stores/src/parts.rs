@@ -71,6 +71,7 @@ pub(crate) fn transfer_in_order<Part: Send, Output: Send>(
         consume(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?)
     };
     thread::scope(|scope| {
+        // One thread per part, oldest first. Joining only the oldest keeps the results in order.
         let mut in_flight = VecDeque::new();
         let started = parts.try_for_each(|part| {
             let part = part?;
@@ -83,6 +84,7 @@ pub(crate) fn transfer_in_order<Part: Send, Output: Send>(
             Ok(())
         });
         let finished = started.and_then(|()| in_flight.into_iter().try_for_each(&mut finish));
+        // Cancel before the scope ends, because it waits for the threads that still run.
         finished.inspect_err(|_| failure.cancel())
     })
 }

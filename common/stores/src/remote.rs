@@ -87,6 +87,7 @@ impl Remote {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_parent(address: &str) -> Result<Self, StoreError> {
+        // `true` says that the address names a file, not its folder.
         Self::new(address, true, &Environment::from_process())
     }
 
@@ -211,6 +212,7 @@ impl Remote {
     /// # Errors
     /// The error of the first name that fails.
     pub fn stat_all(&self, names: &[String]) -> Result<Vec<RemoteFile>, StoreError> {
+        // Each thread takes the index of its next name from this counter.
         let next = AtomicUsize::new(0);
         let work = || {
             let mut results = Vec::new();
@@ -226,6 +228,7 @@ impl Remote {
                 results.push((index, file));
             }
         };
+        // Keying the results by index restores the order of `names`.
         let results: BTreeMap<_, _> = thread::scope(|scope| {
             let count = CONCURRENT_REQUESTS.min(names.len());
             let threads: Vec<_> = (0..count).map(|_| scope.spawn(work)).collect();
@@ -261,6 +264,7 @@ impl Remote {
             let prefix: String = common.map(|(character, _)| character).collect();
             let pages = MIN_PAGES + files.len() / NAMES_PER_EXTRA_PAGE;
             let listed = match self.list_pages(&prefix, Some(pages)) {
+                // A folder that can't be listed may still be readable, so keep the placeholders.
                 Err(StoreError::Forbidden { .. } | StoreError::NotListable { .. }) => Vec::new(),
                 listed => listed?,
             };
@@ -331,6 +335,7 @@ impl Remote {
 /// A cheap test for whether `name` could have a key with `//` or `/./` in it. It avoids listing the
 /// whole folder, which can take many minutes, for a file that was simply deleted.
 fn may_have_irregular_key(bucket: &Bucket, name: &str) -> bool {
+    // For the name `a/b`, look for any key that starts with `a//`, `a/./`, `/` or `./`.
     let folders = name.match_indices('/').map(|(slash, _)| &name[..=slash]);
     let mut prefixes = folders
         .chain([""])

@@ -48,6 +48,7 @@ impl StoreError {
     /// Whether the store is unavailable but has responded, which rules out a wrong host or port.
     #[must_use]
     pub fn is_outage(&self) -> bool {
+        // A store that has never responded is given up after `MAX_INITIAL_ATTEMPTS`.
         matches!(self, Self::Unreachable { attempts, .. } if *attempts > MAX_INITIAL_ATTEMPTS)
     }
 }
@@ -158,6 +159,7 @@ impl<'a> Retrier<'a> {
         if self.failures >= max_attempts || is_overdue {
             return Err(attempt_error.into_error(self.address, self.failures));
         }
+        // A wait that the server asks for does not count against the time limit.
         if let Some(limit) = &mut self.time_limit {
             *limit += wait.unwrap_or_default();
         }
@@ -175,7 +177,8 @@ impl<'a> Retrier<'a> {
         }
         #[cfg(test)]
         crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));
-        // Sleep in slices, so that `activity` keeps growing during a server-requested wait.
+        // Sleep in slices, so that `on_retry` can cancel the wait, and `activity` keeps growing
+        // during a server-requested wait.
         let slices = delay.div_duration_f32(SLEEP_SLICE).ceil() as u32;
         for _ in 0..slices {
             if !(self.on_retry)(reason) {

@@ -122,6 +122,7 @@ impl MetadataService {
         };
         self.machine = Some(machine.clone());
         let answer = self.get(notice_path)?;
+        // On AWS, the path exists only once there is a notice.
         if self.cloud == SpotCloud::Aws && answer.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
@@ -167,6 +168,7 @@ impl MetadataService {
         let mut response = if method == Method::GET {
             self.client.send(request)?
         } else {
+            // A PUT is sent with an empty body.
             self.client.send(request.map(|()| ""))?
         };
         let body = read_body(response.body_mut(), MAX_RESPONSE_BYTES)?;
@@ -222,6 +224,7 @@ pub fn is_notice(cloud: SpotCloud, machine: &str, body: &str) -> Result<bool, St
                     && names.any(|name| name.eq_ignore_ascii_case(machine))
             })
         }),
+        // The body is `TRUE` or `FALSE`.
         SpotCloud::Gcp => body.to_lowercase().parse().ok(),
     };
     parsed.ok_or_else(|| {

@@ -66,6 +66,7 @@ impl<R> MeasuredReader<'_, R> {
     fn record(&mut self, bytes: usize, waited: Duration) {
         self.bytes += bytes as u64;
         self.waited += waited;
+        // The minimum is met, so start a new window.
         if self.bytes >= self.minimum.bytes.get() {
             self.bytes = 0;
             self.waited = Duration::ZERO;
@@ -73,6 +74,8 @@ impl<R> MeasuredReader<'_, R> {
     }
 
     fn check(&self) -> io::Result<()> {
+        // `record` restarts the window as soon as the minimum is met, so a window that has run its
+        // full length had too few bytes.
         if self.waited < self.minimum.window {
             return Ok(());
         }

@@ -64,6 +64,7 @@ impl ResponseHead {
     pub fn parse(status: StatusCode, headers: &HeaderMap) -> Result<Self, String> {
         let text = |name| header_text(headers, name);
         let number = |text: &str| text.trim().parse::<u64>().ok();
+        // The header has the form `bytes FIRST-LAST/TOTAL`; `span` is the part before the slash.
         let range = text("content-range").and_then(|range| range.strip_prefix("bytes"));
         let (span, total) = range.and_then(|range| range.split_once('/')).unzip();
         let (start, bytes) = match status {
@@ -155,9 +156,12 @@ pub(crate) fn read(
         let before = transfer.next_offset;
         match transfer.attempt(get, &minimum, sink) {
             Ok(()) => return Ok(()),
+            // The connection broke after delivering some bytes, so resume at once with a fresh
+            // limit.
             Err(AttemptError::Transient { .. }) if transfer.next_offset > before => {
                 retrier = Retrier::new(address, MAX_ATTEMPTS);
             }
+            // `back_off` sleeps before the next attempt, or returns the error if there is none.
             Err(attempt_error) => drop(retrier.back_off(attempt_error)?),
         }
     }
@@ -183,6 +187,8 @@ pub(crate) fn append_range(
     let mut response = get(Range::Inclusive(from, range.end - 1))?;
     let head = ResponseHead::parse(response.status(), response.headers())
         .map_err(AttemptError::InvalidResponse)?;
+    // This `Transfer` is only a check: the size and version must match `file`, and the file must
+    // reach the end of the range.
     Transfer::new(file, range.end).check(&head)?;
     let too_short = || AttemptError::Changed(format!("it ends before byte {from}"));
     let start = head.start.ok_or_else(too_short)?;
@@ -201,6 +207,8 @@ pub(crate) fn append_range(
             "the response has no ETag or Last-Modified, so a change to the file would go unnoticed",
         ));
     }
+    // A server that ignores the range starts too early. That is accepted if the bytes to discard
+    // are few enough.
     if !(from.saturating_sub(MAX_SKIPPED_BYTES)..=from).contains(&start) {
         return Err(invalid(&format!(
             "the server ignores range requests: the response starts at byte {start} instead of \
@@ -274,6 +282,7 @@ impl Transfer {
         };
         let mut body = minimum.measure(response.body_mut().as_reader());
         skip(&mut body, skip_bytes, |_| {})?;
+        // Without a version, read the delivered bytes again and check that they are the same.
         if let Some(delivered) = &self.delivered_hash {
             let mut rehash = Digest::new(&SHA256);
             skip(&mut body, self.next_offset - from, |bytes| {

@@ -87,7 +87,8 @@ impl WebClient {
     }
 
     /// Whether retrying can't fix the denial, because it concerns the user's token, password or
-    /// signature, or the permissions of a bucket behind the server.
+    /// signature, or the permissions of a bucket behind the server. May consume the response's
+    /// body.
     fn is_final_denial(
         &self,
         url: &Url,
@@ -212,6 +213,7 @@ impl WebFolder {
         };
         match bucket.get(name, range) {
             Ok(response) => {
+                // Later requests go straight to the bucket. Another thread may have set it already.
                 let _ = self.bucket.set(bucket);
                 Ok(response)
             }

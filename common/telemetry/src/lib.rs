@@ -84,6 +84,7 @@ pub fn init(target: &LogTarget, default_filter: &str) -> Result<Label, Telemetry
                     path: path.clone(),
                     source,
                 })?;
+            // `false` turns off colours.
             tracing::subscriber::set_global_default(new_subscriber(
                 filter,
                 &label,

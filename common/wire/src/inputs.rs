@@ -239,6 +239,7 @@ pub fn pins(pins: &Pins) -> Vec<v1::Pin> {
 /// # Errors
 /// If an id is not a digest.
 pub fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
+    // Skip pins of a kind that only newer builds know.
     let supported = pins
         .iter()
         .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));

@@ -11,6 +11,7 @@ pub fn with_sources(error: &dyn Error) -> String {
     let mut source = error.source();
     while let Some(error) = source {
         let message = error.to_string();
+        // Skip a source that the previous message already ends with.
         if !text.ends_with(&message) {
             // Writing to a String can't fail.
             let _ = write!(text, ": {message}");

@@ -93,6 +93,7 @@ impl Claim {
                 "a file path points outside the job's code folder",
             ));
         }
+        // `subfolders` includes the empty path, which stands for `folder` itself.
         let script_in_subfolder = script_in_subfolder(files.list(), &names)?;
         let subfolders =
             BTreeSet::from_iter(names.iter().flat_map(|name| name.ancestors().skip(1)));
@@ -143,6 +144,7 @@ pub fn write_code_file(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
     fs::File::open(path)
 }
 
+/// The script's path within the code folder, if the list records one as its first root.
 fn script_in_subfolder(list: &FileList, names: &[&Path]) -> Result<Option<PathBuf>, InputError> {
     let origin = list.origin();
     let Some(root) = origin.roots.first() else {
@@ -176,7 +178,9 @@ fn copy_modification_time(original: &Path, copy: &Path, pinned: &[u8]) -> std::i
 
 /// Links the entries of `original` that `copy` lacks, except for Python's modules and packages.
 fn link_unpinned(original: &Path, copy: &Path, progress: &Progress) -> Result<(), InputError> {
+    // A folder or entry that can't be read is skipped.
     for entry in fs::read_dir(original).into_iter().flatten().flatten() {
+        // Advancing by 0 signals activity and checks for cancellation.
         progress.advance(0)?;
         let (target, link) = (entry.path(), copy.join(entry.file_name()));
         if is_module(&target) || target.join("__init__.py").exists() || is_always_ignored(&target) {

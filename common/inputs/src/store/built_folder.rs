@@ -83,6 +83,7 @@ impl Claim {
         if self.is_built() {
             return Ok(None);
         }
+        // Remove whatever an interrupted build has left.
         self.store().delete_in_background();
         self.remove_built_folder()?;
         ensure_folder(&self.built_folder().join(FolderBuild::TEMPORARY_FOLDER))?;
@@ -130,6 +131,7 @@ impl FolderBuild {
         // Record the folder as a dummy object, so that it counts against the store's limit. No real
         // object has this digest.
         let digest = self.claim.id();
+        // The folder is already written, so no bytes are pending.
         self.claim.extend(&[ContentId { digest, bytes }], 0)?;
         let sync = || io::Result::Ok(rustix::fs::syncfs(File::open(&folder)?)?);
         sync().map_err(|source| FileError::new("sync", &folder, source))?;

@@ -34,6 +34,8 @@ impl Store {
     pub fn claim(&self, id: Digest) -> Result<Claim, InputError> {
         let _lock = self.lock()?;
         let file = open_to_append(&self.path(CLAIMS, &id))?;
+        // The shared lock marks the input as in use, and the mtime records its last use. Errors are
+        // ignored; some file systems have no locks.
         let _ = file.lock_shared();
         let _ = file.set_modified(SystemTime::now());
         let store = self.clone();
@@ -71,7 +73,7 @@ impl Store {
         let content = self.hash_file(path, description, progress)?;
         let list = FileList::single(name, content)?;
         let claim = self.claim(list.id())?;
-        // The list's only entry has index 0.
+        // Copy the file only if `reserve` reports it as missing. The list's only entry has index 0.
         if !claim.reserve(&list, &[0], progress)?.is_empty() {
             progress.start_stage(description, content.bytes);
             let writer = ObjectWriter::new(&claim)?;
@@ -131,6 +133,8 @@ impl Claim {
             .map(|object| object.digest)
             .collect();
         let mut missing = MissingFiles::default();
+        // `added` collects the objects that are new to this claim, and `missing` those that are not
+        // in the store. An object may be in either or both.
         let (mut added, mut seen) = (Vec::new(), HashSet::new());
         for index in indexes {
             let content = list.get(*index).and_then(|entry| entry.kind.content());
@@ -221,6 +225,7 @@ impl Claim {
     pub fn view(&self, list: &FileList, prefix: &Path) -> Result<PathBuf, InputError> {
         let folder = self.store.path(VIEWS, &self.id);
         let prefix = PathBuf::from_iter(prefix.components());
+        // Skip entries without content, and names that are not below `prefix` or that contain `..`.
         for (_, entry) in list.entries() {
             let has_only_normal_components = |name: &&Path| {
                 name.components()

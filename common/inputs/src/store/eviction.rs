@@ -88,6 +88,7 @@ impl Store {
             .append(true)
             .open(self.path(CLAIMS, id))
             .ok()?;
+        // The exclusive lock is only a test: it fails while a `Claim` holds its shared lock.
         claim.try_lock().ok()?;
         let used = claim.metadata().ok()?.modified().ok()?;
         Some(used.elapsed().unwrap_or_default())
@@ -133,6 +134,8 @@ impl Store {
         let mut usage = self.usage();
         added.iter().for_each(|object| usage.add(*object));
         let initial_bytes = usage.bytes;
+        // Usage must fall within the store's limit, and also by enough to cover the disk's
+        // shortfall.
         let target_bytes = self
             .limit_bytes
             .min(initial_bytes.saturating_sub(shortfall));
@@ -177,7 +180,8 @@ impl Store {
         self.delete_in_background();
     }
 
-    /// A cheap estimate that counts shared objects once per claim.
+    /// A cheap upper bound on the store's size with `added`. It counts shared objects once per
+    /// claim.
     fn usage_upper_bound(&self, added: &[ContentId]) -> u64 {
         let claims = self.claimed_inputs().into_iter();
         let claims = claims.map(|id| total_size_on_disk(self.claimed_objects(&id)));
@@ -229,12 +233,15 @@ impl Store {
         let Some(pinned) = pinned else {
             return Vec::new();
         };
+        // A live `Claim` holds a shared lock on its file, so an exclusive lock succeeds only if the
+        // input is unused.
         let is_unused = |id: &Digest| {
             let claim = File::options().append(true).open(self.path(CLAIMS, id));
             claim.is_ok_and(|claim| match claim.try_lock() {
                 Ok(()) => true,
                 Err(TryLockError::WouldBlock) => false,
-                // The file system has no locks, and nothing else protects a built folder.
+                // The file system has no locks, so use can't be detected. Keep an input with a
+                // built folder, which nothing else protects, and treat the others as unused.
                 Err(TryLockError::Error(_)) => !self.built_folder(id).exists(),
             })
         };
@@ -260,6 +267,7 @@ impl Store {
                 let _ = fs::remove_file(self.path(UNPACKED, digest));
             }
             all_deleted &= fs::remove_file(self.object_path(digest)).is_ok() || !self.has(digest);
+            // Signal activity, but finish the deletion even if the work is cancelled.
             let _ = progress.advance(0);
         }
         if all_deleted {

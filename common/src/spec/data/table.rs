@@ -309,6 +309,7 @@ impl TryFrom<DataTable> for DataSpec {
 impl From<DataSpec> for DataTable {
     fn from(spec: DataSpec) -> Self {
         let non_empty = |values: Vec<f32>| Some(values).filter(|values| !values.is_empty());
+        // `common` has the default format, `Idx`, which the other arms override.
         let common = Self {
             mean: non_empty(spec.mean),
             std: non_empty(spec.std),

@@ -33,6 +33,7 @@ pub(super) fn check(spec: &JobSpec, command: &CommandSpec) -> Vec<Finding> {
             findings.push(Finding::value(path(key), "must not contain NUL"));
         }
     }
+    // `derive_defaults` has moved a URL from `folder` to `bucket`, so the error names `folder`.
     if spec.checkpoints.bucket.is_some() {
         let reason = "can't be a bucket in a job with [command]";
         findings.push(Finding::value(path("checkpoints.folder"), reason).note("use a local path"));

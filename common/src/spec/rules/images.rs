@@ -25,6 +25,7 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
 }
 
 pub(super) fn check_streaming(spec: &JobSpec) -> Option<Finding> {
+    // Only a job that streams its data is checked.
     spec.streaming()?;
     if let Some(local) = spec
         .data_locations()

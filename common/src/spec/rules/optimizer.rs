@@ -21,6 +21,7 @@ pub(super) fn check(spec: &OptimizerSpec) -> Vec<Finding> {
     findings.extend(only_for("eps", spec.eps.is_some(), adamw));
     let has_trust = spec.trust_coefficient.is_some();
     findings.extend(only_for("trust_coefficient", has_trust, lars));
+    // Without momentum, `check_nesterov` has already reported the key.
     let uses_nesterov = spec.nesterov && spec.momentum > 0.0;
     findings.extend(only_for("nesterov", uses_nesterov, sgd));
     findings

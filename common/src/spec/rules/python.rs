@@ -85,6 +85,7 @@ fn model_keys(JobSpec { model, fork, .. }: &JobSpec) -> Vec<IgnoredKey> {
         ("model.file", model.file.is_some(), IN_MODEL),
         ("model.stem", !is_default(&model.stem), IN_MODEL),
         ("model.dropout", model.dropout > 0.0, IN_MODEL),
+        // A fork has `model.init` too: there it holds the parent job's state.
         ("model.init", model.init.is_some() && fork.is_none(), load),
         ("model.freeze", !is_default(&model.freeze), freeze),
         ("model.freeze_epochs", model.freeze_epochs.is_some(), freeze),

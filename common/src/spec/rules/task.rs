@@ -7,6 +7,7 @@ use crate::spec::{DataFiles, Freeze, JobSpec, ModelName, ModelSpec, Stem, TaskNa
 pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_prerequisites(spec));
     findings.extend(check_class_count(&spec.model));
+    // With a script, `python::check` rejects `model.freeze` altogether.
     findings.extend(check_freeze(&spec.model).filter(|_| spec.python.is_none()));
     findings.extend(check_task_specific_keys(&spec.model));
     findings
@@ -24,6 +25,7 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
             "needs a ResNet",
             "set model.name = \"resnet18\", for example",
         ),
+        // The `?` ends the check if there is no `[data]`, which other rules report.
         () if !matches!(data.as_ref()?.files, DataFiles::Images(_)) => (
             "needs data.format = \"images\"",
             "remove the key: this data has one class per image",
@@ -65,6 +67,7 @@ fn check_freeze(model: &ModelSpec) -> Option<Finding> {
 
 fn check_task_specific_keys(model: &ModelSpec) -> Vec<Finding> {
     let task = model.task;
+    // Each key, and whether it is set although the task does not support it.
     let keys = [
         (
             "input_shape",

@@ -44,6 +44,7 @@ fn check_evaluation_interval(spec: &TrainingSpec) -> Option<Finding> {
         return Some(Finding::key(key_path, "only applies to jobs that train by steps").note(note));
     };
     let min_interval = steps.div_ceil(MAX_EPOCHS);
+    // An interval of 0 is left to the field's range check.
     (1..min_interval).contains(&interval).then(|| {
         let reason = format!("is too small: a job can have at most {MAX_EPOCHS} evaluations");
         Finding::value(key_path, reason).note(format!("set it to {min_interval} or more"))

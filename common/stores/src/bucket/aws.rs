@@ -214,6 +214,7 @@ impl BucketUrl {
     /// - `https://BUCKET.s3[.REGION].amazonaws.com/FOLDER`
     pub(crate) fn parse(url: &Url, environment: &Environment) -> Option<Self> {
         let (host, path) = (url.host_str()?, url_decode(url.path().trim_matches('/')));
+        // The bucket and folder, for the forms that have the bucket in the path.
         let path_style = path.split_once('/').unwrap_or((&path, ""));
         let origin = Some(url.origin().ascii_serialization());
         let configured = environment
@@ -227,6 +228,7 @@ impl BucketUrl {
             // R2 has no regions, and expects this name in signatures.
             (origin, Some("auto"), path_style)
         } else {
+            // What remains is `s3` or `BUCKET.s3`, optionally followed by `.REGION`.
             let service = host.strip_suffix(".amazonaws.com")?;
             let (service, region) = match service.rsplit_once('.') {
                 Some((service, region)) if region != "s3" => (service, Some(region)),

@@ -52,7 +52,12 @@ impl Profiles {
     }
 
     /// Looks up a setting of the selected profile: in its `services` section, then in its `s3`
-    /// block, then at its top level.
+    /// block, then at its top level. An `s3` block is one value of indented lines:
+    ///
+    /// ```text
+    /// s3 =
+    ///   addressing_style = virtual
+    /// ```
     pub(super) fn s3_setting(&self, name: &str) -> Option<&str> {
         let get = |key| self.get(&self.selected, key);
         let services =

@@ -49,6 +49,8 @@ impl<K: SigningCredential> CredentialCache<K> {
             .identity
             .as_ref()
             .map(|cached| cached.credential.clone());
+        // `is_valid` may turn false some time before the expiry, to trigger an early refresh.
+        // `is_valid_at` below tests the exact expiry.
         if state.is_current && previous.as_ref().is_none_or(K::is_valid) {
             return Ok(previous);
         }

@@ -121,6 +121,7 @@ impl Google {
             VmMetadataCredentialProvider::new(),
             platform::for_metadata(context),
         );
+        // A failure is not an error, since this machine may not be in Google Cloud at all.
         query_provider(&provider, &context, "the service account of this instance").or_else(
             |reason| {
                 tracing::debug!(%reason, "the instance has no service account");

@@ -81,6 +81,8 @@ impl HttpSend for Http {
                 Method::GET => self.client.send(Request::from_parts(parts, ())),
                 _ => self.client.send(Request::from_parts(parts, &body[..])),
             }?;
+            // Retry only statuses that are transient. reqsign interprets all other responses
+            // itself.
             if let attempt_error @ AttemptError::Transient { .. } = status_failure(&response, None)
             {
                 return Err(attempt_error);

@@ -138,6 +138,7 @@ impl BucketWriter {
             };
             return self.publish(request, bytes).map(drop);
         }
+        // A multipart upload has three phases: start it, send the parts, and complete it.
         let started = self.send(WriteRequest::new(&Method::POST, name, "?uploads=", &[]))?;
         let started: StartedUpload = quick_xml::de::from_reader(started.body().as_slice())
             .map_err(|_| {
@@ -170,6 +171,7 @@ impl BucketWriter {
         }
     }
 
+    /// Uploads the parts and completes the upload. `upload` is the query with the upload's id.
     fn send_parts(
         &self,
         name: &str,
@@ -183,6 +185,8 @@ impl BucketWriter {
             let part = self.read_part(name, source, range.end - range.start)?;
             Ok((number, part))
         });
+        // Uploads one part, and returns its entry for the completion request. `failure` is
+        // cancelled once any other part has failed.
         let send = |(number, part): (u64, Vec<u8>), failure: &Cancellation| {
             let query = format!("{upload}&partNumber={number}");
             let sent = self.send(WriteRequest {
@@ -223,6 +227,7 @@ impl BucketWriter {
 
     /// Repeats the request that makes an object visible until the bucket lists it with `bytes`.
     fn publish(&self, request: WriteRequest<'_>, bytes: u64) -> Result<WriteOutcome, StoreError> {
+        // Whether any attempt so far has had a success status.
         let mut was_accepted = false;
         self.retry(request, || {
             let answer = match self.attempt(request) {
@@ -297,6 +302,7 @@ impl BucketWriter {
         }
         let condition = self.condition(request);
         match self.attempt_with(request, condition) {
+            // The store lacks conditional writes, so omit the condition from now on.
             Err(AttemptError::NotImplemented(_)) if condition.is_some() => {
                 self.supports_conditions.store(false, Ordering::Relaxed);
                 self.attempt_with(request, None)
@@ -311,6 +317,8 @@ impl BucketWriter {
         if !self.supports_conditions.load(Ordering::Relaxed) {
             return None;
         }
+        // Two requests create an object: a PUT of all of it, and the POST that completes a
+        // multipart upload. The POST that starts an upload has no body.
         let is_whole = request.method == Method::PUT && request.query.is_empty();
         let is_completion = request.method == Method::POST && !request.body.is_empty();
         match self.bucket.service {

@@ -67,6 +67,7 @@ impl HubFolder {
         environment: &Environment,
     ) -> Result<Self, AttemptError> {
         let (name, revision) = dataset.split_once('@').unwrap_or((dataset, "main"));
+        // Decode the revision first, because it may already be encoded, as in `refs%2Fpr%2F3`.
         let folder = format!(
             "{}/{}",
             url_encode(&url_decode(revision)),
@@ -109,6 +110,7 @@ impl HubFolder {
                 .into_iter()
                 .filter(|file| file.name.starts_with(name_prefix));
             files.extend(wanted.map(|file| (file.name.clone(), file)));
+            // Stop after the last page, or once `max_pages` have been read.
             match page.next_query.filter(|_| max_pages != Some(queries.len())) {
                 Some(next) => query = next,
                 None => return Ok(files.into_values().collect()),
@@ -162,6 +164,7 @@ impl TreePage {
                 version: entry.lfs.map(|large| large.oid).or(entry.oid),
             })
         });
+        // The header has the form `<URL>; rel="next"`, possibly among other links.
         let links = header_text(headers, "link").unwrap_or_default().split('<');
         let next = links
             .filter_map(|link| link.split_once('>'))

@@ -52,6 +52,8 @@ impl HubLinks {
         range: Range,
     ) -> Result<Response<Body>, AttemptError> {
         let slot = self.slot(url);
+        // Try the cached link first. A transient error does not show that the link is bad, so
+        // return it for the caller to retry.
         let known = lock(&slot).clone();
         let response = known.as_ref().map(|link| link.get(client, range));
         if let Some(response @ (Ok(_) | Err(AttemptError::Transient { .. }))) = response {
@@ -85,6 +87,8 @@ impl HubLinks {
             return Err(AttemptError::Transient { reason, wait });
         }
         let resolved = client.follow(&Method::HEAD, url, Range::ALL, has_metadata);
+        // Find out whether later resolves must wait. If this was the last request allowed, read the
+        // time left in the window as if the status had been 429.
         let wait = match &resolved {
             Ok((_, response)) if is_last_allowed(response.headers()) => {
                 let status = StatusCode::TOO_MANY_REQUESTS;
@@ -97,6 +101,7 @@ impl HubLinks {
             *lock(&self.exhausted_until) = Some(Instant::now() + wait);
         }
         let (url, response) = resolved?;
+        // Without a redirect, the Hub serves the file itself.
         let Some(location) = header_text(response.headers(), "location") else {
             return Ok(Link { url, hash: None });
         };

@@ -46,6 +46,7 @@ impl State {
                 (200, "ETag: \"part\"\r\n".to_owned(), Vec::new())
             }
             "PUT" => self.publish(key, fields, body),
+            // Complete a multipart upload by joining its parts in the order of their numbers.
             "POST" => match self.uploads.get(key) {
                 Some(parts) => {
                     let bytes = Vec::from_iter(parts.values().map(Vec::as_slice)).concat();

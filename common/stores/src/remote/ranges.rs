@@ -95,7 +95,8 @@ impl Remote {
         let Some(bytes) = file.bytes.filter(|bytes| *bytes > MAX_UNDIVIDED_BYTES) else {
             return self.read(file, 0, sink);
         };
-        // Get the current version. This request also fails early if the store is already down.
+        // Get the current version, in case `file` has none. This request also shows whether a web
+        // server serves ranges, and fails early if the store is already down.
         let current = self.stat(&file.name)?;
         let file = &RemoteFile {
             version: file.version.clone().or(current.version),
@@ -146,6 +147,7 @@ impl Remote {
             response.map_err(|error| self.denial_as_outage(error))
         };
         let minimum = MinThroughput::for_download();
+        // `bytes` outlives each attempt, so that a retry continues where the last one stopped.
         let mut bytes = Vec::new();
         retrier.run(|| transfer::append_range(file, &range, &get, &minimum, &mut bytes))?;
         Ok(bytes)
