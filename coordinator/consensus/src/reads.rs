@@ -74,6 +74,7 @@ impl Reads {
 
     /// Completes a round that a majority has confirmed. Ignores the rounds of other processes.
     pub(crate) fn confirm(&mut self, author: Author, mut context: &[u8], index: u64) {
+        // Each `get_u64` consumes the next field, in the order in which `start_round` wrote them.
         if context.len() != CONTEXT_BYTES
             || context.get_u64() != author.replica
             || context.get_u64() != author.incarnation

@@ -57,6 +57,8 @@ impl SurvivorLog {
         let is_empty = end.1 == 0;
         let identity = recovered.identity.filter(|_| !is_empty);
         let identity = identity.ok_or(SurvivorError::Empty)?;
+        // The snapshot already covers the entries up to this index. Membership entries are skipped
+        // too.
         let applied = recovered.snapshot.as_ref().map_or(0, |meta| meta.index);
         let mut commands = Vec::new();
         for entry in recovered.entries {
@@ -121,9 +123,11 @@ impl BootstrapVoter {
             vote: 0,
             commit: meta.index,
         };
+        // Store and sync only the hard state; the log has no entries after the snapshot.
         journal
             .append(Some(hard_state), &[], true)
             .map_err(convert_error)?;
+        // Written last: this file marks the creation as complete.
         Ok(StorageIds::create(
             disk,
             self.identity.replica,

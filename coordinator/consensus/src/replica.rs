@@ -131,6 +131,8 @@ impl<D: Disk> Replica<D> {
             return;
         }
         let raft = &self.raw.raft;
+        // Work out whether this tick ends the election timeout. If so, a new timeout must be drawn
+        // afterwards. `promotable` means that this replica is a voter.
         let timeout_fires = raft.state != StateRole::Leader
             && raft.promotable()
             && raft.election_elapsed as u64 + 1 >= self.election_timer.timeout;
@@ -215,6 +217,7 @@ impl<D: Disk> Replica<D> {
         if let Err(error) = self.raw.campaign() {
             tracing::debug!(%error, "no election was started");
         }
+        // Campaigning counts as a timeout that has fired, so a new one is drawn.
         self.override_election_timeout(true);
     }
 
@@ -254,6 +257,8 @@ impl<D: Disk> Replica<D> {
         if !is_follower || !raft.promotable() {
             return;
         }
+        // The voters that campaign before this one: those with lower ids, except for the lost
+        // leader.
         let voters = self.members.voters.iter();
         let voters_ahead = voters
             .filter(|voter| **voter < own_id && **voter != id)
@@ -265,6 +270,7 @@ impl<D: Disk> Replica<D> {
             .timeout
             .saturating_sub(1 + 2 * voters_ahead);
         let fast_forward = usize::try_from(fast_forward).unwrap_or(usize::MAX);
+        // Forget the leader. `become_follower` resets the elapsed time, so read that first.
         let elapsed = raft.election_elapsed;
         raft.become_follower(raft.term, raft::INVALID_ID);
         raft.election_elapsed = elapsed.max(fast_forward);

@@ -179,6 +179,7 @@ fn write<D: Disk>(disk: &D, payload: &[u8]) -> io::Result<()> {
     if disk.list()?.iter().any(|name| name == TEMP_FILE) {
         disk.remove(TEMP_FILE)?;
     }
+    // The 0 asks for no preallocated bytes.
     let mut file = disk.create(TEMP_FILE, 0)?;
     file.write_at(0, &bytes)?;
     file.sync()?;

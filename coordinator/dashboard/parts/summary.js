@@ -23,6 +23,7 @@ export function summarise(all, category) {
   const groups = [...new Set(all.map(category))].map((name) => ({ name, rows: all.filter((row) => category(row) === name) }));
   groups.sort((one, other) => one.rows.length - other.rows.length);
   return {
+    // The last group is the most common category. The counts list it first.
     rows: groups.flatMap(({ rows }, index) => rows.slice(0, index === groups.length - 1 ? TYPICAL_ROWS : MAX_LISTED)),
     counts: groups.map(({ name, rows }) => `${number(rows.length)} ${name}`).reverse().join(', '),
   };

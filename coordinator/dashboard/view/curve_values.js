@@ -56,6 +56,8 @@ export function logRange(lowest, highest) {
  */
 export function logTicks(start, end) {
   if (end / start < MIN_LOG_TICKS_RATIO) return evenTicks(start, end);
+  // Try ever fewer ticks per decade: 1, 2 and 5; then 1 and 3; then only powers of ten, thinned
+  // out.
   for (const digits of [ROUND_DIGITS, [1, 3]]) {
     const ticks = multiplesOfPowers(digits, start, end);
     if (ticks.length <= MAX_TICKS) return ticks;
@@ -73,9 +75,11 @@ export function logTicks(start, end) {
  */
 function evenTicks(start, end) {
   const span = end - start;
+  // The smallest round distance that gives at most `MAX_TICKS` ticks.
   const [distance] = multiplesOfPowers(ROUND_DIGITS, span / (MAX_TICKS - 1), span);
   const first = Math.floor(start / distance);
   const ticks = Array.from({ length: MAX_TICKS + 1 }, (_, index) => (first + index) * distance);
+  // Remove floating-point noise. In a very narrow range this can make ticks equal.
   const rounded = ticks.map((tick) => Number(tick.toPrecision(EXACT_DIGITS)));
   return [...new Set(rounded)].filter((tick) => tick >= start && tick <= end);
 }

@@ -123,6 +123,7 @@ fn run(folder: &Path, rounds: usize) -> Result<(), Box<dyn Error>> {
         single.measure(|| log.append(1))?;
         batch.measure(|| log.append(BATCH_ENTRIES))?;
         file.measure(|| {
+            // Wrap around, so that every write stays inside the preallocated file.
             plain.write_at(offset % (plain_bytes - 4096), &[7; ENTRY_BYTES])?;
             offset += ENTRY_BYTES as u64;
             Ok(plain.sync()?)

@@ -96,9 +96,11 @@ impl<D: Disk> Journal<D> {
                 requested: identity,
             });
         }
+        // The first segment has the sequence number 1, and no previous seal to link to.
         let created = self.create_segment(1, 0, identity)?;
         self.state.identity = Some(identity);
         self.activate_segment(created);
+        // This is called for its side effect: it creates the reserve if there is space.
         self.measure_space()
             .map(|_| ())
             .map_err(|source| self.on_io_error("create", segment::RESERVE, 0, source))
@@ -123,6 +125,7 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(), JournalError> {
         self.check_usable()?;
         self.check_entries(entries)?;
+        // The index of the last entry that stays in the log before this batch.
         let previous_index = match entries.first() {
             Some(first) => first.index - 1,
             None => self.state.log_index.last().index,
@@ -168,6 +171,8 @@ impl<D: Disk> Journal<D> {
         if end == start {
             return Ok(());
         }
+        // The snapshot must not end below the committed or compacted entries. If it ends exactly at
+        // the last of them, its term must match the log's.
         let min_index = self.state.hard_state.commit.max(start.index);
         let log_term = self.state.log_index.term_at(end.index);
         let conflicts_with_committed =
@@ -186,6 +191,7 @@ impl<D: Disk> Journal<D> {
             start: end,
             last: if keeps_suffix { last.index } else { end.index },
         };
+        // Sync the record before deleting the segments that it makes obsolete.
         self.write(&[record], true)?;
         self.remove_obsolete_segments()
     }
@@ -200,6 +206,7 @@ impl<D: Disk> Journal<D> {
     pub fn compact(&mut self, keep_from: u64) -> Result<(), JournalError> {
         self.check_usable()?;
         let log_index = &self.state.log_index;
+        // The last entry to discard.
         let end = keep_from.saturating_sub(1);
         if end <= log_index.start().index || self.state.segments.oldest_obsolete(end).is_none() {
             return Ok(());
@@ -213,6 +220,7 @@ impl<D: Disk> Journal<D> {
         let last = log_index.last().index;
         self.check_snapshot("be compacted up to", |snapshot| snapshot.index >= end)?;
         let start = Position { index: end, term };
+        // Sync the record before deleting the segments that it makes obsolete.
         self.write(&[Record::Start { start, last }], true)?;
         self.remove_obsolete_segments()
     }
@@ -255,6 +263,8 @@ impl<D: Disk> Journal<D> {
         })
     }
 
+    /// Fails unless a snapshot on disk satisfies `predicate`. `purpose` completes the error
+    /// message.
     fn check_snapshot(
         &self,
         purpose: &str,

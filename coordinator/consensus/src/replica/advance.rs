@@ -123,6 +123,8 @@ impl<D: Disk> Replica<D> {
         self.read_leader_and_term = leader_and_term;
         let is_leader = raft.state == StateRole::Leader;
         let retry_before = self.now.saturating_sub(self.config.read_retry_ticks());
+        // A round may have been lost if the leader or term has changed, or if a follower has had no
+        // response for too long.
         self.reads
             .retry(|sent| has_changed || (!is_leader && sent < retry_before));
         // A leader runs one round at a time, since its heartbeats retry that round. A follower
@@ -167,6 +169,8 @@ impl<D: Disk> Replica<D> {
             self.reads
                 .confirm(self.author, &state.request_ctx, state.index);
         }
+        // Tell raft-rs that `ready` is persisted. That may commit further entries and produce
+        // further messages, which it returns in `light_ready`.
         let mut committed = ready.take_committed_entries();
         let mut light_ready = self.raw.advance_append(ready);
         if let Some(commit) = light_ready.commit_index() {
@@ -196,6 +200,7 @@ impl<D: Disk> Replica<D> {
             let Some(message) = to_wire(envelope, message, storage_ids) else {
                 continue;
             };
+            // A snapshot message goes to the caller instead, which must send the file first.
             match meta {
                 Some(meta) => {
                     let snapshot = SnapshotToSend { to, meta, message };
@@ -233,10 +238,13 @@ impl<D: Disk> Replica<D> {
     /// that the previous one is committed.
     fn write(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
         let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
+        // `rest` holds the entries that are not written yet, and `written` counts those that are.
+        // The first entry needs no split before it.
         let mut rest: Vec<_> = entries.iter().map(to_journal).collect();
         let mut changes = entries.iter().enumerate().skip(1);
         let mut written = 0;
         while let Some((offset, _)) = changes.find(|(_, entry)| is_change(entry)) {
+            // Write the entries before this change, with a commit index that does not go past them.
             let later = rest.split_off(offset - written);
             written = offset;
             let last = rest.last().map_or(0, |entry| entry.index);

@@ -92,9 +92,12 @@ impl<D: Disk> Replica<D> {
             vote: 0,
             commit: initial_entries.len() as u64,
         };
+        // Write and sync the entries that are still missing. The commit index is recovered only
+        // with its entries, so a matching hard state shows that all are there.
         if !initial_entries.is_empty() && recovered.hard_state != hard_state {
             journal.append(Some(hard_state), &initial_entries[existing.len()..], true)?;
         }
+        // `Self::open` below opens the journal again.
         drop(journal);
         let seeded = SeededValues::from_seed(config.seed);
         // Written last: this file marks the creation as complete.

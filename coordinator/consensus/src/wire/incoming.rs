@@ -112,6 +112,7 @@ impl MessageHeader {
                 append.previous_index
             ));
         }
+        // The terms of the entries must not decrease. `term` is that of the previous entry.
         let mut term = append.previous_term;
         let mut entries = Vec::with_capacity(append.entries.len());
         for (offset, entry) in append.entries.into_iter().enumerate() {
@@ -232,6 +233,7 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
     Ok(meta)
 }
 
+/// Attaches the id of a read request. raft-rs expects it as the data of the message's only entry.
 fn with_read_context(mut message: Message, read: Bytes) -> Result<Message, String> {
     if read.is_empty() {
         return Err("the read request id is missing".to_owned());

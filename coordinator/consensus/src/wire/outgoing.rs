@@ -18,10 +18,12 @@ pub(crate) fn to_wire(
     message: Message,
     storage_ids: impl FnOnce() -> Vec<v1::Birth>,
 ) -> Option<v1::RaftMessage> {
+    // A message from another sender is one that raft-rs would forward on its behalf.
     if message.from != envelope.from {
         return None;
     }
     let (to, term) = (message.to, message.term);
+    // The boolean passed to `vote_request` and `vote_response` says whether it is a pre-vote.
     let body = match message.get_msg_type() {
         MessageType::MsgAppend => Body::Append(append(message)),
         MessageType::MsgAppendResponse => Body::AppendResponse(append_response(&message)),

@@ -51,6 +51,7 @@ export function makeImages({ path, signal, changed }) {
     }
     steps = sortedUnion([...stepsByName.values()]);
     warnings = answer.warnings;
+    // A warning means that a node's images may be missing, so those steps are requested again.
     if (warnings.length === 0) fromStep = steps.at(-1) ?? 0;
     changed();
   }
@@ -59,6 +60,7 @@ export function makeImages({ path, signal, changed }) {
     isAsking = true;
     const options = { signal, method: 'GET' };
     while (askedMoment !== wantedMoment && !signal.aborted) {
+      // Wait while the page is hidden.
       await seen(signal);
       askedMoment = wantedMoment;
       try {
@@ -67,6 +69,7 @@ export function makeImages({ path, signal, changed }) {
         // Don't retry a permanent refusal, as from an older leader that can't list images. The rest
         // of the page reports other errors.
         if (error instanceof Refused && !error.isPassing) continue;
+        // Forget the request, so that the loop repeats it after the delay.
         askedMoment = null;
         await pause(RETRY_DELAY_MS, signal);
       }
@@ -77,6 +80,7 @@ export function makeImages({ path, signal, changed }) {
   /** @param {{target: HTMLInputElement}} event */
   function choose({ target }) {
     const index = target.valueAsNumber;
+    // The slider's last position follows the newest step.
     chosen = index === steps.length - 1 ? null : steps[index];
     clearTimeout(timer);
     timer = setTimeout(() => {
@@ -96,6 +100,7 @@ export function makeImages({ path, signal, changed }) {
       const newest = steps.at(-1);
       if (newest === undefined) return null;
       const images = imagesAt(stepsByName, shown ?? newest);
+      // `splice` leaves the newest images in `images`, and returns the rest.
       const hidden = images.splice(MAX_SHOWN);
       images.sort((one, other) => one.name.localeCompare(other.name));
       const beside = steps.length > 1 && slider(steps, chosen ?? newest, choose);

@@ -39,6 +39,7 @@ export function makeParameterLists(signal, refresh) {
         const submitted = await ask(path, /** @type {object} */ ({ signal: ownSignal }));
         specs.set(job, submitted.spec);
       } catch (error) {
+        // A refusal concerns only this job. Any other error ends this round of requests.
         if (!(error instanceof Refused)) return;
       }
     }
@@ -56,13 +57,16 @@ export function makeParameterLists(signal, refresh) {
 
   return {
     async update(jobs) {
+      // Cancel the requests of the previous update.
       fetching.abort();
       fetching = new AbortController();
       const ownSignal = AbortSignal.any([signal, fetching.signal]);
       const groups = relatedJobs(jobs);
       const wanted = groups.flat();
+      // Nothing is to be done if exactly these jobs have been compared already.
       const isCurrent = wanted.length === parameters.size && wanted.every((job) => parameters.has(job));
       if (isCurrent) return;
+      // Forget the specs of jobs that are no longer wanted.
       specs = new Map([...specs].filter(([job]) => wanted.includes(job)));
       await fetchMissing(wanted, ownSignal);
       if (ownSignal.aborted) return;

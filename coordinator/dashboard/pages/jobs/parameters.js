@@ -45,6 +45,7 @@ export function differingParameters(specs) {
   const jobs = specs.map((spec) => ({ spec, values: flat(spec) }));
   const keys = new Set(jobs.flatMap(({ values }) => [...values.keys()]));
   const comparable = jobs.map(({ spec, values }) => comparableValues(spec, values, keys));
+  // A key differs if the jobs for which it is comparable don't all have the same value.
   const differingKeys = [...keys].filter((key) => {
     const known = comparable.filter((values) => values.has(key));
     return known.some((values) => values.get(key) !== known[0].get(key));

@@ -119,6 +119,7 @@ impl Disk for RealDisk {
 
     fn create(&self, name: &str, zeroed_bytes: u64) -> io::Result<RealFile> {
         let path = self.file_path(name);
+        // Use the file that was preallocated in the background, if it has this size.
         if zeroed_bytes > 0 {
             // Not a race: the folder lock keeps other processes from creating the file.
             if path.try_exists()? {

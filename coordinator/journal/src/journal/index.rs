@@ -14,7 +14,8 @@ pub(super) struct LogIndex {
     /// Entries up to this index are in segments that were not replayed, so their terms are unknown.
     /// In an intact log, this is at most `start.index`.
     last_unread: u64,
-    /// First position of each run of entries of one term.
+    /// First position of each run of entries of one term. For example, entries 1 to 5 with the
+    /// terms 1, 1, 3, 3, 3 have two runs: (index 1, term 1) and (index 3, term 3).
     runs: VecDeque<Position>,
 }
 
@@ -53,6 +54,7 @@ impl LogIndex {
         if index <= self.last_unread || index < self.start.index || index > self.last.index {
             return None;
         }
+        // The entry belongs to the last run that starts at or before it.
         let after = self.runs.partition_point(|run| run.index <= index);
         Some(self.runs.get(after.checked_sub(1)?)?.term)
     }
@@ -66,6 +68,7 @@ impl LogIndex {
                 "entry {index} is out of sequence: expected an index from {first} to {next}"
             ));
         }
+        // If the previous term is unknown, there is nothing to check.
         let previous_term = self.term_at(at.index - 1)?;
         (at.term < previous_term).then(|| {
             format!(
@@ -81,6 +84,7 @@ impl LogIndex {
         while self.runs.back().is_some_and(|run| run.index >= at.index) {
             self.runs.pop_back();
         }
+        // Unread entries that this one replaces no longer count as missing.
         self.last_unread = self.last_unread.min(at.index - 1);
         if self.runs.back().is_none_or(|run| run.term != at.term) {
             self.runs.push_back(at);
@@ -90,7 +94,8 @@ impl LogIndex {
 
     /// Makes the log start after `start`. Later entries are kept only if `last > start.index`.
     pub(super) fn restart(&mut self, start: Position, last: u64) {
-        // If entries remain, drop only the runs that end before the first of them.
+        // If entries remain, drop only the runs that end before the first of them. A run ends where
+        // the next begins, so look at the second run to decide about the first.
         if last > start.index {
             while self
                 .runs

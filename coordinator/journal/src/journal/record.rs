@@ -119,6 +119,8 @@ impl<'a> Record<'a> {
     pub(super) fn encode(&self, context: RecordContext, out: &mut Vec<u8>) -> u32 {
         let record_start = out.len();
         out.resize(record_start + HEADER_BYTES, 0);
+        // Append the payload after the blank header, and then fill in the header, which covers it.
+        // The offsets are those in the table at the top of this file.
         match self {
             Self::HardState(state) => put_u64s(out, &[state.term, state.vote, state.commit]),
             Self::Entry { at, data, .. } => {
@@ -136,6 +138,7 @@ impl<'a> Record<'a> {
         set_u32(header, 16, crc32c::crc32c(payload));
         let checksum = checksum(context.seed, context.offset, header);
         set_u32(header, 20, checksum);
+        // Pad with zeroes up to the alignment.
         out.resize(record_start + self.encoded_len(), 0);
         checksum
     }

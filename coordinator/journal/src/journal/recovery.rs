@@ -39,6 +39,8 @@ pub(super) fn open<D: Disk>(
     }
     let (stale, contiguous) = split_at_last_gap(&sequences);
     let replayed = replay::replay(&*disk, contiguous)?;
+    // The segments before the gap are obsolete, unless the log still needs entries from them. In
+    // that case, the segment just before the contiguous ones is lost.
     if let Some(missing) = replayed.state.log_index.missing() {
         return Err(JournalError::MissingSegment {
             file: segment::name(contiguous[0] - 1),
@@ -140,6 +142,7 @@ fn plan_recovery(
         }
         quarantined.push(name);
     }
+    // Without a usable snapshot, the log must be complete from its first entry.
     let Some(meta) = scan.newest.as_ref().filter(|meta| covers_log_start(meta)) else {
         let newest_snapshot = scan.newest.as_ref().map_or_else(
             || "there is none at all".to_owned(),
@@ -248,6 +251,8 @@ fn sync_and_open<D: Disk>(
         .pop()
         .map(|file| ActiveSegment::resume(active_tail, file));
     let mut journal = Journal::new(disk, limits, state, active);
+    // The restart has so far happened only in memory. The next write records it, and only then are
+    // the old segments deleted.
     if plan.restart.is_some() {
         journal.restart_pending = true;
     } else {

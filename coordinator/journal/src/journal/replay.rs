@@ -71,6 +71,7 @@ pub(super) fn replay<D: Disk>(
 ) -> Result<ReplayedLog<D::File>, JournalError> {
     let mut replayer = Replayer::default();
     let mut files = Vec::new();
+    // The checksum of the previous segment's seal, to which the next header must link.
     let mut chain = None;
     for (index, sequence) in sequences.iter().enumerate() {
         let loaded = LoadedSegment::read(disk, *sequence)?;
@@ -89,11 +90,14 @@ pub(super) fn replay<D: Disk>(
             files.push(loaded.file);
             continue;
         };
-        // An unsealed segment must be the last, or be followed only by one blank segment.
+        // This segment is unsealed, so it is where writing stopped. One blank segment may follow
+        // it, because a rollover creates the next segment before it writes the seal. Anything more
+        // means that the seal was durable and has been damaged.
         if let Some(following) = following {
             let unused = LoadedSegment::read(disk, *following)?;
             let more_segments_follow = index + 2 < sequences.len();
             if !unused.is_blank() || more_segments_follow {
+                // A segment's header records where the log ended when the segment was created.
                 let last_lost_index = unused.header.last.index;
                 return Err(replayer.corruption_error(
                     &loaded.name,
@@ -168,6 +172,7 @@ impl Replayer {
                 .check_next_header(header, chain)
                 .map_err(|(offset, found)| JournalError::corrupt(&loaded.name, offset, found))?,
         }
+        // An installed snapshot has replaced all entries of the earlier segments.
         if header.restarts {
             self.entries.clear();
         }
@@ -218,12 +223,16 @@ impl Replayer {
                     data: data.to_vec(),
                 });
             }
+            // The log now starts after `start`, and later entries remain: drop only those up to
+            // `start`.
             Record::Start { start, last } if *last > start.index => {
                 let is_compacted = |entry: &Entry| entry.index <= start.index;
                 let count = self.entries.partition_point(is_compacted);
                 self.entries.drain(..count);
             }
+            // No entry after `start` remains, so the log is empty.
             Record::Start { .. } => self.entries.clear(),
+            // These change only the state, which was updated above.
             Record::HardState(_) | Record::Seal { .. } => {}
         }
         Ok(())
@@ -254,6 +263,8 @@ impl Replayer {
         })
     }
 
+    /// The error for damage at `offset`, which `found` describes. It reports the entries after the
+    /// last replayed one, up to `last_lost_index`, as lost.
     fn corruption_error(
         &self,
         name: &str,

@@ -118,10 +118,13 @@ impl DiskState {
             return Err(Errno::EXIST.into());
         }
         self.check_space(zeroed_bytes)?;
+        // If the machine crashes during a change, the change is still applied as an unsynced one,
+        // and `end_change` then returns the error. A later `crash` decides how much of it survives.
         let crashes = self.faults.begin_change()?;
         let number = self.next_inode;
         self.next_inode += 1;
         let mut inode = Inode {
+            // The caller gets an open handle only if the call succeeds.
             handles: u32::from(!crashes),
             ..Inode::default()
         };
@@ -162,9 +165,11 @@ impl DiskState {
 
     pub(super) fn sync_folder(&mut self) -> io::Result<()> {
         let crashes = self.faults.begin_change()?;
+        // A crash during a sync makes nothing durable.
         if crashes {
             return self.faults.end_change(crashes);
         }
+        // `begin_sync` returns true if this sync is to fail.
         if self.faults.begin_sync() {
             for change in &mut self.unsynced_names {
                 change.sync_failed = true;
@@ -228,6 +233,7 @@ impl DiskState {
         }
         let order = self.next_order();
         self.inode(inode)?.write(order, usize_from(offset), bytes);
+        // A failed write stays applied, as an unsynced change.
         if self.faults.write_fails() {
             return Err(Errno::IO.into());
         }

@@ -43,6 +43,7 @@ impl DiskState {
             _ => CrashMode::Reordered,
         };
         let names = self.surviving_names(mode);
+        // Only files that still have a name survive. One with two names is rebuilt only once.
         let mut inodes = BTreeMap::new();
         for number in names.values() {
             let Some(inode) = self.inodes.remove(number) else {
@@ -69,6 +70,8 @@ impl DiskState {
     /// Stops this disk and returns its state after a process kill: nothing is lost, and no file is
     /// open.
     pub(in super::super) fn kill(&mut self) -> Self {
+        // Move the whole state to the new disk, and leave an empty, stopped one for the old
+        // handles.
         let mut next = std::mem::replace(self, Self::new(0));
         self.faults.has_stopped = true;
         next.faults = Faults {
@@ -96,7 +99,7 @@ impl DiskState {
     fn surviving_names(&mut self, mode: CrashMode) -> BTreeMap<String, u64> {
         let mut names = self.durable_names.clone();
         for change in std::mem::take(&mut self.unsynced_names) {
-            // A change of names is atomic.
+            // A change of names is atomic: with a length of 0 it can't be torn.
             if matches!(
                 self.choose_survival(mode, change.order, 0),
                 Survival::Everything
@@ -109,6 +112,7 @@ impl DiskState {
         names
     }
 
+    /// Starts from the durable contents, and reapplies what survives of each unsynced change.
     fn surviving_bytes(&mut self, inode: &Inode, mode: CrashMode) -> Vec<u8> {
         let mut bytes = inode.durable_bytes();
         for change in &inode.unsynced {
@@ -128,6 +132,8 @@ impl DiskState {
         bytes
     }
 
+    /// Decides the fate of the change numbered `order`. `bytes` is the length of a write, or 0 for
+    /// a change that can't be torn.
     fn choose_survival(&mut self, mode: CrashMode, order: u64, bytes: usize) -> Survival {
         match mode {
             CrashMode::AllLost => Survival::Nothing,

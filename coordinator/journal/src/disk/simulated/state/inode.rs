@@ -87,6 +87,7 @@ impl Inode {
                     after,
                     truncated,
                 } => {
+                    // Undo a shrink by restoring the removed bytes, and a growth by cutting back.
                     bytes.truncate(*after);
                     bytes.extend_from_slice(truncated);
                     bytes.resize(*before, 0);
