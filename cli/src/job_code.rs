@@ -34,12 +34,14 @@ pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
 pub(crate) fn history(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<EarlierCode> {
     let mut entries = fork.map_or_else(Vec::new, |fork| fork.earlier_code.clone());
     let mut inputs = view.inputs.iter().cloned().map(convoy_status::Input::from);
+    // For a job with a script, the input of kind `Network` is its code.
     let code = inputs.find(|input| input.kind == InputKind::Network.to_string());
     entries.extend(code.map(|code| EarlierCode {
         job: view.job_id.clone(),
         first_step: fork.map_or(0, |fork| fork.step) + 1,
         digest: code.id,
     }));
+    // Keep only the newest `MAX_EARLIER_CODE` entries.
     entries.split_off(entries.len().saturating_sub(MAX_EARLIER_CODE))
 }
 

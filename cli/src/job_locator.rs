@@ -164,6 +164,8 @@ impl JobLocator {
         let jobs = JobsClient::new(self.coordinators.caller()?);
         let local = self.dir_of_run(id);
         let is_absent = |error: &ClientError| error.is_not_found() || is_unreachable(error);
+        // Prefer the cluster's job. Fall back to the local run if the cluster lacks the job or
+        // can't be reached.
         match (jobs.describe(id).await, local) {
             (Ok(view), _) => {
                 if local.is_some() {

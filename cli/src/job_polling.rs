@@ -29,6 +29,7 @@ pub(crate) async fn poll_job(
             let polled = async {
                 job.view = job.jobs.describe(id).await?;
                 let has_ended = JobState::from(job.view.state()).has_ended();
+                // A local run counts as over only if it had stopped before it was looked up.
                 poll(&job, had_stopped || (has_ended && job.work_dir.is_none())).await
             };
             match polled.await {
@@ -41,6 +42,8 @@ pub(crate) async fn poll_job(
                     tokio::time::sleep(POLL_INTERVAL).await;
                     break;
                 }
+                // The connection to the cluster was lost. Warn only at the first of consecutive
+                // failures.
                 Err(_) if std::mem::replace(&mut has_warned, true) => {}
                 Err(error) => {
                     eprint_line(format_args!("warning: retrying after an error: {error:#}"))

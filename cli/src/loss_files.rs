@@ -56,6 +56,7 @@ impl LossReader {
         let bar = self.decoders.is_empty().then(|| TransferBar::start(false));
         let progress = bar.as_ref().map(|bar| Arc::clone(bar.progress()));
         let progress = progress.unwrap_or_default();
+        // A local run that has stopped has no agent, so its files are read from the disk.
         if let Some(work_dir) = &job.work_dir
             && job.has_stopped()
             && let Some(spec) = job.local_spec().await?
@@ -122,6 +123,7 @@ impl LossReader {
         progress: &Progress,
         visit: &mut impl FnMut(StepLosses),
     ) -> anyhow::Result<()> {
+        // Ask each node that has trained the job, trains it now, or holds files of it.
         let generations = job.jobs.ledger(&job.id).await?.generations;
         let past = generations.into_iter().flat_map(|entry| entry.nodes);
         let present = job.view.workers.iter().map(|worker| worker.node_id.clone());
@@ -150,6 +152,8 @@ impl LossReader {
         let sizes = files.values().map(|(bytes, _)| *bytes);
         progress.start_stage(STAGE, sizes.fold(0, u64::saturating_add));
         for (name, (bytes, nodes)) in files {
+            // Each node continues at the offset where the previous one stopped, so further nodes
+            // are asked only if the file is still incomplete.
             for node in &nodes {
                 while let Decoder {
                     offset,
@@ -171,6 +175,8 @@ impl LossReader {
         Ok(())
     }
 
+    /// Returns `None` if the request for `node` was rejected, and warns once that the node is
+    /// offline. Other errors are passed on.
     fn warn_if_away<T>(
         &mut self,
         node: &NodeId,
@@ -232,6 +238,8 @@ impl Decoder {
         let Ok(records) = losses::read(&self.pending) else {
             return self.give_up(&losses::NotALossFile.to_string());
         };
+        // `losses::read` does not say how far it got, so `rest` follows it record by record. The
+        // decoded bytes are then removed, but the header stays for the next call.
         let start = MAGIC.len().min(self.pending.len());
         let mut rest = &self.pending[start..];
         for record in records {

@@ -73,6 +73,7 @@ impl RowReader {
         let (ledger, audit) = audit_ledger(reply)?;
         let epoch_steps = audit.steps_per_epoch;
         let total = audit.total_steps;
+        // The points are the multiples of `interval`, and the job's last step.
         let interval = total.div_ceil(MAX_POINTS).max(1);
         let first_step = ledger.fork.map_or(0, |fork| fork.step);
         self.last_step = self.last_step.max(first_step).min(total);
@@ -80,16 +81,19 @@ impl RowReader {
         // the evaluation.
         let evaluated = job.view.evaluations.last().map_or(0, |last| last.step);
         let next_evaluation = (evaluated.max(self.last_step) / epoch_steps + 1) * epoch_steps;
+        // The job's last step is evaluated too, even if it does not end an epoch.
         let next_evaluation = if evaluated < total {
             next_evaluation.min(total)
         } else {
             next_evaluation
         };
+        // This read returns no row after `end`.
         let end = ledger.reached.0.max(evaluated).min(next_evaluation - 1);
         if end > self.last_step {
             let point_of = |step: u64| step.div_ceil(interval).saturating_mul(interval).min(total);
             self.read_records(job, point_of).await?;
         }
+        // Missing records up to `lost_until` are given up on; later ones may still arrive.
         let lost_until = if may_wait {
             self.lost_until(job, end)
         } else {
@@ -104,6 +108,7 @@ impl RowReader {
         while known < end && self.pending.contains_key(&next_point(known).min(total)) {
             known = next_point(known).min(total);
         }
+        // Wait if the point after `known` is within `end`, which means that its record is missing.
         self.is_waiting = known < end && next_point(known).min(total) <= end;
         let until = if self.is_waiting { known } else { end };
         Ok(self.take_rows(job, until, epoch_steps))
@@ -141,6 +146,7 @@ impl RowReader {
         for point in points.iter().filter(|point| point.step > self.last_step) {
             let loss = point.loss.map_or(f64::NAN, f64::from);
             let values = training_values(loss, point.accuracy, point.learning_rate);
+            // Generation 0 lets any record from a loss file replace this point.
             self.pending.insert(point.step, (0, values));
         }
         Ok(())
@@ -155,6 +161,8 @@ impl RowReader {
             }
             false => MAX_READS,
         };
+        // Wait up to `max_reads` reads for the records up to `step`; meanwhile 0 says that nothing
+        // is lost. Then give up on those records, and start waiting for the ones up to `end`.
         let (step, reads) = self.awaited;
         if step > self.last_step && reads < max_reads {
             self.awaited = (step.min(end), reads + 1);
@@ -164,6 +172,7 @@ impl RowReader {
         step.min(end)
     }
 
+    /// Removes and returns the rows up to step `until`, with their evaluations and logged values.
     fn take_rows(&mut self, job: &LocatedJob, until: u64, epoch_steps: u64) -> Vec<Row> {
         let steps = self.last_step.saturating_add(1)..=until;
         let evaluations = job.view.evaluations.iter();

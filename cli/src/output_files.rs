@@ -90,6 +90,7 @@ impl Listing {
                     && version.modified_unix_s == file.modified_unix_s;
                 is_shared || is_copy
             };
+            // Find the version that this file belongs to, or insert a new one, newest first.
             let index = versions.iter().position(is_same_file).unwrap_or_else(|| {
                 let is_newer = |other: &Version| other.modified_unix_s >= file.modified_unix_s;
                 let index = versions.partition_point(is_newer);
@@ -216,6 +217,9 @@ impl Source {
         let bytes = first.files.first().map_or(0, |file| file.bytes);
         spool.write_all(&first.bytes)?;
         progress.advance(first.bytes.len() as u64)?;
+        // The first part has been read. Each reply repeats the file's entry with its size and
+        // modification time, so an entry that differs from the first means that the file has
+        // changed.
         let offsets = (0..bytes).step_by(MAX_OUTPUT_PART_BYTES).skip(1);
         let parts = stream::iter(offsets).map(read);
         let mut parts = parts.buffered(MAX_PARTS_IN_FLIGHT);

@@ -69,6 +69,7 @@ pub(crate) fn guess(name: &str) -> Option<BestIs> {
     let is_loss = has_any("loss");
     let is_lowest = has_any(LOWEST_WORDS);
     let is_highest = has_any(HIGHEST_WORDS) && !is_loss;
+    // Make no guess if the name is negated, or has words of both kinds or of neither.
     if has_any(NEGATING_WORDS) || is_lowest == is_highest {
         return None;
     }

@@ -92,6 +92,7 @@ impl ReplayWorker {
         let ledger = job.jobs.ledger(&job.id).await?;
         let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
         let mut other_causes = Vec::new();
+        // Masked values are not the real ones, so drop `[env]`, and note that if it had any keys.
         if submitted.is_masked && !std::mem::take(&mut spec.env).is_empty() {
             other_causes.push("the job's [env] variables were not set, because you don't have permission to read them".to_owned());
         }
@@ -330,6 +331,7 @@ fn worker_command(
 fn check_fingerprint(loaded: &LoadedJob, ledger: &v1::LedgerReply) -> anyhow::Result<()> {
     let cure = "restore the original data, or set --spec-folder to the folder of the job's spec";
     ensure!(
+        // The ledger has 0 if the job has not recorded its number of samples yet.
         [0, loaded.train_samples].contains(&ledger.train_samples),
         "it has {} training samples, but the job had {}; {cure}",
         grouped(loaded.train_samples),

@@ -52,6 +52,7 @@ fn parse_range(text: &str) -> Result<Option<Values>, String> {
     let numbers =
         bounds.and_then(|(low, high)| low.parse::<f64>().ok().zip(high.parse::<f64>().ok()));
     match numbers {
+        // Not a range, so the caller reads it as a list.
         None if !is_logarithmic => Ok(None),
         Some((low, high))
             if low < high && (high - low).is_finite() && (low > 0.0 || !is_logarithmic) =>
@@ -149,6 +150,7 @@ pub(crate) fn trials(
 }
 
 fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
+    // Start with one trial without settings. Each axis replaces every trial with one per value.
     let mut trials = vec![Vec::new()];
     for axis in axes {
         let Values::List(values) = &axis.values else {

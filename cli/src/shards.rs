@@ -119,6 +119,7 @@ pub(crate) fn script_batch(report: &ScriptReport, data_shards: u32, gpu_bytes: O
     let max_for_memory = fitting.unwrap_or(MIN_GPU_SHARD.into());
     let max_for_steps = report.train_samples / (MIN_STEPS * shards);
     let max_shard = max_for_memory.min(max_for_steps);
+    // The shard size is `max_shard`, clamped and rounded down to a power of two.
     shards << max_shard.clamp(MIN_SHARD_SAMPLES, MAX_SCRIPT_SHARD).ilog2()
 }
 
@@ -126,6 +127,7 @@ pub(crate) fn script_batch(report: &ScriptReport, data_shards: u32, gpu_bytes: O
 pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Option<String> {
     let stated = report.stated_batch?;
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
+    // The last condition checks that this module raised the batch, rather than the user.
     if batch > stated
         && !spec.has_equal_shards()
         && u64::from(batch) == script_batch(report, shards, None)
@@ -211,6 +213,8 @@ pub(crate) fn warning(
     // A frozen backbone normalises with its stored statistics.
     let is_frozen = spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none();
     let cost = SampleCost::from_spec(spec);
+    // `min_shard(false, ..)` is the minimum for BatchNorm, and `min_shard(true, ..)` that for a
+    // GPU.
     let is_noisy = size < min_shard(false, cost) && context.uses_batch_statistics && !is_frozen;
     let starves_gpu = target.on_gpus && size < min_shard(true, cost);
     let reason = match (starves_gpu, is_noisy) {
@@ -221,6 +225,7 @@ pub(crate) fn warning(
     };
     let hint = suggest_settings(spec, context.samples, target)?;
     let step = match context.samples {
+        // The shards are smaller than the batch implies, so blame the short epoch instead.
         Some(samples) if size < batch / shards => format!(
             "an epoch of {samples} samples in {} of",
             count(samples.div_ceil(batch.into()), "step")

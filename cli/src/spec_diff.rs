@@ -15,6 +15,7 @@ pub(crate) fn flatten_spec(spec: &JobSpec) -> anyhow::Result<FlatSpec> {
     let json = serde_json::to_string(spec)?;
     flatten_into(serde_json::from_str(&json)?, String::new(), &mut keys);
     if let Some(python) = &spec.python {
+        // Replace the list of arguments with one key per argument, so that they differ one by one.
         keys.remove("python.arguments");
         for (name, value) in script_arguments::values_by_name(&python.arguments) {
             let key = format!("{}{name}", script_arguments::KEY_PREFIX);

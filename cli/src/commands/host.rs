@@ -130,6 +130,7 @@ impl Host {
         let credentials = self.credentials.display();
         ensure!(
             fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected)
+                // The token may name an earlier certificate authority of this host's cluster.
                 || has_trusted(&self.credentials, expected),
             "this host belongs to another cluster: choose another --dir, or leave that cluster \
              by removing {}, {credentials} and {}. If this is the same cluster and the node only \
@@ -155,6 +156,7 @@ impl Host {
                 eprint_line(format_args!("restart {program} to use the credentials"))
             }
             ServiceStart::Systemd => {
+                // This command runs as root, so pass what it has created to the service's user.
                 let has_new_state_dir =
                     self.existing == ExistingSetup::Nothing && self.state_dir.exists();
                 let owned_paths = [&self.credentials]
@@ -246,6 +248,7 @@ fn path_str(path: &Path) -> anyhow::Result<&str> {
     })
 }
 
+/// Whether `folder` has no entries. A missing or unreadable folder counts as empty.
 pub(super) fn is_empty(folder: &Path) -> bool {
     fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
 }

@@ -69,6 +69,7 @@ struct JobLogReader<'a> {
     jobs: &'a JobsClient,
     job: &'a JobId,
     selector: WorkerSelector,
+    /// Where reading begins in each log.
     start: LogFrom,
     logs: Vec<WorkerLog>,
 }
@@ -135,6 +136,7 @@ impl<'a> JobLogReader<'a> {
     fn add_new_workers(&mut self, view: &v1::JobView) -> Result<(), String> {
         for selected in self.selector.select(view)? {
             // Until the worker has started, its agent would serve the log of an earlier run.
+            // A `pid` of 0 means that it has not started.
             if view.command.is_some() && selected.pid == 0 {
                 continue;
             }
@@ -170,12 +172,16 @@ impl<'a> JobLogReader<'a> {
             if is_command {
                 status.print_changes(&view);
             }
+            // `is_over` refers to the job. `has_stopped` refers to the local run that hosts the
+            // job, and can be true although the job is unfinished.
             let is_over = JobState::from(view.state()).has_ended();
             let has_stopped = self.located.has_stopped();
             match self.add_new_workers(&view) {
                 Ok(()) => {}
+                // `status` has already printed why the command is waiting.
                 Err(_) if is_command && view.workers.is_empty() => {}
                 Err(reason) if is_over => anyhow::bail!(reason),
+                // The selected workers may still appear, so print each new reason and keep waiting.
                 Err(reason) => {
                     if reason != last_reason {
                         eprint_line(&reason);
@@ -234,6 +240,7 @@ impl WorkerLog {
                 return Ok(());
             };
             printer.print(self.worker.worker.0, &mut self.line, &chunk.bytes)?;
+            // The log's length at the first chunk is the end for all later chunks.
             let end = *end.get_or_insert(chunk.length);
             if chunk.bytes.is_empty() || chunk.offset + chunk.bytes.len() as u64 >= end {
                 return Ok(());

@@ -27,6 +27,7 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
         // CSV has only one header, so rows are held back until the first evaluation has supplied
         // the names of the test metrics.
         let has_evaluation = |row: &Row| row.values.keys().any(|name| name.starts_with("test/"));
+        // `columns` is empty until a header has been printed.
         let can_print = arguments.output != ResultFormat::Csv || !columns.is_empty();
         if can_print || is_last || rows.iter().any(has_evaluation) {
             print(&std::mem::take(&mut rows), &mut columns, arguments.output)?;
@@ -84,6 +85,7 @@ fn print(rows: &[Row], columns: &mut BTreeSet<String>, format: ResultFormat) -> 
             record.write_record(line)?;
             out.write_all(&record.into_inner()?)?;
         } else {
+            // Right-align each cell to the width of its column's name, or at least 9 characters.
             let pad = |(cell, name): (&String, &String)| format!("{cell:>0$}", name.len().max(9));
             let padded = Vec::from_iter(line.iter().zip(&header).map(pad));
             writeln!(out, "{}", padded.join("  ").trim_end())?;

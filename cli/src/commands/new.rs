@@ -63,7 +63,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
     print_dataset_summary(&dataset, &workload);
     if arguments.network.is_some() {
-        starting_weights::check(&draft, &workload)?;
+        starting_weights::check(&draft, &workload)?; // Fails if the network doesn't fit the data.
     }
     dataset.images.lazy_index = workload.needs_lazy_index;
     let on_gpus = arguments.gpus;
@@ -119,7 +119,7 @@ fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     }
 }
 
-/// Detects the dataset's layout. Without an `exported` network, also chooses a built-in one.
+/// Detects the layout of `data`, as read through `source`. Without `exported`, picks a network.
 fn detect_layout(
     source: &Files,
     data: &Path,
@@ -147,7 +147,7 @@ pub(super) fn print_guesses(dataset: &RecognisedDataset) {
     }
 }
 
-/// Detects the dataset's layout and task, and picks the built-in network for that task.
+/// Detects the layout and task, and picks its built-in network. Classification has no `stats`.
 fn detect_built_in_task(
     source: &Files,
     data: &Path,
@@ -274,7 +274,7 @@ fn check_enough_samples(
 fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
     let images = match folder.is_dir() && !has_archives(folder, ARCHIVE_DEPTH) {
         true => image_files(folder)?.len(),
-        false => 0,
+        false => 0, // Not counted here, which passes the check below.
     };
     ensure!(
         images == 0 || images >= MIN_IMAGES,

@@ -72,6 +72,7 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
         ListFormat::Table => print_line(list(&COLUMNS, false, &nodes)),
         ListFormat::Wide => print_line(list(&COLUMNS, true, &nodes)),
         ListFormat::Json => {
+            // All nodes are in this one page.
             let next = None;
             print_line(serde_json::to_string_pretty(&NodePage { nodes, next })?);
         }

@@ -21,6 +21,7 @@ pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
     let pause = async |job: &JobId| {
         let pause = async |jobs: &JobsClient| {
             explain_job_error(jobs, job, jobs.pause(job, &arguments.reason).await).await?;
+            // The view only refines the message, so failing to get it is not an error.
             Ok(jobs.describe(job).await.unwrap_or_default())
         };
         let view = arguments.control.with_client(job, pause).await?;

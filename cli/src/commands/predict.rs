@@ -180,6 +180,8 @@ fn round_scores(sample: &SamplePrediction) -> SamplePrediction {
     for prediction in sample.targets.values_mut() {
         if let PredictedValue::Labels(labels) = prediction {
             for ScoredLabel { score, .. } in labels {
+                // Parse the shortest decimal form of the f32: a cast back would turn 0.1 into
+                // 0.10000000149.
                 *score = (*score as f32).to_string().parse().unwrap_or(*score);
             }
         }

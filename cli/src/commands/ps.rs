@@ -58,6 +58,7 @@ const COLUMNS: [Column<JobRow>; 12] = [
             .paused_unix_ms
             .or(job.ended_unix_ms)
             .unwrap_or(*now_unix_ms);
+        // Moving the end back by the idle time excludes that time from the duration.
         let until = until.saturating_sub(job.idle_ms);
         or_dash(job.started_unix_ms.map(|since| age(since, until)))
     }),
@@ -83,6 +84,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
         ListFormat::Table => print_line(table(jobs, false, is_terminal)),
         ListFormat::Wide => print_line(table(jobs, true, is_terminal)),
         ListFormat::Json => {
+            // All jobs are in this one page.
             let next = None;
             print_line(serde_json::to_string_pretty(&JobPage { jobs, next })?);
         }

@@ -65,6 +65,7 @@ pub(crate) fn replay(arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
     }
+    // `Some(None)` is `--profile` without a file name.
     if let Some(Some(file)) = &arguments.profile {
         result_file::check("--profile", file)?;
     }
@@ -108,6 +109,7 @@ async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
 async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     let shards = script_spec(job, "--pdb").await?.data_shards();
     let failed = FailedStep::from_reason(&job.view.reason);
+    // Use the job's failure only if the user named no step, or the step that failed.
     let failed = failed.filter(|failed| arguments.step.is_none_or(|step| step == failed.step.0));
     let failed_shard = failed.and_then(|failed| Some(failed.shard?.0));
     let shard = arguments.shard.or(failed_shard).unwrap_or(0);
@@ -153,6 +155,7 @@ async fn reach_step(
         }
     };
     check_step(job, &history, &losses, step)?;
+    // Find the newest readable checkpoint before `step`. Without one, start where the job began.
     let mut checkpoint = None;
     for earlier in history.checkpoints.range(..step).rev() {
         checkpoint = read_checkpoint(job, *earlier).await;
@@ -184,6 +187,7 @@ async fn replay_step(
     arguments: &ReplayArguments,
 ) -> anyhow::Result<(StepReport, Option<Profile>)> {
     if arguments.profile.is_some() {
+        // Only a check: profiling needs a script.
         script_spec(job, "--profile").await?;
     }
     let ReadyStep {
@@ -292,6 +296,8 @@ fn compare(
     state: Option<(bool, StateComparison)>,
     is_inexact: bool,
 ) -> (Outcome, String) {
+    // Each finding is (whether it matches, its description). Two losses that are both NaN or
+    // infinite can't be compared, and give no finding.
     let mut findings = Vec::new();
     let comparable = recorded.filter(|recorded| recorded.loss.is_finite() || loss.is_finite());
     findings.extend(comparable.map(|recorded| recorded.compare(loss)));
@@ -306,6 +312,7 @@ fn compare(
     }));
     let outcome = match findings.iter().all(|(is_equal, _)| *is_equal) {
         true if !findings.is_empty() => Outcome::Equal,
+        // There is a recorded loss but no finding, so neither loss is finite.
         true if recorded.is_some() => Outcome::NotFiniteAgain,
         true => Outcome::NotRecorded,
         false if is_inexact => Outcome::Close,

@@ -43,9 +43,9 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
             submitted.spec_json,
             workers,
             request,
-            None,
-            None,
-            None,
+            None, // wait
+            None, // lineage
+            None, // exporter
         )
         .await
     })
@@ -115,6 +115,7 @@ pub(super) async fn check_uploads(
 ) -> anyhow::Result<()> {
     let mut nodes = jobs.list_nodes().await?;
     nodes.retain(|node| node.lost.is_none());
+    // `takes_uploads` is false until the leader knows the node's store.
     if nodes.is_empty() || !nodes.iter().all(|node| node.takes_uploads) {
         return Ok(());
     }

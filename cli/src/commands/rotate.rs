@@ -37,6 +37,8 @@ pub(super) async fn rotate_authority(
         may_begin: true,
         skip_absent_nodes: arguments.skip_absent_nodes,
     };
+    // `step` is the description of the current step. `printed` holds the lists of hosts that were
+    // already shown, so that each appears once.
     let (mut step, mut step_began, mut printed) = (String::new(), Instant::now(), BTreeSet::new());
     loop {
         // Reread the credentials for each request: the files given by `--credentials` change with
@@ -44,6 +46,8 @@ pub(super) async fn rotate_authority(
         let reply = AccountsClient::new(flags.caller()?)
             .rotate_authority(request)
             .await?;
+        // Only the first request may start a rotation; a later one would otherwise start another
+        // after this one has ended. A reply without a step means that the rotation is complete.
         request.may_begin = false;
         if reply.step.is_empty() {
             break;

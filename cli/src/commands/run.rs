@@ -56,6 +56,7 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
             let text = std::fs::read_to_string(id_file).unwrap_or_default();
             if let Ok(job) = JobId::try_from(text.trim_end().to_owned()) {
                 exporter.start(&job);
+                // Pass the id on to the `--id-file` that the user asked for.
                 if let Some(Err(error)) =
                     users_file.map(|file| result_file::write_text(&file, &text))
                 {

@@ -83,6 +83,8 @@ async fn find_suspects(
         ));
     }
     let plan = SamplePlan::from_spec(&spec, train_samples)?;
+    // A visit is one occurrence of a sample in a step. Comparing the expected number with the
+    // recorded one shows how many losses are missing.
     let visits_until = |step| plan.samples_before(StepIndex(step));
     let expected_visits = (visits_until(last_step) - visits_until(first_step)) as f64;
 
@@ -94,6 +96,7 @@ async fn find_suspects(
     if !arguments.all {
         indexes.truncate(arguments.top.get());
     }
+    // `descriptions` are in the order of `indexes`, or empty if the data can't be read.
     let described = describe(job, arguments, &indexes).await;
     let (class_names, descriptions) = described.unwrap_or_else(|error| {
         let error = one_line(&format!("{error:#}"));
@@ -126,6 +129,8 @@ async fn read_histories(
     mut sorter: StepSorter,
     train_samples: u64,
 ) -> anyhow::Result<Vec<SampleHistory>> {
+    // The callback can't return an error, so `added` keeps the sorter's first one for later.
+    // `has_steps` is set by any record, `has_samples` by one with per-sample losses.
     let (mut added, mut has_steps, mut has_samples) = (Ok(()), false, false);
     let mut highest_index = 0u64;
     for_each_record(job, |record| {
@@ -186,6 +191,8 @@ async fn describe(
     let mut descriptions: Vec<SampleDescription> = Vec::new();
     for part in indexes.chunks(MAX_PAGE_SAMPLES) {
         let samples = Vec::from_iter(part.iter().map(|index| *index as u64));
+        // The report shows only the first `MAX_PAGE_SAMPLES`, so only the first part needs
+        // pictures.
         let with_pictures = arguments.report.is_some() && descriptions.is_empty();
         descriptions.extend(worker.describe(&samples, with_pictures)?);
     }
@@ -216,6 +223,7 @@ fn new_suspect(
         mean_loss: history.mean_loss(),
         last_loss: history.last_loss(),
         times_seen: history.visits,
+        // Without predictions these two counts have no meaning, so they are `None` rather than 0.
         times_correct: prediction.and(Some(history.correct)),
         times_forgotten: prediction.and(Some(history.forgotten)),
         is_mispredicted: is_wrong(history.label, prediction),

@@ -108,6 +108,7 @@ fn training_samples(
     // The pipeline needs a batch maker for evaluation too, but no request here uses it.
     let unused = maker(unaugmented, SampleOrdering::Sequential)?;
     let plan = SamplePlan::from_spec(spec, dataset.len() as u64)?.pass;
+    // One request per sample, in the order of the first epoch, so that each batch is one tile.
     let requests = (0..plan.steps()).flat_map(move |step| {
         (0..plan.data_shards())
             .map(ShardIndex)
@@ -119,10 +120,10 @@ fn training_samples(
     Ok(Pipeline::start_job(
         train.with_windows(plan),
         unused,
-        None,
+        None, // no validation split
         requests.take(count as usize),
-        1,
-        1,
+        1, // threads
+        1, // batches to prefetch
     )?)
 }
 
@@ -140,6 +141,7 @@ fn evaluation_samples(
     let requests = (0..count)
         .map(move |position| single_sample_request(0, ShardIndex(0), order.sample_at(position)));
     let (dataset, ordering) = (Arc::clone(dataset), SampleOrdering::Sequential);
+    // One thread, which prefetches one batch.
     Ok(Pipeline::start(
         dataset, transform, ordering, requests, 1, 1,
     )?)

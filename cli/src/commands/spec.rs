@@ -31,6 +31,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         check_message_size(&spec.to_json()?, workers)?;
     }
     if spec.command.is_some() {
+        // Only a check that the command's files can be listed.
         convoy_cli::inputs::code_files(&spec)?;
         print_line(format_args!(
             "{} is valid; its command was not run",
@@ -48,6 +49,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         let (workload, summary) = check_inputs(&spec, work_dir)?;
         (Some(workload), summary)
     };
+    // Judge the shard size for `--workers`, or else for the most workers that the batch allows.
     let max_workers = TargetWorkers::max_for_batch(&spec, arguments.gpus);
     let workers = arguments
         .workers
@@ -80,6 +82,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
 /// Checks `[data]`, the network and the starting weights. Also returns lines that describe them.
 fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Vec<String>)> {
     let source = spec_file::data_source(spec)?;
+    // `window` (a line for the summary) and `warnings` come from the review of streamed data.
     let (window, warnings) = streaming::review(spec, &check_images(&source, spec)?).unzip();
     let workload = spec_file::check_data_in(&source, spec, true)?;
     workload

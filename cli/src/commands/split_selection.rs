@@ -36,6 +36,7 @@ pub(super) fn write_split(
         }
     })?;
     let SelectedSplit { spec, split } = &selected;
+    // True if the mask settings are neither the defaults nor those used in training.
     let overrides_masks = ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks);
     if !task.is_classifier && overrides_masks {
         eprint_line(

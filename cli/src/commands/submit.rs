@@ -81,6 +81,7 @@ fn submit_with(
             plain: arguments.plain,
             print_line: &|line| eprint_line(line),
         };
+        // `prepare_inputs` rewrites the spec for its uploads. Local checks need the original paths.
         let original_spec = spec.clone();
         let upload = uploader.prepare_inputs(&mut spec).await?;
         if upload.needs_sandbox {
@@ -153,7 +154,7 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyh
         data,
         spec.model.classes,
         task.as_ref(),
-        true,
+        true, // is_new
     ) {
         Ok((_, notes)) => notes.iter().for_each(eprint_line),
         Err(error) if is_uploaded => return Err(error),

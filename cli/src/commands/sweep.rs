@@ -68,6 +68,8 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         }
         let mut interrupts = Interrupts::listen()?;
         let (stop_sender, stop) = watch::channel(false);
+        // The block ends the borrow of `trials`. After an interrupt, `training` is awaited once
+        // more, so that the trials can stop cleanly.
         {
             let mut training = std::pin::pin!(sweep.train(&mut trials, stop));
             tokio::select! {
@@ -148,6 +150,7 @@ impl<'a> Sweep<'a> {
             let trial = trial.with_context(|| format!("the trial {label} can't be trained"))?;
             let is_new = |note: &&String| trials.iter().all(|other| !other.notes.contains(note));
             trial.notes.iter().filter(is_new).for_each(eprint_line);
+            // A trial's name ends with a hash of its spec, so equal names mean identical trials.
             if trials
                 .iter()
                 .all(|other| other.spec.name != trial.spec.name)
@@ -174,6 +177,7 @@ impl<'a> Sweep<'a> {
     async fn train(&self, trials: &mut [Trial], stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         let rounds = plan_rounds(trials.len(), self.arguments.halving);
         for (&(size, divisor), round) in rounds.iter().zip(1..) {
+            // The previous round has sorted `trials` best first, so these are the best `size`.
             let mut active = Vec::from_iter(
                 trials
                     .iter_mut()

@@ -106,6 +106,7 @@ async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyh
     let mut nodes = jobs.list_nodes().await?;
     nodes.retain(|node| node.lost.is_none() && request.matches(&node.labels));
     nodes.sort_by_key(|node| std::cmp::Reverse(node.slots));
+    // With the largest nodes first, the `wanted`-th is the smallest that the job must use.
     let smallest = nodes.get(wanted as usize - 1).with_context(|| {
         let wanted = count(wanted.into(), "whole node");
         let present = count(nodes.len() as u64, "node");

@@ -69,6 +69,8 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
         }
         update_tags(job, &mut tags, &mut last_event).await?;
         let mut rows = reader.read(job, true).await?;
+        // The merger takes over the rows, and sends them itself between the images. The message
+        // after this block then carries only the tags.
         if let Some(merger) = &mut merger {
             merger.push(std::mem::take(&mut rows));
             merger.send_ready(job, is_over, &mut send).await?;
@@ -82,6 +84,8 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
             match from_job::read(job, CheckpointChoice::default(), |_| Ok(())).await {
                 Ok(checkpoint) => {
                     let path = folder.path().join("model.safetensors");
+                    // `model` becomes the file's path, for the last message. `true` allows
+                    // overwriting.
                     checkpoint.export(model.insert(path), true)?;
                 }
                 Err(error) => {
@@ -99,6 +103,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
         Ok(true)
     };
     let followed = block_on(poll_job(&arguments.locator, &arguments.job, poll));
+    // Closing its standard input makes Python finish.
     drop(input);
     // Report Python's failure first: it explains more than the broken pipe that it caused here.
     wait_for_success(&mut python, arguments.to)?;
@@ -119,6 +124,7 @@ fn wait_for_success(python: &mut Child, tracker: Tracker) -> anyhow::Result<()> 
 /// only checks the tracker's library and configuration.
 fn python_command(python: Option<&Path>, tracker: Tracker) -> anyhow::Result<Command> {
     let mut command = Command::new(convoy_process::python::find_python(python)?);
+    // The source travels in a variable, because standard input carries the messages.
     let bootstrap = "import os; exec(os.environ.pop('CONVOY_TRACKING'))";
     command.args(["-u", "-c", bootstrap, tracker.name()]);
     command.env("CONVOY_TRACKING", SOURCE);

@@ -77,6 +77,7 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
             Some(bounds) => bounds,
             None => read_bounds(job, &history, interval).await,
         };
+        // The first interval is always reported, so that there is a result for the verdict.
         if checked > 0 && bounds.is_err() && was_pruned(job, interval).await? {
             eprint_line(format_args!(
                 "note: {steps} and later ones were not verified, because the job has since \
@@ -125,6 +126,7 @@ fn select_intervals(
             "--step {step}: the checkpoints of job {id} cover only {steps}"
         ))
     );
+    // Pair each checkpoint with its predecessor: (start, first), (first, second), and so on.
     let bounds = [&history.start].into_iter().chain(ends).zip(ends);
     let chosen = bounds.filter(|(from, to)| arguments.all || (**from < step && step <= **to));
     let interval = |(&from_step, &to_step)| Interval {

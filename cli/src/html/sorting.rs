@@ -24,6 +24,7 @@ pub(crate) fn button(name: &str, key: usize, direction: Direction) -> String {
         Direction::Descending => "descending",
     };
     let mut attributes = format!("data-key=\"{key}\" data-first-direction=\"{direction}\"");
+    // The items are written sorted by the first key, so its button starts out active.
     if key == 0 {
         attributes += &format!(" data-direction=\"{direction}\"");
     }

@@ -122,6 +122,7 @@ impl Stager<'_> {
             Ok(input) => return self.use_pinned(kind, input, spec),
             Err(reason) => one_line(&reason),
         };
+        // No pinned copy is available, so fall back to the files on this machine.
         let is_pinned = self.use_local(kind, spec).await.with_context(|| {
             let flag = match kind {
                 InputKind::Network if spec.python.is_none() => "the file with --network",
@@ -155,12 +156,15 @@ impl Stager<'_> {
         let Some((id, holders)) = self.pin(kind) else {
             return Ok(Err("the job did not store a copy".to_owned()));
         };
+        // Use a local run's own store if it has the input, and otherwise the user's.
         let run_folder = self.job.work_dir.as_ref().map(absolute).transpose()?;
         let run_store = run_folder.map(|folder| Store::new(folder.join(INPUTS_FOLDER), None));
         let store = run_store.filter(|store| store.has(&id));
         let store = store.unwrap_or_else(Store::for_user);
+        // `reason` always holds the latest failure, and is returned if no copy can be obtained.
         let mut reason = "it is no longer in any cache".to_owned();
         let remotes = self.connect(&holders, &mut reason).await?;
+        // Get the input's file list from the store, or else from the first node that can send it.
         let mut list = store.list(&id)?;
         for remote in &remotes {
             if list.is_none() {
@@ -175,11 +179,15 @@ impl Stager<'_> {
         let origin = Some(list.origin().base.clone()).filter(|base| base.is_dir());
         let base = self.spec_folder.clone().or(origin);
         let base = base.unwrap_or_else(|| self.base.clone());
+        // The claim protects the input from deletion. `stamps` is a cache of the hashes of local
+        // files.
         let (claim, stamps) = (store.claim(id)?, store.stamps(&list.origin().key()));
         let (claim, files) = (Arc::new(claim), PinnedFiles::new(list, store, base.clone()));
         let needed = files.needed_from_store(&stamps, self.progress)?;
         stamps.finish();
         let files = Arc::new(files);
+        // `reserve` returns the needed files that the store still lacks. Ask the nodes in turn, and
+        // compute that set again after each.
         let mut missing = claim.reserve(files.list(), &needed, self.progress)?;
         for remote in &remotes {
             if !missing.is_empty() {
@@ -196,6 +204,8 @@ impl Stager<'_> {
         if missing.is_empty() {
             return Ok(Ok(PinnedInput { claim, files, base }));
         }
+        // Files that the job read in place are missing or changed. That is an error, since a
+        // fallback to local files would read the same paths.
         ensure!(
             !files.list().has_files_in_place(),
             "the files have changed since the job started: {}. Restore the original files, or set --spec-folder to the folder of the job's spec",
@@ -211,6 +221,7 @@ impl Stager<'_> {
         holders: &[String],
         reason: &mut String,
     ) -> anyhow::Result<Vec<RemoteStore>> {
+        // A local run's inputs are already on this machine.
         if self.job.work_dir.is_some() {
             return Ok(Vec::new());
         }
@@ -237,6 +248,7 @@ impl Stager<'_> {
         PinnedInput { claim, files, base }: PinnedInput,
         spec: &mut JobSpec,
     ) -> anyhow::Result<()> {
+        // For an input that is a single file: verifies its stored copy, and returns that path.
         let only_file = || {
             let entry = files
                 .list()
@@ -273,6 +285,7 @@ impl Stager<'_> {
             (InputKind::Network, None) => spec.model.file = Some(only_file()?),
             (InputKind::Weights, _) => spec.model.init = Some(WeightsSource::File(only_file()?)),
             (InputKind::Data, _) => {
+                // Resolve only the data's paths against `base`, which may differ from `self.base`.
                 let mut resolved = self.submitted.clone();
                 resolved.resolve_paths(&base);
                 spec.data = resolved.data;
@@ -359,6 +372,7 @@ impl Stager<'_> {
         let list = listed.list;
         let claim = store.claim(list.id())?;
         claim.reserve(&list, &list.stored_indexes(), progress)?;
+        // The new claim now protects the downloaded files, so the downloads' own claims can go.
         listed.downloads.into_iter().try_for_each(Claim::release)?;
         Ok(PinnedInput {
             claim: Arc::new(claim),

@@ -148,6 +148,7 @@ impl ChaosRun {
             }
         };
         let (view, mut record) = driver.follow(&job, fault_queue, &mut screen).await?;
+        // The job has ended, so the cleanup no longer has to cancel it.
         self.submission.clear();
         if is_short && let Some(progress) = &view.progress {
             // The total number of steps is known only once the job has trained.

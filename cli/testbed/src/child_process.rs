@@ -35,7 +35,8 @@ pub(crate) struct KillOnDrop(pub(crate) Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // Signalling fails only for processes that we don't own.
+        // An error is ignored: signalling fails only for processes that we don't own.
+        // Wait for the exit only if the signal was sent.
         if self.0.signal(Signal::KILL).unwrap_or(false) {
             let _ = self.0.wait_timeout(EXIT_TIMEOUT);
         }

@@ -65,6 +65,7 @@ impl LocalCoordinators {
             coordinators.members.processes.push(Some(process));
         }
         coordinators.leader().await?;
+        // Until now the caller has used a coordinator's certificate. From here on it is an admin.
         if let Some(signer) = &coordinators.signer {
             let admin = signer.admin(coordinators.caller()).await?;
             coordinators.caller =
@@ -118,6 +119,7 @@ impl LocalCoordinators {
             let status = coordinators.status().await.ok();
             let leader_status =
                 status.filter(|status| status.role() == v1::CoordinatorRole::Leader);
+            // Ids start at 1, and indexes at 0.
             Ok(leader_status.and_then(|status| usize::try_from(status.id).ok()?.checked_sub(1)))
         });
         leader.await

@@ -33,6 +33,7 @@ impl SmallDisk {
         create.with_context(|| format!("can't create {}", folder.display()))?;
         let mut command = Command::new("unshare");
         command
+            // The second "sh" is the script's $0.
             .args(["--mount", "sh", "-c", MOUNT_SCRIPT, "sh"])
             .arg(folder)
             .arg(mib.to_string());

@@ -57,6 +57,7 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         let is_listed = has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key);
         is_listed || is_ranking(key) || is_world_size(key)
     });
+    // Find a setting that adds tensors to the state and is enabled in only one of the two specs.
     let mut pairs = optional_state(parent).into_iter().zip(optional_state(fork));
     let toggled_key = pairs
         .find(|(before, after)| before != after)
@@ -98,6 +99,7 @@ pub(super) fn check_finished_parent(
     if !has_patience {
         return Ok(());
     }
+    // `audit` is the parent's, so `total_steps` is the length that the parent had planned.
     let ended_early = step < audit.total_steps;
     let has_steps_left = step < fork.training.total_steps(audit.steps_per_epoch);
     if has_steps_left && (!ended_early || fork.training.patience > parent.training.patience) {

@@ -55,6 +55,7 @@ pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow:
         return host.run();
     }
     let config: CoordinatorConfig = host.validated_config()?;
+    // `key_file` is `Some` only for a shared-key cluster, which is migrated instead of created.
     let key_file = match host.start_mode {
         ServiceStart::Systemd => config.cluster_key.as_deref().map(system_key),
         ServiceStart::Foreground | ServiceStart::External => config.cluster_key.as_deref(),
@@ -98,6 +99,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
     let cluster = host.validated_config::<CoordinatorConfig>()?.cluster;
     if let Some(name) = &arguments.name {
         ensure!(
+            // A recovery from a backup adds a suffix to the cluster's name.
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
             UsageError(format!(
                 "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; omit the flag, or create another cluster with --dir"
@@ -128,6 +130,7 @@ pub(crate) async fn create_cluster<T>(
 ) -> anyhow::Result<T> {
     let identity = CertificateSettings::from_file(config).identity(authority)?;
     let access = Access::Certified(identity, None);
+    // `true` selects `StartMode::Create`; the next line replaces that with the caller's mode.
     let mut settings = CoordinatorSettings::from_file(config, access.clone(), true);
     settings.replica.start_mode = start_mode;
     settings.listen = ([127, 0, 0, 1], 0).into();

@@ -55,6 +55,7 @@ impl Host {
             self.state_dir.display()
         );
         let own_ip = own_address(options, peer)?;
+        // By default, listen on all IPv4 interfaces, or on the host's own IPv6 address.
         let default_listen_ip = if own_ip.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()
         } else {
@@ -132,6 +133,7 @@ impl Host {
             *peer_address = address.clone();
             self.config.set_peers(&peers)?;
         }
+        // Check the configuration before it is saved.
         self.validated_config::<CoordinatorConfig>()?;
         self.config.save()
     }

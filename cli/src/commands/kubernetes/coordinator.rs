@@ -144,6 +144,7 @@ async fn create(
     secret: Secret,
 ) -> anyhow::Result<Membership> {
     let addresses = pod.coordinators.addresses();
+    // Every pod but the first reports its empty volume under its own key of the Secret.
     let empty_markers =
         Vec::from_iter((1..addresses.len()).map(|index| format!("volume-{index}-is-empty")));
     let mut others = addresses[1..].iter().zip(&empty_markers);
@@ -257,6 +258,7 @@ async fn join(
     for member in coordinators.status().await?.members {
         match member.address.parse() {
             Ok(address) if address == pod.address => coordinators.remove(member.id).await?,
+            // Any other member becomes a peer, unless its address can't be parsed.
             address => peers.extend(address.map(|address| (member.id, address))),
         }
     }

@@ -101,6 +101,8 @@ impl NetworkTemplate {
             false => std::path::absolute(file)?,
         };
         let model = format!("file = {}", quote_path(&path)?);
+        // A network that declares its task needs no image settings. The rest of this function
+        // handles a plain classifier.
         if network.task.is_some() {
             return Ok(Self {
                 model,
@@ -175,6 +177,7 @@ fn pretrained(all_layers: Option<Recipe>) -> (String, Recipe) {
 
 /// Chooses a height and width that fit most images without padding, upscaling by at most 2x.
 fn input_size(data: &TaskStats, on_gpus: bool) -> [u32; 2] {
+    // `data.sizes` holds (width, height); `sides` yields [height, width], the order of the result.
     let sides = || {
         data.sizes
             .iter()

@@ -110,7 +110,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         ranking: String::new(),
         chosen: ChosenKeys::default(),
     };
-    let mut estimate = None;
+    let mut estimate = None; // The data's estimated sizes, if only a sample of it was read.
     if let Some(data) = &arguments.data {
         let workload = template.add_data(&path_in_spec(data, &out)?, arguments, &out)?;
         estimate = workload.is_sampled.then_some(workload);
@@ -185,6 +185,7 @@ impl Template {
         let draft = self.draft(arguments, out)?;
         let workload = spec_file::check_data(&draft, true)?;
         print_dataset_summary(&dataset, &workload);
+        // Opening the data has shown whether it needs a lazy index, so render the tables again.
         dataset.images.lazy_index = workload.needs_lazy_index;
         self.set_data_tables(&dataset.images, &network)?;
         starting_weights::check(&draft, &workload).map(|_| workload)
@@ -215,7 +216,7 @@ impl Template {
         arguments: &NewArguments,
         out: &Path,
     ) -> anyhow::Result<(JobSpec, ScriptReport)> {
-        let fresh = self.clone();
+        let fresh = self.clone(); // For the second attempt: `choose_keys` modifies the template.
         let checked = self.choose_keys(arguments, out, &[]);
         let is_lightning = || {
             let source = std::fs::read(&arguments.folder).unwrap_or_default();
@@ -231,7 +232,7 @@ impl Template {
              Trainer's settings",
         );
         *self = fresh;
-        self.choose_keys(arguments, out, &[MAIN]).or(checked)
+        self.choose_keys(arguments, out, &[MAIN]).or(checked) // On failure, keep the first error.
     }
 
     /// Repeats the check, each time adding the spec keys that the script asked for, until it asks
@@ -374,6 +375,7 @@ folder = "checkpoints"
 fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) -> String {
     let mut lines = Vec::new();
     let own_metric = ranking::own_metric(draft, metrics);
+    // `best_by` is a real key if the script's own metric ranks the epochs, else at most a comment.
     if let Some(first) = metrics.first().filter(|_| draft.training.best_by.is_none()) {
         let first = to_toml(&Value::from(first.as_str()));
         let names = metrics.join(", ");

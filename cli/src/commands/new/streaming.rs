@@ -52,6 +52,8 @@ pub(super) fn classes_note(workload: &Workload) -> Option<String> {
         .class_names
         .iter()
         .map(|name| name.parse::<u32>().ok());
+    // The number of classes is the highest class number plus one. Any name that is not a number
+    // makes the function return `None`.
     let classes = u64::from(numbers.collect::<Option<Vec<_>>>()?.into_iter().max()?) + 1;
     workload.is_sampled.then(|| {
         format!(

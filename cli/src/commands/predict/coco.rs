@@ -12,11 +12,13 @@ pub(super) fn document(results: &PredictionResults) -> Value {
     let (mut images, mut annotations) = (Vec::new(), Vec::new());
     let names = &results.class_names;
     for sample in &results.samples {
+        // A sample without a known image size is left out.
         let Some((width, height)) = sample.size else {
             continue;
         };
         let image_id = images.len() + 1;
         images.push(json!({ "id": image_id, "file_name": sample.file_name, "width": width, "height": height }));
+        // Collect the labels of all targets. Those that have `edges` (in pixels) are boxes.
         let detections =
             sample
                 .targets
@@ -33,6 +35,7 @@ pub(super) fn document(results: &PredictionResults) -> Value {
                 "id": annotations.len() + 1,
                 "image_id": image_id,
                 "category_id": names.iter().position(|name| *name == detection.name).map(|class| class + 1),
+                // COCO gives a box as its top left corner and its size.
                 "bbox": ([left, top, width, height].map(|pixels| rounded(pixels, 2))),
                 "area": rounded(width * height, 2),
                 "iscrowd": 0,

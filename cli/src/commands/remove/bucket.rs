@@ -20,6 +20,7 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
         let keep = checkpoints_to_keep(&listed, address, arguments)?;
         plans.push((listed, keep));
     }
+    // The addresses of all jobs that this command is about to remove.
     let removed = Vec::from_iter(
         plans
             .iter()
@@ -77,6 +78,8 @@ fn checkpoints_to_keep(
         options.unfinished || record.as_ref().is_some_and(|record| record.is_finished),
         "nothing was removed: {address} is unfinished, and may still be running; add --unfinished to remove it anyway"
     );
+    // `FinalAnd` keeps the final model and the listed steps. Only a job that has a final model also
+    // keeps its best checkpoint.
     let keep = if options.models {
         KeepCheckpoints::Nothing
     } else if !listed.folder().has_final_model() {

@@ -46,6 +46,7 @@ pub(super) async fn remove(
         .into_iter()
         .map(|job| (job.job_id.clone(), job))
         .collect();
+    // A member may remove only their own jobs; `None` means that any job may be removed.
     let owner_filter = non_admin_user(caller).await?;
     let (selected, min_idle) = select(selection, &known_jobs, options, owner_filter.as_deref())?;
     let nodes = jobs.list_nodes().await?;

@@ -53,6 +53,7 @@ pub(super) fn remove(
             {
                 bail!("the work folder {path} has no job {job}, so nothing was removed");
             }
+            // Check all named runs before removing any. `remove_run` takes each lock again.
             for folder in &folders {
                 if let Removability::Blocked(reason) = check_removable(folder, options.unfinished)?
                 {
@@ -97,6 +98,7 @@ fn free_inputs(
         return Ok(());
     }
     let store = Store::new(work_dir.join(INPUTS_FOLDER), None);
+    // No job needs any input now, so nothing is protected from deletion.
     store.set_pinned(BTreeSet::new());
     let bytes = store.free(&store.complete_inputs(), dry_run)?;
     let group = (bytes > 0).then(|| FileGroup {
@@ -125,6 +127,8 @@ fn check_removable(folder: &WorkFolder, allow_unfinished: bool) -> Result<Remova
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         result => Some(result.map_err(|error| FileError::new("open", &path, error))?),
     };
+    // The coordinator's data still exists, so the run is unfinished. It is also running if another
+    // process holds the lock.
     Ok(match lock.as_ref().map_or(Ok(()), File::try_lock) {
         Ok(()) if allow_unfinished => Removability::Removable(lock),
         Ok(()) => Removability::Blocked(format!(

@@ -66,6 +66,7 @@ impl RecordedLosses {
         let keep_newest = |record: StepLosses| {
             let (loss, generation) = (record.loss, Some(record.generation));
             let known = steps.get(&record.step);
+            // A point of the curve has the generation `None`, which is less than any `Some`.
             if known.is_none_or(|known| known.generation < generation) {
                 steps.insert(record.step, RecordedLoss { loss, generation });
             }
@@ -79,6 +80,7 @@ impl RecordedLosses {
         // The job's ledger numbers steps from 0, whereas this module numbers them from 1.
         let skipped = history.ledger.skipped_steps.iter().map(|step| step.0 + 1);
         Ok(Self {
+            // Keep only the steps after `history.start`, which the job computed itself.
             steps: steps.split_off(&(history.start + 1)),
             skipped: skipped.filter(|step| *step > history.start).collect(),
         })
@@ -87,6 +89,8 @@ impl RecordedLosses {
     /// Whether the job skipped `step`; `None` if that is not known.
     pub(crate) fn was_skipped(&self, step: u64) -> Option<bool> {
         let is_listed = self.skipped.contains(&step);
+        // An unlisted step is known not to be skipped only if the list was not truncated and the
+        // job has recorded that step or a later one.
         let is_complete = self.skipped.len() < MAX_LISTED_SKIPPED_STEPS && step <= self.last_step();
         (is_listed || is_complete).then_some(is_listed)
     }
@@ -124,6 +128,7 @@ impl RecordedLosses {
         // Each rise is measured relative to the recent median plus this floor. Without the floor,
         // noise in a loss that is nearly 0 would count as the worst spike.
         let floor = median(&losses).abs().max(f64::MIN_POSITIVE);
+        // For each step: (its relative rise, its index, the median of the preceding losses).
         let rises = (1..losses.len()).map(|index| {
             let usual = median(&losses[index.saturating_sub(SPIKE_WINDOW)..index]);
             (

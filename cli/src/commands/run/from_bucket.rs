@@ -28,6 +28,7 @@ pub(super) fn read(
     trust: TrustFlag,
     options: &RunOptions,
 ) -> anyhow::Result<SpecFile> {
+    // `Some(Some(_))` is `--resume=JOB`.
     if !options.may_resume() || matches!(options.resume, Some(Some(_))) {
         bail!(UsageError(format!(
             "{address} is a job in a bucket: add --resume, without a job id, to continue it"
@@ -38,6 +39,7 @@ pub(super) fn read(
     let folder = std::env::current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
     let spec = spec_with_settings(&stored, source, &folder)?;
     if stored.record.is_finished {
+        // With `--resume-or-start` a finished job is not an error, and needs no further checks.
         ensure!(
             options.resume_or_start,
             "there is nothing to resume: {0} has finished; download its model with `convoy fetch {0}`",
@@ -121,7 +123,8 @@ fn spec_with_settings(
 fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Result<()> {
     let address = &stored.address;
     for kind in spec.input_kinds() {
-        // Streamed data is listed again if its file list is missing.
+        // The bucket must have each input that the job keeps there, except the data: streamed data
+        // is listed again if its file list is missing.
         let is_needed = keeps_input(spec, kind) && kind != InputKind::Data;
         ensure!(
             !is_needed || stored.record.inputs.contains_key(&kind),
@@ -159,6 +162,7 @@ fn check_author(
     let Some(id) = network.filter(|_| !author.is_trusted()) else {
         return Ok(());
     };
+    // The author is not trusted, so download the network file to check its operators.
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let store = Store::new(folder.path().into(), None);
     let claim = store.claim(*id)?;

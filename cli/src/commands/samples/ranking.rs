@@ -53,7 +53,8 @@ impl SampleHistory {
         let slot = counted.unwrap_or(COUNTED_CLASSES - 1);
         let count = self.predictions[slot].1 + 1;
         self.predictions[slot] = (class, count);
-        // Break ties in favour of the latest prediction, since the model improves.
+        // Move the entry ahead of all whose count is not greater, to keep the order. Ties thus
+        // favour the latest prediction, since the model improves.
         let rank = self.predictions[..slot].partition_point(|entry| entry.1 > count);
         self.predictions[rank..=slot].rotate_right(1);
     }

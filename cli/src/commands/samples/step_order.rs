@@ -62,6 +62,8 @@ impl StepSorter {
             file.rewind()?;
             file.read_to_end(&mut bytes)?;
             let mut records = Vec::from_iter(losses::read(&bytes).map_err(io::Error::other)?);
+            // With the records in order of generation, a later one replaces an earlier one of the
+            // same (step, shard) in the map. The map also sorts them into training order.
             records.sort_by_key(|record| record.generation);
             let mut shards = BTreeMap::new();
             for record in &records {

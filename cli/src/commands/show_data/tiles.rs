@@ -70,6 +70,7 @@ impl<'a> TilePainter<'a> {
             tile.lines.push("broken, skipped".to_owned());
             return tile;
         }
+        // A classifier's batch has no fields, only a label.
         if batch.fields.is_empty() && batch.labels[0] >= 0 {
             tile.lines.push(self.class_label(batch.labels[0] as usize));
         }
@@ -81,6 +82,7 @@ impl<'a> TilePainter<'a> {
     }
 
     fn add_field(&mut self, field: &Field, values: &[f32], image: &[f32], tile: &mut Tile) {
+        // Fields that are pictures add an image and return. All others add a line of text.
         let text = match &field.kind {
             FieldKind::Image | FieldKind::View => return tile.images.push(self.draw_image(values)),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
@@ -90,6 +92,7 @@ impl<'a> TilePainter<'a> {
                 return tile.images.push(drawing);
             }
             FieldKind::Boxes { .. } => {
+                // Draw the boxes on the tile's first image; the text is their number.
                 let box_count = tile
                     .images
                     .first_mut()
@@ -154,6 +157,7 @@ impl<'a> TilePainter<'a> {
         match self.dataset.class_names().get(class) {
             Some(name) if Drawing::can_write(name) => name.clone(),
             name => {
+                // If the class has a name that the font can't draw, remember to print it later.
                 self.unrenderable_classes.extend(name.map(|_| class));
                 format!("class {class}")
             }

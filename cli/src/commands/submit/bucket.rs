@@ -71,6 +71,7 @@ pub(super) async fn prepare(
         ));
         return Ok(Break(ExitCode::SUCCESS));
     }
+    // For uploaded data, give the lineage a hash of the local files.
     let mut data = None;
     if spec.inputs.contains_key(&InputKind::Data) {
         let mut local = original.clone();
@@ -89,6 +90,7 @@ async fn open_job(
 ) -> anyhow::Result<Option<JobId>> {
     let open_only = true;
     for job in jobs.list_jobs(open_only).await? {
+        // A job's id starts with its name, so this avoids fetching the specs of unrelated jobs.
         if job.job_id.starts_with(&spec.name) {
             let id = JobId::try_from(job.job_id)?;
             let json = jobs.spec(&id).await?.spec_json;

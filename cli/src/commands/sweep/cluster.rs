@@ -49,6 +49,7 @@ impl ClusterQueue {
             let identity = AccountsClient::new(jobs.caller().clone())
                 .identify()
                 .await?;
+            // Another user's job of the same name must not be taken for a trial of this sweep.
             existing_jobs.retain(|job| {
                 job.owner
                     .as_ref()
@@ -149,6 +150,8 @@ impl ClusterQueue {
         Ok(())
     }
 
+    /// Returns the trial's job: the one from an earlier round, else the newest of that name from an
+    /// earlier run of the sweep, else a newly submitted one.
     async fn find_or_submit(&self, trial: &Trial) -> anyhow::Result<JobId> {
         let existing = self
             .existing_jobs
@@ -177,6 +180,7 @@ impl ClusterQueue {
         Ok(id)
     }
 
+    /// Keeps `trial.job` up to date until the round is finished or the job ends.
     async fn follow(&self, id: &JobId, trial: &mut Trial) -> anyhow::Result<()> {
         while !trial.has_finished_round() {
             let mut watch = self.jobs.watch(id).await?;

@@ -91,6 +91,7 @@ pub(super) async fn advance(
         }
     }?;
     trial.job = newest_run(arguments, &trial.spec.name).await?;
+    // The run ended before its round did although it was not asked to stop, so it failed.
     if !trial.has_finished_round() && !*stop.borrow() {
         let reason = failure_reason(&summary_file);
         trial.failure =

@@ -82,6 +82,7 @@ pub(super) fn print(trials: &[Trial], output: OutputFormat) -> anyhow::Result<()
         )]))?);
         return Ok(());
     }
+    // All trials set the same keys in the same order, so the first one supplies the column titles.
     let keys = trials
         .iter()
         .take(1)

@@ -44,6 +44,7 @@ impl Trial {
     ) -> anyhow::Result<Self> {
         let mut pinned = spec.clone();
         pin_network(&mut pinned, folder)?;
+        // `inputs` collects the hashes of what the spec only refers to: data, weights and code.
         let mut inputs = Vec::from_iter(data.iter().flat_map(|data| data.fingerprint.index_hash));
         if let Some(WeightsSource::File(weights)) = &spec.model.init
             && let weights = folder.join(weights)

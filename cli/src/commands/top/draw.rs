@@ -44,6 +44,7 @@ pub(super) fn draw(top: &mut TopState, frame: &mut Frame<'_>) {
     let (warning, warning_height) = not_finite_warning(top, frame.area());
     let height = frame.area().height;
     let height = height.saturating_sub(capacity_height + warning_height);
+    // First the heights of the three tables; the same names then hold their screen areas.
     let [nodes, jobs, workers] = heights::allocate(height, row_counts);
     let [head, nodes, jobs, job, not_finite, workers, events, keys] = Layout::vertical([
         Constraint::Length(1),
@@ -173,6 +174,7 @@ fn centered_area(area: Rect, text: &str) -> Rect {
         line.chars().count().div_ceil(inner).max(1) + line.chars().count() / (2 * inner)
     });
     let height = u16::try_from(lines.sum::<usize>()).unwrap_or(u16::MAX);
+    // The top and bottom borders take two rows.
     let height = height.saturating_add(2).min(area.height);
     area.centered(Constraint::Length(width), Constraint::Length(height))
 }

@@ -173,6 +173,7 @@ async fn watch_job(jobs: JobsClient, job: JobId, sender: mpsc::Sender<Update>) {
             Err(error) if error.is_not_found() => {
                 return send(&sender, Update::Message(format!("there is no job {job}"))).await;
             }
+            // Any other failure is retried below; `poll_lists` reports connection errors.
             Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;

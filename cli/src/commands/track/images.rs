@@ -62,6 +62,8 @@ impl ImageMerger {
         let Some(last) = ready.last() else {
             return Ok(());
         };
+        // The steps from `first` to `last` can be sent. Images are written only at evaluations, so
+        // the nodes are asked only if those steps include one.
         let first = self.next_step;
         let mut evaluations = job.view.evaluations.iter();
         if evaluations.any(|evaluation| (first..=last).contains(&evaluation.step)) {

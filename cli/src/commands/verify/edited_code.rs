@@ -93,6 +93,7 @@ async fn train_original(
         for step in range.from_step + 1..=range.to_step {
             let (loss, _) = worker.train_showing(step, &mut progress)?;
             let parts = digest_step(worker, loss)?;
+            // Keep sharing the previous step's list of names, unless the parts have changed.
             if !names.iter().eq(parts.iter().map(|part| &part.name)) {
                 names = parts.iter().map(|part| part.name.clone()).collect();
             }
@@ -123,6 +124,8 @@ async fn train_edited(
             // the checkpoint may have been saved before that evaluation.
             let unlike_record = results.compare(job, worker, step, loss).await?;
             let unlike_code = different_parts(&expected[&step], &digest_step(worker, loss)?);
+            // A difference from the original code takes precedence: it shows that the edit is the
+            // cause.
             let (from, tensors) = if unlike_code.is_empty() {
                 (Reference::Record, unlike_record)
             } else {
@@ -148,6 +151,8 @@ async fn begin_range(
 ) -> anyhow::Result<StepProgress> {
     let steps = format_steps(from_step, to_step);
     eprint_line(format_args!("training {steps} with {code}"));
+    // A range that begins at the job's start needs no checkpoint: it comes first, when the worker
+    // still has its initial state.
     if from_step > worker.start_step {
         worker.restore(&read_checkpoint(job, from_step).await?)?;
     }

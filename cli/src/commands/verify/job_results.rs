@@ -65,6 +65,7 @@ impl JobResults {
         let recorded = numerics.and_then(|class| class.script);
         let mut changed_versions = Vec::new();
         let mut has_other_hardware = false;
+        // `there` describes the job's nodes, and `here` this machine.
         if let Some((there, here)) = recorded.zip(original.loaded.script.as_ref()) {
             has_other_hardware = there.kernels != here.kernels && there.cpu_model != here.cpu_model;
             for (name, old) in &there.versions {
@@ -83,6 +84,8 @@ impl JobResults {
              package versions ({}); use --python to select the Python that the job ran with",
             printable(&short_list(&changed_versions))
         );
+        // If this machine can't match the job exactly, the recorded results are skipped in two
+        // cases: the job is not repeatable at all, or only the hardware differs.
         let may_skip = !is_repeatable || (has_other_hardware && changed_versions.is_empty());
         let skip_reason = original.inexact_reason.clone().filter(|_| may_skip);
         ensure!(
@@ -159,6 +162,7 @@ impl JobResults {
             different = comparison.different_tensors;
         }
         let recorded = self.losses.get(step);
+        // Two losses that are both NaN or infinite can't be compared.
         let comparable = recorded.filter(|recorded| recorded.loss.is_finite() || loss.is_finite());
         if comparable.is_some_and(|recorded| !recorded.compare(loss).0) {
             different.push(LOSS.to_owned());

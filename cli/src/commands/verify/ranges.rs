@@ -41,6 +41,7 @@ impl TrainedSteps<'_> {
     /// first steps are always needed: restoring a checkpoint overwrites the initial weights and the
     /// optimizer's settings, which would hide an edit to them.
     fn after_first_steps(&self, length: u64, late: StepRange) -> Vec<StepRange> {
+        // No checkpoint is before `start`, so this range begins at the job's start.
         let first = self.after_checkpoint_before(self.start, length);
         if late.from_step > first.to_step {
             return vec![first, late];

@@ -138,6 +138,8 @@ async fn start(
                 .to_string())
         }
     };
+    // Each Convoy competitor is (name, extra flag of the worker). Besides the default there is at
+    // most one variant: the plain ring or TLS.
     let plain_ring = delay_ms.map(|_| ("ring", Some("--ring-only")));
     let encrypted = arguments.tls.then_some(("tls", Some("--tls")));
     let mut competitors = Vec::new();

@@ -109,6 +109,7 @@ impl JobRunner {
             id,
         };
         let (started, mut last_reason) = (Instant::now(), String::new());
+        // The generation is 0 until the workers have started to train.
         while job.view.generation == 0 {
             // A timeout is not an error: the checks below must also run while the view is
             // unchanged.
@@ -167,6 +168,7 @@ impl JobRunner {
             return Ok(());
         }
         let removals = RemovalsClient::new(self.caller.clone());
+        // `true` removes the job's models too.
         removals.remove(job, true).await?;
         for node in job_nodes(&view) {
             let request = v1::CleanNodeRequest {

@@ -112,6 +112,8 @@ impl ProcessGroup {
         let mut members = (0..world_size)
             .map(start)
             .collect::<anyhow::Result<Vec<_>>>()?;
+        // Each process first reports the address on which it listens. It is then sent all
+        // addresses, and reports that it is ready.
         let receives = members
             .iter_mut()
             .map(|member| member.receive::<Listening>(START_TIMEOUT));

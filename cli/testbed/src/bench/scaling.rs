@@ -64,6 +64,7 @@ pub(super) async fn run(
     counts.sort_unstable();
     counts.dedup();
     let spec = prepare(arguments, &counts, runner).await?;
+    // `rounds[i]` holds one measurement per round for `counts[i]` workers.
     let mut rounds = vec![Vec::new(); counts.len()];
     for index in
         (0..arguments.rounds.get() as usize).flat_map(|round| rotation(counts.len(), round))
@@ -185,6 +186,7 @@ async fn measure(
             times.update_us,
         ]
     };
+    // Sum each phase over all samples. The sums serve only as proportions of `step_ms`.
     let sum_us = |part: usize| times.iter().map(|times| parts_us(times)[part]).sum::<u64>() as f64;
     let parts: [f64; PARTS.len()] = std::array::from_fn(sum_us);
     let step_ms = 1e3 * seconds / steps as f64;

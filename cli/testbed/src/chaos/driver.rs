@@ -228,6 +228,8 @@ impl ChaosDriver {
     ) -> anyhow::Result<()> {
         // Faults with `at_start` are injected in their order, so each waits for those before it.
         let mut index = 0;
+        // `next` is the fault at `index`, and `before` are the pending ones ahead of it. `index`
+        // advances only if `next` stays in the list.
         while let Some((before, [next, ..])) = pending.split_at_mut_checked(index) {
             let awaits_earlier = next.is_at_start() && before.iter().any(PendingFault::is_at_start);
             if awaits_earlier || !next.scheduled.is_due(progress) || Instant::now() < next.next_try
@@ -252,6 +254,7 @@ impl ChaosDriver {
                         screen.print_line(&format!("{seconds:.1} s: {}", injected.done.join("; ")));
                         record.injected.push(injected);
                     }
+                    // A fault with several targets can be both injected and missed.
                     let failed = injection.error.into_iter();
                     record
                         .missed

@@ -224,6 +224,8 @@ impl LocalCluster {
         let exited: Vec<_> = agents.chain(coordinators).collect();
         let now = Instant::now();
         for (process, error) in exited {
+            // An exited process is seen on every call until it restarts, but is judged only the
+            // first time.
             let has_just_exited = !self.restarts.contains_key(&process);
             if has_just_exited && !self.expected_exits.remove(&process) {
                 eprint_line(format_args!("{error}"));

@@ -150,6 +150,7 @@ fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
         if let Some((last_x, last_y)) = last
             && x - last_x > MIN_STALL_WIDTH
         {
+            // Add a corner at the old height, so that the stall is flat rather than a slope.
             let _ = write!(points, "{x:.1},{last_y:.1} ");
         }
         let _ = write!(points, "{x:.1},{y:.1} ");

@@ -101,6 +101,8 @@ impl ChaosRecord {
 /// The longest gap between steps that starts shortly after the fault. This need not be the first
 /// gap: the step in flight may still complete, and some faults take effect with a delay.
 fn recovery_seconds(steps: &[GroupStep], injected: &InjectedFault, max_lag_s: f64) -> Option<f64> {
+    // The first gap runs from the fault to the next step. Later gaps count if they begin by
+    // `effective_by`, the latest time at which the fault's effect can show.
     let next = steps.partition_point(|step| step.at <= injected.at);
     let mut previous = injected.at;
     let effective_by = injected

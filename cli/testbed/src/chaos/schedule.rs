@@ -54,6 +54,7 @@ fn draw_random_faults(random: &RandomFaults, rng: &mut SplitMix64) -> Vec<FaultS
     let mut faults = Vec::new();
     let mut at_s = 0.0;
     while faults.len() < MAX_RANDOM_FAULTS {
+        // The logarithm of a number in (0, 1] is not positive, so this advances the time.
         at_s -= random.mean_between_s * unit_interval(rng.draw()).ln();
         let index = rng.draw() % random.faults.len().max(1) as u64;
         let Some(fault) = random.faults.get(index as usize) else {

@@ -55,6 +55,7 @@ impl StepTimes {
             .progress
             .as_ref()
             .and_then(|progress| progress.position);
+        // The position counts completed steps, so the last one has the index before it.
         let Some(step) = position.and_then(|position| position.step.checked_sub(1)) else {
             return;
         };
@@ -62,6 +63,7 @@ impl StepTimes {
         if is_new {
             reports.push(StepCompletion {
                 at: UnixMicros::now(),
+                // Reports describe the whole job, which therefore counts as a single process.
                 process: 0,
                 group: view.generation,
                 step,

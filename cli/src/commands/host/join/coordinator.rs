@@ -47,6 +47,7 @@ pub(super) async fn join(
         };
         let authority = Authority::from_pem(pem)
             .context("the coordinator sent a malformed certificate authority")?;
+        // Only a new coordinator has a `local_address`. It also needs an id and its list of peers.
         if let Some(local_address) = local_address {
             let id = AccountsClient::new(coordinator_caller(arguments, authority.clone())?)
                 .reserve_coordinator()
@@ -59,6 +60,7 @@ pub(super) async fn join(
             host.config.set("join", true);
             host.config.set_peers(&peers)?;
         }
+        // Check the configuration before anything is written.
         host.validated_config::<CoordinatorConfig>()?;
         authority.write(&host.credentials)?;
         host.config.save()?;
@@ -68,6 +70,7 @@ pub(super) async fn join(
         check_membership(host, &config, arguments).await?;
         update_peer(host, &config, arguments).await?;
     }
+    // Without data the coordinator has never run, so it may not have been added yet.
     if config.join && is_empty(&config.data_dir) {
         add_self(
             &config,

@@ -34,6 +34,7 @@ pub(super) fn render(layers: &[LayerSizes], failing_layer: Option<&str>) -> Stri
     }
     let mut rows = String::new();
     for (position, layer) in layers.iter().enumerate() {
+        // The first sort key is the layer's position, so the "Layer" column sorts in network order.
         let mut keys = vec![Value::from(position)];
         keys.extend(sizes(layer).map(|size| Value::from(size.map(sort_value))));
         let keys = sorting::keys_attribute(keys);
@@ -101,6 +102,7 @@ impl LogScale {
         let lowest = exponents.iter().copied().reduce(f64::min)?;
         let highest = exponents.iter().copied().reduce(f64::max)?;
         Some(Self {
+            // Strictly below `lowest`, so that the smallest size has a bar of positive length.
             low: lowest.ceil() - 1.0,
             high: highest.ceil(),
         })

@@ -20,6 +20,7 @@ pub(super) fn allocate(height: u16, needed: [usize; 3]) -> [u16; 3] {
             }
         }
     }
+    // Add each table's header, which `FIXED_LINES` has reserved.
     allocated.map(|lines| lines + 1)
 }
 

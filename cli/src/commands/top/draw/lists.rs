@@ -225,6 +225,7 @@ fn render<T>(
         .highlight_symbol(if has_focus { ">" } else { " " })
         .row_highlight_style(theme.cursor(has_focus));
     frame.render_stateful_widget(table, area, &mut state);
+    // Style the first row, which is the header.
     frame.buffer_mut().set_style(
         Rect {
             height: 1.min(area.height),

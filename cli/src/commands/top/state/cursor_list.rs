@@ -40,6 +40,7 @@ impl<T> CursorList<T> {
             .iter()
             .position(|item| Some(key(item)) == selected);
         self.cursor = index.unwrap_or(self.cursor);
+        // Clamp the cursor, in case the list has become shorter.
         self.move_cursor(0);
     }
 

@@ -22,8 +22,10 @@ pub(super) struct Link {
 /// A node's links as (bandwidth, name of the other node), slowest first.
 type Partners<'a> = Vec<(f64, &'a str)>;
 
-/// Nodes ordered by their best link, slowest first. The worst link would mislead: a healthy node is
-/// also slow when paired with a slow one.
+/// Each node's name with its links, as in `[("a", [(0.1, "c"), (0.9, "b")]), ...]`. Nodes are
+/// ordered by their best link, slowest first. The worst link would mislead: a healthy node is also
+/// slow when paired with a slow one.
+/// All bandwidths are in GB/s.
 pub(super) struct Summary<'a>(Vec<(&'a str, Partners<'a>)>);
 
 fn best_bandwidth(partners: &Partners<'_>) -> f64 {

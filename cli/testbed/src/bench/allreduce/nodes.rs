@@ -97,6 +97,7 @@ pub(in crate::bench) async fn run(
 /// One worker per slot of the `nodes` largest nodes, or of all nodes if `None`.
 async fn worker_count(runner: &JobRunner, nodes: Option<u32>) -> anyhow::Result<u32> {
     let slots = runner.slots().await?;
+    // An all-reduce across nodes needs at least two, so a smaller cluster fails the check below.
     let node_count = nodes.map_or(slots.len().max(2), |nodes| nodes as usize);
     ensure!(
         node_count <= slots.len(),
@@ -143,6 +144,7 @@ async fn read_results(
             .await?;
         offset = part.offset + part.bytes.len() as u64;
         buffer.extend(part.bytes);
+        // Take only complete lines; a partial last line stays in `buffer` for the next read.
         let end = buffer
             .iter()
             .rposition(|byte| *byte == b'\n')

@@ -31,6 +31,7 @@ pub(super) fn draw(points: &[ScalingPoint], name: &str) -> String {
     let px_per_ms = PANEL_SIZE.1 / max_over(&step_ms);
     for (index, point) in points.iter().enumerate() {
         let [rate_x, parts_x] = [left, right].map(|x| x + column * (index as f64 + 0.5));
+        // Draws a bar whose bottom is `offset` pixels above the baseline.
         let mut bar = |center_x: f64, (offset, height): (f64, f64), class: &str, tooltip: &str| {
             svg.bar(
                 (center_x - width / 2.0, BASELINE - offset - height),
@@ -43,6 +44,7 @@ pub(super) fn draw(points: &[ScalingPoint], name: &str) -> String {
             linear(point) * px_per_image,
             point.images_per_second * px_per_image,
         );
+        // The measured bar is drawn over the grey one for perfect scaling.
         bar(rate_x, (0.0, ideal), "alive", &rate(linear(point)));
         bar(rate_x, (0.0, actual), "odd", &rate(point.images_per_second));
         let mut offset = 0.0;

@@ -45,6 +45,8 @@ impl ChaosDriver {
             Err(reason) => return Ok(Err(reason)),
         };
         let at = UnixMicros::now();
+        // First do the parts that this process performs itself, then send the other commands.
+        // `descriptions` has an entry for each effect that is known to have happened.
         let (mut subjects, mut descriptions) = (Vec::new(), Vec::new());
         for target in &targets {
             if let Some((subject, description)) =
@@ -81,6 +83,7 @@ impl ChaosDriver {
                     rejected.push(reason);
                 }
                 Some(DispatchResult::Indeterminate(reason)) => indeterminate.push(reason),
+                // This command was not sent: the loop above has already performed it.
                 None => {}
             }
         }
