@@ -75,11 +75,13 @@ impl Gate {
     ) -> Result<Principal, AccessDenied> {
         let presented = authorization.and_then(bearer);
         let is_key_token = presented.is_some_and(KeyTokens::is_key_token);
+        // The pair is this server's certificate and its cluster key.
         match (self.access.identity_for(peer), self.access.key()) {
             (None, None) => self.authenticate_without_credentials(peer),
             (Some(identity), _) if !is_key_token => {
                 self.authenticate_token(identity, authorization, peer).await
             }
+            // The caller sent a token derived from a key, but this server has no key.
             (Some(_), None) => Err(AccessDenied::KeyNotAccepted),
             (_, Some(key)) => Ok(
                 match KeyTokens::new(key).check(authorization, unix_seconds())? {
@@ -110,11 +112,14 @@ impl Gate {
         peer: &Peer,
     ) -> Result<Principal, AccessDenied> {
         match (authorization, &peer.certificate) {
+            // Without a token, use the result of verifying the client certificate of the
+            // connection.
             (None, Some(certificate)) => {
                 let principal = certificate.clone()?;
                 principal.check_not_revoked(self.accounts.borrow().revocations())?;
                 Ok(principal)
             }
+            // With neither a token nor a certificate, this call fails with `Missing`.
             (Some(_), _) | (None, None) => {
                 self.authenticate_token(identity, authorization, peer).await
             }
@@ -138,6 +143,7 @@ impl Gate {
                     return denied;
                 }
                 if accounts.changed().await.is_err() {
+                    // The accounts can no longer change, so no revocation will come.
                     return std::future::pending().await;
                 }
             }
@@ -155,6 +161,7 @@ impl Gate {
         if !peer.is_tls {
             return Err(AccessDenied::Plaintext);
         }
+        // Only coordinators hold the authority, and only they store user and join tokens.
         let is_coordinator = identity.authority().is_some();
         let claims = match token.kind() {
             TokenKind::Signed => identity.claims(&token).ok_or(AccessDenied::ForeignToken)?,
@@ -186,6 +193,8 @@ impl Gate {
                 timeout(REPLICATION_TIMEOUT, accounts.changed()).await,
                 Ok(Ok(()))
             ) {
+                // No update came in time, so choose the error. `is_own` says whether the token
+                // names this cluster's current or an earlier authority.
                 let (accounts, fingerprint) = (accounts.borrow(), token.fingerprint());
                 let is_own = identity.trusted().contains(&fingerprint)
                     || accounts.former_authorities().contains(&fingerprint.0);

@@ -80,6 +80,7 @@ pub fn probe_owner_lookup() -> io::Result<()> {
 }
 
 async fn peer_uid(stream: &TcpStream) -> io::Result<u32> {
+    // Look up the client's socket, whose local address is this connection's remote one.
     let addresses = SocketAddresses::new(stream.peer_addr()?, stream.local_addr()?);
     let uid = tokio::task::spawn_blocking(move || socket_uid(addresses)).await??;
     // Check that the connection was not reset during the lookup. Otherwise another connection could

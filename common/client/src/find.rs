@@ -125,6 +125,7 @@ where
     let mut logger = RetryLogger::new();
     let deadline = logger.started + timeout;
     let mut search = LeaderSearch::new(&endpoints.in_try_order(), endpoints.leader());
+    // Whether any attempt so far may have reached a leader, which may then have applied it.
     let mut may_have_arrived = false;
     loop {
         match search.next(random_u64()) {
@@ -143,6 +144,8 @@ where
                             return Ok((address, response));
                         }
                         Ok(Err(attempt_error)) => match attempt_error.into_retry_reason() {
+                            // The attempt failed. `Ok` allows another try; `Err` is fatal and ends
+                            // the search.
                             Ok(retry) => retry,
                             Err(error) => {
                                 endpoints.mark_responded();

@@ -328,7 +328,7 @@ impl RemoteStore {
             let mut last_ticks = 0;
             while let Some(update) = updates.message().await? {
                 if let Ok(id) = wire::parse_digest(&update.id) {
-                    return Ok(id);
+                    return Ok(id); // Only the final update has an id.
                 }
                 let (node, stage) = (self.node(), &update.stage);
                 let description = format!("waiting for node {node}, which is {stage}");

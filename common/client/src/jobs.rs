@@ -82,10 +82,12 @@ impl JobsClient {
         request: &JobRequest,
         record: &[u8],
     ) -> Result<JobId, ClientError> {
+        // These two calls only probe the leader's version. They fail on older leaders, which would
+        // silently ignore the options.
         if request.time_limit_s.is_some() {
             self.limits().await?;
         } else if !request.is_default() {
-            // Fails on older leaders, which would silently ignore the options.
+            // A leader that has this call supports all options but the time limit.
             self.usage().await?;
         }
         let submit = |connection, origin: Origin| {

@@ -181,6 +181,8 @@ impl<S: Side> LinkTask<S> {
             match directive {
                 Ok(Some(directive)) => {
                     received_any = true;
+                    // The leader's welcome updates the timeouts, the coordinators' addresses and,
+                    // if it has one, the token for later connections.
                     if let Some(welcome) = S::welcome(&directive) {
                         self.endpoints.set_timeout_multiplier(welcome.slowdown);
                         let members = welcome.coordinators.iter();

@@ -107,6 +107,7 @@ impl LeaderSearch {
                 self.tried.push(address.clone());
                 Step::Try { address, timeout }
             }
+            // The round is over: update the counters, and reset the flags of the round.
             None => {
                 self.rounds = self.rounds.saturating_add(1);
                 self.tried.clear();
@@ -132,6 +133,7 @@ impl LeaderSearch {
 
     pub(crate) fn on_failure(&mut self, address: &CoordinatorAddress, reason: RetryReason) {
         self.all_refused &= matches!(reason, RetryReason::NotListening { .. });
+        // A presumed leader that has failed is no longer preferred.
         self.leader_hint.take_if(|hint| hint == address);
         let text = match reason {
             RetryReason::Follower { leader } => {

@@ -176,6 +176,7 @@ impl<S: Side> Session<S> {
         let drain = async {
             loop {
                 match self.directives.message().await {
+                    // Directives that arrive while closing are discarded.
                     Ok(Some(_)) => {}
                     Ok(None) => return true,
                     Err(_) => return false,
@@ -269,11 +270,13 @@ fn check_epoch<T>(
     endpoints: &Endpoints,
     response: &Result<Response<T>, Status>,
 ) -> Result<(), AttemptError> {
+    // The coordinator's epoch is in the metadata of both an acceptance and a rejection.
     let metadata = response
         .as_ref()
         .map_or_else(Status::metadata, Response::metadata);
     let (remote_epoch, local_epoch) = (convoy_wire::epoch::parse(metadata), endpoints.epoch());
     if remote_epoch >= local_epoch {
+        // Adopt the epoch only from a coordinator that has accepted this process.
         if response.is_ok() {
             endpoints.raise_epoch(remote_epoch);
         }
@@ -350,6 +353,7 @@ impl<S: Side> Stream for ReportStream<S> {
         if let Some(closing) = self.closing.as_mut()
             && Pin::new(closing).poll(context).is_ready()
         {
+            // Closing rejects new reports; the queued ones are still received below.
             self.closing = None;
             self.queued.close();
             self.queued_large.close();

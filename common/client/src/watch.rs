@@ -116,6 +116,7 @@ impl Watcher {
                 StreamEnd::Rejected(error) => return send_error(views, error).await,
                 StreamEnd::Broken(error) => error,
             };
+            // Only a stream that delivered a new view resets the timeout and the backoff.
             if self.last_version > before {
                 (last_update, failures) = (Instant::now(), 0);
             }

@@ -28,6 +28,8 @@ pub fn allocated_bytes(file: &Metadata) -> u64 {
 /// The disk space of everything in `folder` that can be read. `None` if it is nested too deeply.
 #[must_use]
 pub fn used_bytes(folder: &Path) -> Option<u64> {
+    // `bytes` becomes `None` at the first entry of depth `MAX_DEPTH`, and stays so. Errors are
+    // ignored: unreadable entries are not counted.
     let mut bytes = Some(0_u64);
     let _ = visit(folder, 0, &mut |_, entry, depth| {
         let sum = bytes.map(|bytes| bytes.saturating_add(allocated_bytes(entry)));

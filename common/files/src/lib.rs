@@ -132,6 +132,7 @@ fn write_and_sync(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
+    // The writer gets a duplicate handle, since `file` is still needed for publishing.
     let handle = file
         .file()
         .try_clone()

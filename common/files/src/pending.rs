@@ -113,6 +113,7 @@ impl<'f> PendingFile<'f> {
         };
         match published {
             Ok(()) => {
+                // The temporary name is gone, so `drop` must not unlink it.
                 self.temporary_name = None;
                 Ok(CreateOutcome::New)
             }
@@ -125,6 +126,7 @@ impl<'f> PendingFile<'f> {
     pub(crate) fn publish_replacing(mut self, path: &Path) -> Result<(), FileError> {
         let name = file_name(path)?;
         let to_error = |errno: Errno| FileError::new("replace", path, errno);
+        // An anonymous file can be linked directly, if the name is still free.
         if self.temporary_name.is_none() {
             match self.link_and_sync(name) {
                 Ok(()) => return Ok(()),

@@ -104,6 +104,7 @@ impl RepositoryCache {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(FileError::new("create", &link, error));
             }
+            // An existing link is fine: the files of a commit never change.
             Ok(()) | Err(_) => {}
         }
         self.record(&file.revision, &metadata.commit)?;

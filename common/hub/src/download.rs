@@ -21,6 +21,7 @@ pub(crate) fn to_file(
     let written = convoy_files::create_new(path, |file| {
         match copy_verified(client, metadata, file, on_progress) {
             Ok(()) => Ok(()),
+            // A failure to write the file is passed on, so that `create_new` reports it.
             Err(HubError::Store(StoreError::Sink { source, .. })) => Err(source),
             Err(error) => {
                 // Keep the real error, so that it is not reported as a disk failure.

@@ -30,6 +30,7 @@ pub fn pin_and_download(
     let pinned = hub.pin(address)?;
     let mut on_progress = |download: crate::DownloadProgress| {
         progress.mirror(&description, download.bytes, download.total_bytes);
+        // Advancing by 0 bytes checks whether the work was cancelled.
         match progress.advance(0) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_cancelled) => ControlFlow::Break(()),

@@ -101,6 +101,7 @@ impl Hub {
         match repository.find(&file) {
             Some(_) => Ok(()),
             None if self.is_offline => Err(offline_error(address)),
+            // Claim to have a fallback, so that the request is not retried for long.
             None => self.describe(&file, true).map(drop),
         }
     }
@@ -124,6 +125,7 @@ impl Hub {
             Err(error @ HubError::Unreachable(_)) => return fall_back_to_cache(cached, error),
             hub_file_info => self.parse_metadata(&file, &hub_file_info?)?,
         };
+        // The cached file is still current if it belongs to the commit that the Hub reports.
         if let Some(path) = cached.filter(|path| *path == repository.path(&metadata.commit, &file))
         {
             return Ok(path);
@@ -160,6 +162,7 @@ impl Hub {
         let first_header = |linked, fallback| {
             header_text(headers, linked).or_else(|| header_text(headers, fallback))
         };
+        // The ETag holds the file's SHA-256, in quotes and possibly marked as weak (`W/`).
         let sha256 = first_header("x-linked-etag", "etag").unwrap_or_default();
         let sha256 = sha256
             .trim_start_matches("W/")

@@ -111,12 +111,16 @@ impl PinnedFiles {
             let Ok((mut file, file_bytes)) = self.open_at(index, offset) else {
                 continue;
             };
+            // Add the file piece by piece, each as large as the batch has room for, and send every
+            // full batch. An empty file still gets one span.
             loop {
                 let start = batch.data.len();
                 batch.data.reserve_exact(BATCH_BYTES - start);
                 let length = (file_bytes - offset).min((BATCH_BYTES - start) as u64);
                 batch.data.resize(start + length as usize, 0);
                 if file.read_exact(&mut batch.data[start..]).is_err() {
+                    // Drop this piece and the rest of the file; the receiver will find it
+                    // incomplete.
                     batch.data.truncate(start);
                     break;
                 }
@@ -200,6 +204,8 @@ impl ObjectWriter<'_> {
         bytes: &[u8],
         progress: &Progress,
     ) -> Result<bool, InputError> {
+        // Continue the open file. Otherwise start a new one at offset 0, or reopen the partial file
+        // of an earlier transfer.
         let mut object = match current.take() {
             Some((index, object)) if index == span.index => object,
             Some(_) | None if span.offset == 0 => self.create(&content.digest)?,
@@ -219,6 +225,7 @@ impl ObjectWriter<'_> {
             *current = Some((span.index, object));
             return Ok(false);
         }
+        // The transfer is done with the file whether or not it passes verification.
         self.accept(object, content).map(|_| true)
     }
 }

@@ -63,6 +63,8 @@ impl BundleReader {
         let list_bytes = list.as_bytes().len() as u64;
         let header = [MAGIC, &list_bytes.to_le_bytes(), list.as_bytes()].concat();
         let mut contents = stored_contents(&list);
+        // Empty files add no bytes, and reading one would return 0, which means the end of the
+        // bundle.
         contents.retain(|content| content.bytes > 0);
         let content_bytes: u64 = contents.iter().map(|content| content.bytes).sum();
         Ok(Some(Self {
@@ -101,6 +103,7 @@ impl Read for BundleReader {
         };
         let count = object.file.read(output)?;
         object.hasher.update(&output[..count]);
+        // The file is complete, or ended early. Verify it before returning these last bytes.
         if count == 0 || object.file.limit() == 0 {
             let digest = object.content.digest;
             if *object.hasher.finalize().as_bytes() != digest.0 {

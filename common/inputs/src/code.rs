@@ -95,6 +95,7 @@ impl CodeFiles {
     fn list(spec: &JobSpec, excluded: &[&Path], rule_set: RuleSet) -> Result<Self, InputError> {
         let (folder, script) = location::locate_code(spec)?;
         let mut entries = BTreeMap::new();
+        // The script's path relative to the folder; it stays empty for a command job.
         let mut name = PathBuf::new();
         if let Some(script) = script {
             name = script.name;
@@ -110,6 +111,7 @@ impl CodeFiles {
             generated: BTreeMap::new(),
             packages_file: spec.packages_file().cloned(),
         };
+        // `others` are the paths that may lie in the folder but are not code.
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
         // For a command, `checkpoints` may be an input folder, so it is not excluded.
@@ -122,6 +124,7 @@ impl CodeFiles {
         }
         // The script's path is used to test whether an enclosing git repository ignores the whole
         // folder. A command job has no script, so any name will do.
+        // `outermost` is the script or, if that is in a subfolder, the top-level folder above it.
         let outermost = code
             .folder
             .join(name.iter().next().unwrap_or("command".as_ref()));
@@ -281,6 +284,8 @@ impl CodeFiles {
     fn leave_out_secrets(&mut self, search: &SecretSearch, script: &Path) {
         for name in Vec::from_iter(self.file_names().cloned()) {
             let path = self.folder.join(&name);
+            // Python files, the script and explicitly included files always stay, at most with a
+            // warning.
             if is_module(&name) || name == script || self.requested.contains(&name) {
                 if search.finds_value(&path) {
                     self.exposed.insert(name);
@@ -335,6 +340,7 @@ impl LoadedCode {
             let mut object = writer.create(&content.digest)?;
             object.append(&bytes)?;
             writer.accept(object, content)?;
+            // Fails if the work was cancelled.
             progress.advance(0)?;
         }
         writer.finish()?;

@@ -120,6 +120,8 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(key) = self.key.clone() else {
+            // Without a key there is no proof to check. If the server announces a new certificate
+            // authority, update the token to name it.
             let response = self.inner.call(self.prepare_request(request));
             let token = self.token.clone();
             return Box::pin(async move {

@@ -67,6 +67,8 @@ impl Body for InterruptibleBody {
                 *unchecked_frames -= 1;
                 return frame;
             }
+            // The body has to wait, so the interruption must be polled from now on to wake this
+            // task.
             *unchecked_frames = 0;
         }
         let Poll::Ready(status) = interruption.as_mut().poll(context) else {

@@ -37,6 +37,7 @@ impl AccessLayer {
     #[must_use]
     pub fn new(key: Option<ClusterKey>) -> Self {
         let access = key.map_or(Access::Loopback, Access::Keyed);
+        // Such a server has no accounts, so it gets an empty list that never changes.
         Self(Gate::new(access, watch::channel(Default::default()).1))
     }
 }
@@ -99,6 +100,7 @@ where
             if let Some(proof) = proof {
                 response.headers_mut().insert(PROOF_HEADER, proof);
             }
+            // Only users (principals with an actor) are told about a new authority.
             if let Some(authority) = principal.actor().and_then(|_| rotated_authority(&gate)) {
                 response.headers_mut().insert(AUTHORITY_HEADER, authority);
             }

@@ -105,6 +105,7 @@ fn encode_request(SocketAddresses { local, remote }: SocketAddresses) -> Vec<u8>
     request.extend(NLM_F_REQUEST.to_ne_bytes());
     // The sequence number and the sender's port id are both zero.
     request.extend([0; 8]);
+    // The two zeros request no extensions, and pad the field.
     request.extend([family.as_raw() as u8, IPPROTO_TCP, 0, 0]);
     // Match sockets in any state.
     request.extend([0xff; 4]);
@@ -120,6 +121,7 @@ fn encode_request(SocketAddresses { local, remote }: SocketAddresses) -> Vec<u8>
 
 fn padded_octets(address: IpAddr) -> [u8; 16] {
     match address {
+        // An IPv4 address takes the first four bytes.
         IpAddr::V4(address) => (u128::from(address.to_bits()) << 96).to_be_bytes(),
         IpAddr::V6(address) => address.octets(),
     }

@@ -128,6 +128,7 @@ impl Acceptor {
                 }
             }
         });
+        // `None` stands for a failed handshake, which is filtered out.
         accepted
             .buffer_unordered(MAX_HANDSHAKES)
             .filter_map(future::ready)
@@ -176,6 +177,7 @@ impl TlsServer {
         let (shutdown, dropped) = oneshot::channel();
         std::thread::Builder::new()
             .name("handshakes".to_owned())
+            // The thread runs the spawned handshakes until `shutdown` is dropped.
             .spawn(move || runtime.block_on(dropped))?;
         Ok(Self {
             identity: identity.clone(),
@@ -225,10 +227,13 @@ impl TlsServer {
         // Subscribe first, so that no retirement after the check of the certificate is missed.
         let mut retirements = self.identity.retirements();
         let retirement = async move {
+            // An error means that the identity is gone and nothing can be retired, so never
+            // complete.
             if retirements.changed().await.is_err() {
                 future::pending::<()>().await;
             }
         };
+        // `Acceptor::accept` fills in `address` and `owner_check`.
         let peer = Peer {
             address: None,
             is_tls: true,

@@ -92,6 +92,7 @@ impl Authority {
     /// # Errors
     /// If the key or the certificate is missing, or they don't match.
     pub fn from_pem(pem: &str) -> Result<Self, rcgen::Error> {
+        // During a rotation the text has two authorities. The partner begins at the second key.
         let Some((second_key, _)) = pem.match_indices(KEY_START).nth(1) else {
             return Self::from_single_pem(pem);
         };
@@ -108,6 +109,7 @@ impl Authority {
         let own = certificates
             .next()
             .ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        // A further key after the certificates would belong to a third authority.
         if pem[key.len()..].contains(KEY_START) {
             return Err(rcgen::Error::CouldNotParseCertificate);
         }
@@ -121,6 +123,7 @@ impl Authority {
         let key = KeyPair::from_pem(key)?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        // Check that the certificate belongs to the key.
         let public = EndEntityCert::try_from(&der).map(|parsed| parsed.subject_public_key_info());
         if !public.is_ok_and(|public| *public == key.subject_public_key_info()) {
             return Err(rcgen::Error::CouldNotParseCertificate);

@@ -231,6 +231,7 @@ impl Credentials {
             .chain(extra_protocols)
             .map(|name| name.to_vec())
             .collect();
+        // A proxy is addressed by its host name. Convoy's own certificates name a role instead.
         let host = proxy.map_or(role_name, |proxy| proxy.host().trim_matches(['[', ']']));
         let name = ServerName::try_from(host.to_owned()).map_err(|error| untrusted(&error))?;
         let connector = TlsConnector::from(Arc::new(config));
@@ -295,6 +296,7 @@ impl From<io::Error> for HandshakeError {
             return Self::Untrusted(reason.clone());
         }
         match cause {
+            // A server without TLS responds with bytes that are not a TLS record.
             Some(rustls::Error::InvalidMessage(_)) => Self::Plaintext,
             Some(_) | None => Self::Io(error),
         }

@@ -51,6 +51,7 @@ impl Authority {
     /// If a file is missing or damaged.
     pub fn read(folder: &Path) -> Result<Self, CredentialsError> {
         let mut pem = read_required(&folder.join(AUTHORITY_KEY_FILE))?;
+        // Older builds wrote only the key to this file, and the certificate to the other.
         if !pem.contains(CERTIFICATE_START) {
             let certificate = read_required(&folder.join(AUTHORITY_FILE))?;
             pem = Zeroizing::new([pem.as_str(), &certificate].join("\n"));

@@ -121,6 +121,7 @@ impl Identity {
         let cluster = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
         let roots = match &authority {
             Some(authority) => authority.roots(),
+            // A node's chain is its own certificate, followed by those of the trusted authorities.
             None => cluster
                 .cert
                 .iter()
@@ -140,6 +141,7 @@ impl Identity {
             retirements: watch::Sender::default(),
             certificates: Arc::new(RwLock::new(Certificates {
                 cluster,
+                // Without a renewal time, 0 makes the renewal due at once.
                 renew_after_unix_s: renewal.unwrap_or_default(),
                 roots,
                 authority,
@@ -189,6 +191,8 @@ impl Identity {
 
     /// Verifies a client certificate and returns its owner.
     pub(super) fn principal(&self, leaf: &CertificateDer<'_>) -> Result<Principal, AccessDenied> {
+        // Use the verdict of the first authority that recognises the certificate as its own. That
+        // verdict may still be an error, such as expiry.
         let foreign = Err(AccessDenied::ForeignCertificate);
         self.read(|certificates| {
             let mut results = certificates.roots.iter().map(|root| root.principal(leaf));
@@ -226,6 +230,7 @@ impl Identity {
             .certificates
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+        // The site certificate comes from the operator, so a renewal keeps it.
         let site = certificates.site.take();
         *certificates = Certificates { site, ..renewed };
         drop(certificates);

@@ -98,6 +98,8 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // The client knows only fingerprints, so it takes the authority's certificate from the
+        // chain that the server sent: any one with a pinned fingerprint can serve as the root.
         let pinned = self.trust.as_ref().map(TrustSource::trusted);
         let pinned = pinned.unwrap_or_default();
         let roots = intermediates

@@ -107,6 +107,8 @@ pub async fn receive(
         }
         Ok(())
     };
+    // When this future ends it drops `sender`, which lets the writer finish. The writer's error
+    // takes precedence over that of the stream.
     let received = received.await;
     written.await?;
     received
@@ -138,6 +140,7 @@ pub async fn collect_chunks(
             return Err(InputError::TooManyFiles.into());
         }
         bytes.extend_from_slice(&part.bytes);
+        // Count the part as activity without adding bytes, and fail if the work was cancelled.
         progress.advance(0)?;
     }
     Ok(bytes)

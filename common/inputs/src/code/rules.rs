@@ -73,6 +73,8 @@ impl IgnoreRules {
             credentials: None,
             excluded: Vec::from_iter(excluded.iter().flat_map(|path| path.canonicalize())),
         };
+        // `folders` runs from the code's folder up to `/`. `depth` is the index of the repository's
+        // root in it, or `None` outside a repository.
         let folders = Vec::from_iter(script.ancestors().skip(1));
         let depth = folders.iter().position(|path| path.join(".git").exists());
         let mut files = Vec::new();
@@ -89,8 +91,11 @@ impl IgnoreRules {
                 .patterns
                 .extend(parse(root, None, FORMER_CREDENTIAL_PATTERNS)),
         }
+        // The folders above the code's folder, from the repository's root down, so that inner
+        // patterns override outer ones. `enter` adds the files of the code's folder itself.
         let parents = Vec::from_iter(folders.iter().skip(1).take(depth.unwrap_or(0)).rev());
         files.extend(parents.iter().flat_map(|parent| files_in(parent)));
+        // Try the inherited patterns on a copy; `rules` stays without them for the fallback below.
         let mut inherited = rules.clone();
         inherited
             .patterns
@@ -104,6 +109,7 @@ impl IgnoreRules {
         // The inherited rules ignore the script itself, as `scratch/*` would. Such patterns would
         // exclude all of the code, so drop them. Keep the others, which may still match data and
         // secrets.
+        // `RuleSet::Former` drops all inherited patterns instead.
         if rule_set == RuleSet::Current {
             let remaining = files.iter().filter_map(|file| file.read_sparing(script));
             rules.patterns.extend(remaining);
@@ -129,6 +135,8 @@ impl IgnoreRules {
         if is_always_ignored(path) || is_marked || self.excluded.contains(&real) {
             return Verdict::Ignored;
         }
+        // The innermost ignore file with a matching pattern decides. A "whitelist" pattern is one
+        // that starts with `!`; it is a request only if it comes from a `.convoyignore`.
         let innermost_first = self.patterns.iter().rev();
         let mut matches = innermost_first.map(|patterns| patterns.matched(path, is_folder));
         let pattern = matches.find_map(|found| found.inner().copied());

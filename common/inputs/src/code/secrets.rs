@@ -47,6 +47,8 @@ impl SecretSearch {
         let variables = spec.env.values().map(String::as_str);
         let variables =
             variables.filter(|value| value.len() >= MIN_SECRET_BYTES && is_hidden(value));
+        // Splitting the JSON at its quotes yields its strings. One that redaction shortens by a
+        // secret's length is a URL with a signature or password.
         let addresses = json
             .split('"')
             .filter(|text| text.len() >= redacted(text).len() + MIN_SECRET_BYTES);
@@ -78,6 +80,7 @@ impl SecretSearch {
 
 /// Whether `text` is a spec with `[env]` or a signed URL, or just the `[env]` section of a spec.
 fn is_spec_with_secrets(text: &str) -> bool {
+    // Text with at least two of these keys is taken for a spec.
     let spec_keys = ["global_batch", "checkpoints", "script"];
     let is_spec = spec_keys.iter().filter(|key| has_key(text, key)).count() >= 2;
     if has_key(text, "env") && (is_spec || assigns_variable(text)) {
@@ -92,6 +95,8 @@ fn has_key(text: &str, key: &str) -> bool {
     text.match_indices(key).any(|(start, _)| {
         let before = text[..start].trim_end_matches(PADDING);
         let after = &text[start + key.len()..];
+        // The word must start a line, a table name, an inline entry, a dotted part or a comment. It
+        // must be followed by `":` (JSON), or by `=`, `]` or `.` (TOML).
         let begins_key =
             before.is_empty() || before.ends_with(['\n', '\r', '\0', '[', '{', ',', '.', '#']);
         let ends_key = after.starts_with("\":")

@@ -28,6 +28,8 @@ impl Authority {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.use_authority_key_identifier_extension = true;
         let cross_certificate = parameters.signed_by(successor.issuer.key(), &self.issuer)?;
+        // Put this rotation's pair of certificates before the pairs of earlier rotations, and drop
+        // the oldest beyond the limit.
         let cross_certificates = [
             cross_certificate.pem().into(),
             Arc::clone(&self.certificate_pem),
@@ -44,6 +46,7 @@ impl Authority {
     /// `rotation`, or `None` if this value lacks one of those keys.
     #[must_use]
     pub fn for_step(&self, rotation: Rotation) -> Option<Self> {
+        // `rotation.trusted()` lists the signer's fingerprint first, then the partner's, if any.
         let find = |wanted| self.trusted().find(|own| own.fingerprint().0 == wanted);
         let keys: Option<Vec<_>> = rotation.trusted().into_iter().map(find).collect();
         let keys = keys?;
@@ -58,6 +61,7 @@ impl Authority {
     /// The authority whose fingerprint clients should trust. During a rotation that is the old one,
     /// since only it can verify every coordinator, whichever step each has reached.
     pub(super) fn oldest_trusted(&self) -> &Self {
+        // The partner is the older authority if its certificate is among the signer's earlier ones.
         let is_predecessor =
             |other: &&Self| self.cross_certificates.contains(&other.certificate_pem);
         self.partner
