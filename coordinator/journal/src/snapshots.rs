@@ -57,6 +57,7 @@ impl<D: Disk> Snapshots<D> {
     /// corrupt snapshots that are not needed, this means new corruption.
     pub fn newest(&self) -> Result<Option<SnapshotMeta>, JournalError> {
         let scan = scan(&*self.disk, &list(&*self.disk)?)?;
+        // `corrupt` lists only snapshots that are newer than the newest intact one.
         match scan.corrupt.into_iter().next() {
             Some((_, error)) => Err(error),
             None => Ok(scan.newest),

@@ -65,8 +65,10 @@ pub(super) struct Header {
     pub(super) length_bytes: u64,
     pub(super) identity: Identity,
     pub(super) hard_state: HardState,
+    /// The entry before the first one that the log still contains.
     pub(super) start: Position,
     pub(super) last: Position,
+    /// The checksum of the previous segment's seal, which links the two segments.
     pub(super) chain: u32,
     /// Whether the log restarts with this segment, because a snapshot replaced all earlier entries.
     pub(super) restarts: bool,
@@ -103,6 +105,7 @@ impl Header {
     }
 
     /// Reads the header of the segment `name` and compares it with the name and the file's length.
+    /// Returns the header and its checksum.
     pub(super) fn decode(name: &str, segment: &[u8]) -> Result<(Self, u32), JournalError> {
         let Some(bytes) = segment.get(..HEADER_BYTES) else {
             return Err(JournalError::WrongLength {
@@ -140,6 +143,7 @@ impl Header {
     }
 
     fn decode_fields(bytes: &[u8]) -> Self {
+        // Fields are counted in units of 8 bytes, in the order of `numbers` in `encode`.
         let number = |field: usize| u64_at(bytes, 16 + field * 8);
         let position = |field: usize| Position {
             index: number(field),

@@ -86,11 +86,13 @@ impl LogState {
                 self.log_index.push(*at);
             }
             Record::Start { start, last } => {
-                // Compaction keeps the entries after `start`. An installed snapshot may discard
-                // them all.
+                // The record trims the log: `start` becomes the entry before the first one, and
+                // `last` is the index of the last one. Compaction keeps the entries after `start`.
+                // An installed snapshot may discard them all, and then `last` equals `start.index`.
                 let keeps_suffix = *last > start.index;
                 let (log_start, log_end) =
                     (self.log_index.start().index, self.log_index.last().index);
+                // The start never moves back, and a log that keeps entries must keep its end.
                 if start.index < log_start
                     || *last < start.index
                     || (keeps_suffix && *last != log_end)

@@ -15,10 +15,13 @@ pub(super) struct CorruptionProof {
 }
 
 /// Searches past `offset` for a record that was written after the data at `offset` became durable.
+/// `seed` is the checksum of the segment's header, which seeds the checksums of its records.
 pub(super) fn find_corruption(segment: &[u8], offset: usize, seed: u32) -> Option<CorruptionProof> {
     let end = offset + torn_bytes(segment, offset);
     let mut is_proven = false;
     let mut last_index = 0;
+    // The length of the invalid record can't be trusted, so try every offset at which a record
+    // could begin.
     for record_offset in (offset..end).step_by(ALIGNMENT) {
         if let ParseOutcome::Valid(decoded) = record::parse(segment, record_offset, seed) {
             is_proven |= decoded.synced_offset > offset;

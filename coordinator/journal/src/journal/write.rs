@@ -15,6 +15,8 @@ impl<D: Disk> Journal<D> {
     pub(super) fn write(&mut self, records: &[Record<'_>], sync: bool) -> Result<(), JournalError> {
         let total: usize = records.iter().map(Record::encoded_len).sum();
         let fits_new_segment = total as u64 <= segment::record_capacity(self.limits.segment_bytes);
+        // Start a new segment if the log must restart after an installed snapshot, or if that
+        // avoids splitting the records between two segments.
         if self.restart_pending || (fits_new_segment && !self.active()?.fits(total)) {
             self.roll()?;
         }
@@ -46,9 +48,11 @@ impl<D: Disk> Journal<D> {
 
     /// Appends `records`, which must fit in the active segment, with one write.
     fn write_to_active(&mut self, records: &[Record<'_>]) -> Result<(), JournalError> {
+        // The buffer is moved out and put back, because `active()` borrows all of `self`.
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         let active = self.active()?;
+        // `chain` is the checksum of the last encoded record, to which the next record will link.
         let chain = active.encode(records, &mut buffer);
         let (offset, bytes) = (active.offset() as u64, buffer.len());
         let written = active.file.write_at(offset, &buffer);
@@ -69,6 +73,7 @@ impl<D: Disk> Journal<D> {
                 return Err(self.poison_with(JournalError::misuse("the log", reason)));
             }
         }
+        // Have the next segment's file prepared in advance, so that the rollover is quick.
         if is_half_full && !self.is_next_prepared {
             self.is_next_prepared = true;
             self.disk.prepare(self.limits.segment_bytes);
@@ -103,6 +108,7 @@ impl<D: Disk> Journal<D> {
         };
         let active = self.active()?;
         let sequence = active.sequence + 1;
+        // The seal is encoded now but written later: the next segment's header needs its checksum.
         let mut seal = Vec::new();
         let chain = active.encode(&[Record::Seal { next: sequence }], &mut seal);
         let next = self.create_segment(sequence, chain, identity)?;

@@ -43,6 +43,7 @@ impl<D: Disk> SnapshotReader<D> {
         if length < min_length {
             return Err(wrong_length(min_length));
         }
+        // The header's length varies. Read its fixed part to learn the length, then read all of it.
         let mut header = vec![0; FIXED_HEADER_BYTES];
         read_exactly(&file, 0, &mut header).map_err(read_error)?;
         let header_bytes = format::decode_header_len(&name, &header)?;

@@ -143,6 +143,7 @@ impl<D: Disk> SnapshotWriter<D> {
         self.append(&bytes)?;
         self.written.payload_bytes += chunk.len() as u64;
         self.written.chunks += 1;
+        // Reuse the allocation for the next chunk.
         self.chunk = chunk;
         self.chunk.clear();
         if self.unsynced_bytes >= SYNC_EVERY_BYTES {
