@@ -149,6 +149,8 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         .add_service(CoordinatorsServer::new(api.clone()))
         .add_service(RaftServer::new(params.raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
         .into_axum_router()
+        // The layer added last runs first, so a call is forwarded to the leader before the local
+        // access check. The forwarding middleware authenticates the caller itself.
         .layer(AccessLayer::from(api.gate.clone()))
         .layer(from_fn_with_state(
             Arc::new((forwarder.clone(), api.gate.clone())),

@@ -131,6 +131,7 @@ impl Backup {
         if found != expected {
             return Err(BackupError::Length { found, expected });
         }
+        // Here `content` is everything before the checksum, including the header.
         let (content, checksum) = bytes.split_at(bytes.len() - blake3::OUT_LEN);
         if blake3::hash(content) != *checksum {
             return Err(BackupError::Checksum);
@@ -164,6 +165,8 @@ impl Backup {
     }
 }
 
+/// Splits the content of a format 2 backup into the authority and the encoded state. Returns `None`
+/// if the authority is malformed. The inner `Option` is always `Some`.
 fn split_authority(content: &[u8]) -> Option<(Option<Authority>, &[u8])> {
     let (length, rest) = content.split_first_chunk()?;
     let (pem, state) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;

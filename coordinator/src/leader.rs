@@ -186,6 +186,7 @@ pub(crate) async fn run<L: Log>(
                 Some(events) => Event::Log(events),
             },
             _ = ticks.tick() => Event::Tick,
+            // A scheduler plan is ready. If computing it panicked, the panic continues here.
             Some(joined) = plan_tasks.join_next() => match joined.map_err(JoinError::try_into_panic) {
                 Ok(plan_result) => Event::Planned(plan_result),
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -265,6 +266,7 @@ impl<L: Log> Leader<L> {
     }
 
     fn dispatch(&mut self, event: Event) {
+        // An event that only the leader can handle may be rejected or deferred here.
         let Some(event) = self.leadership.admit(event, &self.directory) else {
             return;
         };
@@ -319,6 +321,7 @@ impl<L: Log> Leader<L> {
             } => self.on_worker_detached(&worker, session, &reason),
             Event::Tick => self.tick(),
             Event::Planned(plan_result) => self.on_plan_ready(*plan_result),
+            // `Idle` only exists to trigger `reconcile`, and `run` handles `Shutdown`.
             Event::Idle | Event::Shutdown => {}
         }
     }
@@ -338,12 +341,14 @@ impl<L: Log> Leader<L> {
                 break;
             }
             if self.round.is_empty() {
+                // No round is needed, or the next one is not due yet.
                 if self.idle_work_in_ms() != Some(0) {
                     break;
                 }
                 self.start_round();
             }
             self.continue_round();
+            // The round is longer than one batch. It continues after the next event.
             if !self.round.is_empty() {
                 break;
             }

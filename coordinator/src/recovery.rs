@@ -119,6 +119,7 @@ pub(crate) fn unix_ms() -> u64 {
 
 fn new_name(old: &str, random: u64) -> String {
     let stem = old.rsplit_once(NAME_INFIX).map_or(old, |(stem, _)| stem);
+    // The precision cuts the stem to its limit, and the top 32 bits give eight hex digits.
     format!("{stem:.MAX_STEM_BYTES$}{NAME_INFIX}{:08x}", random >> 32)
 }
 

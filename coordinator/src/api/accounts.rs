@@ -71,6 +71,8 @@ impl Accounts for Api {
         Ok(Response::new(v1::AccountChanged {}))
     }
 
+    /// Reserves an id for a joining coordinator. Ids are never reused, so the new id is above those
+    /// of all current, removed and already reserved coordinators.
     async fn reserve_coordinator(
         &self,
         _: Request<v1::ReserveCoordinatorRequest>,

@@ -68,12 +68,14 @@ impl Confirmations {
     /// would never end in a busy cluster.
     pub(super) fn newest_awaited(&self, step: StepOfLeader, newest: Incarnation) -> Incarnation {
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        // Forget the value of an earlier step, so that the next line stores `newest` for this one.
         awaited.take_if(|(earlier, _)| *earlier != step);
         awaited.get_or_insert((step, newest)).1
     }
 
     /// Returns each peer's confirmation. If a peer has several sessions, the newest one is used.
     pub(super) fn by_peer(&self) -> BTreeMap<SessionPeer, Confirmation> {
+        // Session ids count up, so a peer's newer session comes later and overwrites the older one.
         self.lock().values().cloned().collect()
     }
 

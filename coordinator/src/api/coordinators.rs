@@ -27,6 +27,7 @@ impl Coordinators for Api {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
+        // With `any`, the caller accepts the view of a follower.
         if !request.into_inner().any && !self.directory.is_leader() {
             return Err(self.redirect());
         }
@@ -226,6 +227,7 @@ pub(super) fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::Coordi
     standings.extend(leaving.map(|id| (*id, v1::CoordinatorStanding::Leaving)));
     let learners = members.learners.iter().chain(&members.learners_next);
     standings.extend(learners.map(|id| (*id, v1::CoordinatorStanding::Learner)));
+    // A voter that is being demoted is in both `voters_outgoing` and `learners_next`.
     standings.sort_unstable_by_key(|(id, _)| *id);
     standings.dedup_by_key(|(id, _)| *id);
     standings

@@ -44,6 +44,8 @@ impl Api {
         let deadline = Instant::now() + wait;
         let mut newest = self.newest_event.clone();
         loop {
+            // Do this before the read, so that an event that arrives during the read ends the wait
+            // below.
             newest.mark_unchanged();
             let page_query = query.clone();
             let page = self
@@ -57,6 +59,8 @@ impl Api {
             // Don't rescan the events that were filtered out.
             query.after = page.next;
             let is_done = !page.events.is_empty() || wait.is_zero();
+            // With nothing to return, wait for any new event and read again. At the deadline,
+            // return the empty page.
             let should_retry =
                 !is_done && matches!(timeout_at(deadline, newest.changed()).await, Ok(Ok(())));
             if !should_retry {

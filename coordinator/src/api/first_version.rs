@@ -36,6 +36,7 @@ impl Api {
             }
             tokio::time::sleep(POLL_PERIOD).await;
         }
+        // Also reached when the polls run out, so that later submissions don't wait again.
         self.has_version.get_or_init(|| ());
         Ok(())
     }

@@ -122,12 +122,15 @@ pub(super) async fn forward_grpc(
         return next.run(request).await;
     };
     // Authenticate first, so that an unknown peer can't cause a connection to the leader.
+    // `proof` holds the headers by which this coordinator authenticates itself to the client. They
+    // are needed only if the response is made here instead of by the leader.
     let (head, body) = request.into_parts();
     let proof = match gate.check_call(&head).await {
         Ok(proof) => proof,
         Err(status) => return status.into_http(),
     };
     let request = Request::from_parts(head, body);
+    // This status tells the client that the leader may or may not have performed the call.
     let leader_lost = || Redirect { leader: None }.undecided_status();
     let result = tokio::select! {
         result = forwarder.send(&address, request) => result,
@@ -137,6 +140,7 @@ pub(super) async fn forward_grpc(
         Ok(mut response) => {
             // Drop any redirect: the client can't reach another coordinator.
             response.headers_mut().remove(LEADER);
+            // The response may be a long stream. End it with an error if the leader is replaced.
             let replaced = forwarder.wait_until_replaced(leader);
             let end = async move {
                 replaced.await;

@@ -93,6 +93,8 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(queue::set_quota))
         .split_for_parts();
     let document = Json(document);
+    // A layer wraps only the routes added before it. So `/metrics` is guarded but never forwarded,
+    // and the routes added to `guarded` below are neither.
     let guarded = documented_routes
         .layer(from_fn_with_state(forwarder, forward::to_leader))
         .route("/metrics", get(metrics::metrics))

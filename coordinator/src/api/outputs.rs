@@ -120,6 +120,8 @@ impl Api {
 /// Lists the nodes that may have the job's output files: those that are alive, and separately those
 /// that are down and whose files have not been copied to another node.
 fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
+    // The candidates are the nodes of past generations, of current workers, of copies of the files,
+    // and of a command's runs.
     let past = job
         .generations
         .iter()

@@ -45,12 +45,16 @@ impl Api {
         let identity = self.rotatable_identity()?;
         let cluster = self.state(ReadSource::Leader).await?;
         let keys_for = |rotation| identity.authority()?.for_step(rotation);
+        // The match is on the step in progress, if any, and on this coordinator's keys for that
+        // step, if it has them.
         let (rotation, keys) = match cluster
             .accounts()
             .rotation()
             .map(|step| (step, keys_for(step)))
         {
             Some((rotation, Some(keys))) => (rotation, keys),
+            // The client only wants to advance a rotation. An empty reply means that none is under
+            // way.
             None if !request.may_begin => return Ok(v1::RotateAuthorityReply::default()),
             Some((rotation, None)) if rotation.step != RotationStep::Trust => {
                 return Err(Status::failed_precondition(
@@ -71,6 +75,7 @@ impl Api {
         // Read the state again, to include the workers that got a token before the keys were
         // installed.
         let cluster = self.state(ReadSource::Leader).await?;
+        // Every role carries the Raft term.
         let (Role::Leader { term, .. } | Role::Follower { term, .. } | Role::Candidate { term }) =
             self.replica_status().await?.role;
         let step = (term, rotation);
@@ -84,6 +89,7 @@ impl Api {
         );
         if reply.waits_for.is_empty() {
             let command = Command::ChangeAccounts(AccountChange::CompleteRotationStep(rotation));
+            // The empty client id records who completed the step, without deduplicating retries.
             let origin = callers::origin(caller, String::new(), 1);
             self.change_state(command, origin).await?;
         }
@@ -101,8 +107,9 @@ impl Api {
         let installed = tokio::spawn(async move {
             let mut installed_step = api.installed_step.lock().await;
             let rotation = api.gate.accounts().borrow().rotation();
-            // If this coordinator's state lags behind the leader's, `keys` also contains the keys
-            // for its older step, but a different key signs. The fingerprints then differ.
+            // Accept `keys` only if they are for the step in this coordinator's own state.
+            // `for_step` alone doesn't prove that: the keys of a later step may include those of an
+            // earlier one. A different key signs in that case, so the fingerprints differ.
             let own_keys = rotation.and_then(|rotation| keys.for_step(rotation));
             let keys = own_keys.filter(|own| own.fingerprint() == keys.fingerprint());
             let keys = keys.ok_or_else(|| {
@@ -180,6 +187,7 @@ impl Api {
         let pushes = followers.map(|(id, _)| async move {
             let pushed = timeout(PUSH_TIMEOUT, self.push(id, credentials, keys)).await;
             let reason = pushed.unwrap_or_else(|_| Err(describe_unreachable(id, "no response")));
+            // `?` yields `None` for a coordinator that stored the keys.
             Some(format!("coordinator {id}: {}", reason.err()?))
         });
         Ok(join_all(pushes).await.into_iter().flatten().collect())
@@ -227,6 +235,8 @@ impl Api {
         let workers = cluster.open_jobs().flat_map(|job| job.live_workers());
         let peers = nodes.map(|(id, _)| SessionPeer::Node(id.clone()));
         for peer in peers.chain(workers.map(SessionPeer::Worker)) {
+            // A peer has no confirmation if it has no open session. The arms that `continue` are
+            // the peers that the step does not wait for.
             let sentence = match (&peer, confirmations.get(&peer)) {
                 (_, Some(report)) if report.trust_stamp == Some(trust_stamp) => continue,
                 (_, Some(report)) if report.is_from_older_build() => describe_older_build(&peer),

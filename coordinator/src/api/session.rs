@@ -72,6 +72,8 @@ async fn open_agent_session(
     remote_address: Option<SocketAddr>,
     mut reports: Streaming<v1::AgentReport>,
 ) -> Result<ResponseStream<v1::AgentDirective>, Status> {
+    // Subscribe first, so that `forward_reports` notices any certificate authority that is retired
+    // during the session.
     let retirements = api.gate.access().identity().map(Identity::retirements);
     let mut hello = convert::agent_hello(read_hello(api, &mut reports).await?)?;
     let secrets = AgentSecrets::new(api, caller, &hello.agent.node)?;
@@ -163,6 +165,7 @@ async fn open_worker_session(
             reason,
         },
     ));
+    // The directives are converted to protobuf below, where their secrets are added.
     let directives = directive_stream(directive_receiver, std::convert::identity);
     Ok(match secrets {
         Some(secrets) => secrets.add_to(directives),
@@ -186,6 +189,7 @@ async fn read_hello<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Statu
 }
 
 /// Forwards reports to the leader loop until the peer disconnects or sends a malformed message, or
+/// `event` parses a report. `detach_event` builds the last event, which says why the session ended.
 /// the session is closed.
 async fn forward_reports<M>(
     mut reports: Streaming<M>,
@@ -234,6 +238,7 @@ fn directive_stream<D: Send + 'static, M: Send + 'static>(
     to_wire: impl Fn(D) -> M + Copy + Send + 'static,
 ) -> ResponseStream<M> {
     Box::pin(stream::unfold(
+        // The state becomes `None` after the final error, which ends the stream at the next poll.
         Some(directive_receiver),
         move |directive_receiver| async move {
             let mut directive_receiver = directive_receiver?;

@@ -175,6 +175,7 @@ impl<D: Disk> Coordinator<D> {
             }
             let delay_ms = self.leader.idle_work_in_ms()?;
             self.leader.handle(Event::Idle, now);
+            // The work is not due yet and the event changed nothing, so time has to pass first.
             if delay_ms > 0 && self.leader.idle_work_in_ms() == Some(delay_ms) {
                 return Some(delay_ms);
             }

@@ -82,6 +82,7 @@ impl Tunnels for TunnelService {
         let socket = self.connect(first.unwrap_or_default().node_id).await?;
         let (from_agent, to_agent) = socket.into_split();
         tokio::spawn(forward(parts, to_agent));
+        // The response stream owns the permit, so the tunnel counts as open until that stream ends.
         let responses = stream::unfold((from_agent, permit), |(mut from_agent, permit)| async {
             let mut part = v1::TunnelBytes::default();
             part.bytes.reserve(PART_BYTES);

@@ -163,7 +163,8 @@ impl Components {
             replication,
             ..
         } = self;
-        // Errors are ignored: a task may already have panicked.
+        // The leader loop stops first, which closes the sessions, so that the server can drain. The
+        // replica stops last. Errors are ignored: a task may already have panicked.
         let _ = events.send(Event::Shutdown).await;
         let _ = leader.await;
         stopping.send_replace(true);
@@ -179,6 +180,7 @@ impl Components {
         if !self.directory.is_leader() {
             return;
         }
+        // `None` lets the replica choose the follower that takes over.
         match self.replication.handle().transfer(None).await {
             Err(reason) => {
                 tracing::info!(why = %reason, "could not transfer leadership before shutting down")

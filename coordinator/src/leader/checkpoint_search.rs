@@ -41,6 +41,7 @@ pub(crate) struct CheckpointQuery {
 pub(super) struct CheckpointSearches {
     /// At most one query per agent, because its directive queue is short.
     pending: BTreeMap<NodeId, PendingQuery>,
+    /// For each job, the nodes that have responded or are no longer asked.
     responded: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// When a search first saw a connected agent.
     first_agent_at: Option<MonotonicTime>,
@@ -63,6 +64,8 @@ impl CheckpointSearches {
         sessions: &Sessions,
         now: MonotonicTime,
     ) -> bool {
+        // Drop the queries that timed out. Also drop those whose session ended, so that they are
+        // sent again in the agent's next session.
         self.pending.retain(|node, pending| {
             let is_overdue = now.ms_since(pending.sent_at) >= JOB_NODES_TIMEOUT_MS;
             if is_overdue {
@@ -76,6 +79,7 @@ impl CheckpointSearches {
         let mut awaits_response = false;
         for (node, agent) in sessions.agents() {
             self.first_agent_at.get_or_insert(now);
+            // An agent that can't search counts as having found nothing.
             if !agent.finds_checkpoints {
                 responded.insert(node.clone());
             }
@@ -101,6 +105,8 @@ impl CheckpointSearches {
                 self.pending.insert(node.clone(), pending);
             }
         }
+        // Besides the connected agents, wait for the nodes whose agents have not connected yet:
+        // briefly for any node, and longer for the nodes of the job's workers.
         let waited_ms = self.first_agent_at.map_or(0, |since| now.ms_since(since));
         let is_missing = |node: &NodeId| cluster.node(node).is_some() && !responded.contains(node);
         let any_node_missing = || cluster.nodes().any(|(node, _)| is_missing(node));
@@ -122,6 +128,7 @@ impl<L: Log> Leader<L> {
         else {
             return false;
         };
+        // A checkpoint that was found but is not committed yet must be waited for too.
         let is_adopting = self
             .proposals
             .in_flight()

@@ -76,6 +76,7 @@ impl<L: Log> Leader<L> {
     pub(super) fn on_client_request(&mut self, request: ClientRequest) {
         match request {
             ClientRequest::Write(_) => self.serve(request),
+            // These reach `serve` later, once a majority has confirmed this leader.
             ClientRequest::Read(_) | ClientRequest::Live(_) => self.start_read(request),
         }
     }
@@ -136,6 +137,8 @@ impl<L: Log> Leader<L> {
             {
                 Command::ForgetNode(NodeRemoval { node, force })
             }
+            // The older `RemoveNode` command doesn't check for last copies when it is applied, so
+            // the leader checks before proposing it.
             StateChange::RemoveNode { node, force } => {
                 match self.cluster.check_last_copies(&node) {
                     Err(rejection) if !force => return Err(LeaderError::State(rejection)),
@@ -143,6 +146,7 @@ impl<L: Log> Leader<L> {
                 }
             }
             StateChange::ResumeJob { job, from_start } => {
+                // A restart from the first step carries a new attempt number.
                 let restart_attempt = from_start.then(|| self.leadership.next_attempt());
                 let record = self.cluster.job(&job);
                 let may_move =
@@ -162,6 +166,8 @@ impl<L: Log> Leader<L> {
         if self.leadership.is_leader() {
             return self.serve_state_read(read);
         }
+        // These views show queue positions, which come from the scheduler's plan. A follower runs
+        // no rounds, so it computes the plan on demand.
         if matches!(
             read,
             StateRead::Describe { .. } | StateRead::ListJobs { .. }
@@ -250,6 +256,8 @@ pub(super) fn reply_to_submit(reply: Reply<JobId>, result: CommandResult) {
             tracing::info!(%job, "job submitted");
             Ok(job)
         }
+        // Any other outcome is the stored result of an earlier command with the same sequence
+        // number.
         Ok(
             outcome @ (Outcome::Done
             | Outcome::Unchanged
@@ -266,6 +274,8 @@ pub(super) fn reply_to_submit(reply: Reply<JobId>, result: CommandResult) {
 pub(super) fn expect_done(result: CommandResult) -> Result<(), LeaderError> {
     match result {
         Ok(Outcome::Done | Outcome::Unchanged) => Ok(()),
+        // Any other outcome is the stored result of an earlier command with the same sequence
+        // number.
         Ok(
             outcome @ (Outcome::Submitted(_)
             | Outcome::Placed(_)

@@ -132,6 +132,8 @@ impl Coordinators {
 
     pub(super) fn on_change_committed(&mut self, step: CoordinatorStep, proposals: &mut Proposals) {
         match step {
+            // This step is a command, not a Raft membership change, so `on_command_applied` handles
+            // it.
             CoordinatorStep::RecordAddress { .. } => {}
             CoordinatorStep::AddLearner { reply } => {
                 // Try to promote at the next tick: a short log is replicated by then.
@@ -139,6 +141,7 @@ impl Coordinators {
                 reply_if_awaited(reply, Ok(()));
             }
             CoordinatorStep::Remove { replica, reply } => {
+                // Raft has removed the member. Now remove its record from the state too.
                 let waiter = reply.map_or(Waiter::Nobody, Waiter::Client);
                 proposals.propose(Command::RemoveCoordinator { replica }, waiter);
             }
@@ -194,6 +197,7 @@ impl Coordinators {
 
     /// Proposes the members' introductions that differ from the state.
     fn propose_introductions(&mut self, cluster: &Cluster, proposals: &mut Proposals) {
+        // Skip an introduction that is already recorded, or already on its way into the log.
         for (id, replica) in &self.introductions {
             let is_recorded = cluster.replica(*id) == Some(replica);
             if self.members.contains(*id) && !is_recorded && self.proposed.get(id) != Some(replica)
@@ -263,6 +267,7 @@ fn reply_if_awaited(reply: Option<Reply<()>>, result: Result<(), LeaderError>) {
 /// is newer than the committed one.
 fn next_version(cluster: &Cluster, members: &Replicas) -> Option<ClusterVersion> {
     let mut member_ids = members.voters.iter().chain(&members.learners);
+    // A member without a record has not said yet which version it supports.
     if !member_ids.all(|id| cluster.replica(*id).is_some()) {
         return None;
     }

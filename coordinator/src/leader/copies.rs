@@ -154,6 +154,7 @@ impl Copies {
     /// Checks the next part of the backlog and repairs ended jobs. Open jobs are repaired through
     /// [`Self::back_up`].
     pub(super) fn sweep(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
+        // Continue at the cursor and wrap around, so that every job gets its turn.
         let next = self
             .backlog
             .range(self.cursor..)
@@ -293,9 +294,12 @@ impl Copies {
         if let Some(target) = ordered_target.as_ref().or(report.target.as_ref()) {
             self.update_untracked(&agent.node, target, &report.outcome);
         }
+        // Without a matching order, there is nothing to record.
         let target = ordered_target?;
         let (job, generation, step) = (target.job, target.key.generation, target.key.step);
+        // This is also true for a download from the job's bucket, which has no source nodes either.
         let was_deletion = sources.is_empty();
+        // The streak counts the node's consecutive failures to make a copy.
         if was_deletion || matches!(report.outcome, CopyOutcome::Stored { .. }) {
             self.planner.clear_streak(&agent.node);
         }

@@ -50,6 +50,7 @@ impl<L: Log> Leader<L> {
             self.round.push_back(RoundTask::OrderInputs);
         }
         let mut in_use = Vec::from_iter(self.cluster.slot_holders().map(|(node, _, _)| node));
+        // Slot holders are ordered by node, so this leaves each node once.
         in_use.dedup();
         let agents = self.sessions.agents_to_sync(in_use.into_iter());
         self.round
@@ -97,6 +98,8 @@ impl<L: Log> Leader<L> {
     fn decide(&mut self, id: &JobId) {
         // The job may have ended since the round started.
         let is_started = |job: &Job| !job.phase.is_over() && job.phase != JobPhase::Waiting;
+        // Wait while an earlier decision is in flight, or while agents search for the job's
+        // checkpoints after a cluster recovery.
         if self.cluster.job(id).is_some_and(is_started)
             && !self.proposals.is_deciding(id)
             && !self.poll_checkpoint_search(id)

@@ -186,6 +186,8 @@ impl Inputs {
         session: SessionId,
         report: &InputReport,
     ) -> InputReport {
+        // The first report of a session: forget what an earlier session reported, and note that the
+        // agent has received no orders yet.
         if self
             .stores
             .get(node)
@@ -251,6 +253,7 @@ impl<L: Log> Leader<L> {
         for job in before.staging.keys().chain(report.staging.keys()) {
             self.views.mark_changed(job);
         }
+        // `failed` is about a repair, and `copied` about a copy of a job's files.
         if let Some((subject, reason)) = &report.failed {
             self.inputs.repairs.on_failed(node, subject, reason, now);
         }
@@ -262,12 +265,14 @@ impl<L: Log> Leader<L> {
             self.proposals.propose(command, Waiter::Nobody);
         }
         if before.held != report.held {
+            // The node's evacuation was planned from its old contents, so it starts over.
             self.inputs.evacuations.remove(node);
             self.inputs.repairs.planner.clear_streak(node);
             self.cluster
                 .started_jobs()
                 .for_each(|job| self.views.mark_changed(&job.id));
         }
+        // A report that only advances the progress of staging needs no new round.
         let is_unchanged = before.held == report.held
             && before.failed == report.failed
             && before.staging.keys().eq(report.staging.keys());

@@ -134,6 +134,9 @@ impl LiveJob {
         cx.copies.back_up(cx.job, cx.cluster, cx.sessions, cx.now);
         self.drop_old_stack_request(cx.now);
         self.report_stall(cx);
+        // An elastic job replaces lost workers, so only losses that it can't recover from are
+        // faults. For any other job, including one that has not formed its first generation, each
+        // lost worker is a fault.
         let is_elastic = cx.survives_worker_loss();
         if is_elastic {
             self.exit_errors.update_failed_starts(cx.job);
@@ -334,6 +337,7 @@ impl LiveJob {
             write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
+            // This field and the next come from other parts of the leader, and are not known here.
             warnings: &[],
             uploaded: None,
             plan,
@@ -373,6 +377,7 @@ fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
             && (checkpoint.holders.is_empty()
                 || healthy_holders(cx.cluster, job, checkpoint).count() >= COPIES)
     });
+    // Once the final checkpoint exists, that one is needed only while a copy is under way.
     let replicated =
         replicated.filter(|_| job.final_checkpoint().is_none() || cx.copies.is_busy(&job.id));
     let in_use = in_use.chain(replicated.map(|checkpoint| checkpoint.key.step));

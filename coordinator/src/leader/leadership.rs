@@ -89,6 +89,7 @@ impl Leadership {
                 self.deferred.push(event);
                 return None;
             }
+            // Rejected below: this is a follower, or too many events are deferred already.
             (
                 Stage::Elected { .. } | Stage::Follower,
                 Event::Client(_)
@@ -105,6 +106,7 @@ impl Leadership {
 impl<L: Log> Leader<L> {
     pub(super) fn on_role_changed(&mut self, role: Role) {
         match role {
+            // `is_settled` means that this leader has applied an entry of its own term.
             Role::Leader {
                 term,
                 is_settled: true,
@@ -127,6 +129,8 @@ impl<L: Log> Leader<L> {
             }
             Role::Follower { leader, .. } => {
                 self.step_down();
+                // The new leader is known, so the sessions of the ended term can be redirected to
+                // it.
                 if let Some(leader) = leader
                     && leader != self.directory.own_id()
                 {

@@ -123,6 +123,7 @@ impl<L: Log> Leader<L> {
         tracing::debug!(?command, "applies");
         let effects = CommandEffects::new(command, &self.cluster);
         let is_leader = self.leadership.is_leader();
+        // Do this first: the command may remove the workers and copies that link jobs to the node.
         if is_leader && let Some(node) = &effects.node {
             self.mark_node(node);
         }
@@ -214,6 +215,7 @@ impl<L: Log> Leader<L> {
         if let Ok(Outcome::Submitted(job)) = result {
             self.views.mark_changed(job);
             self.views.prune(&self.cluster);
+            // A submission may have pushed the oldest ended job out of the state.
             if self.jobs.len() > self.cluster.job_count() {
                 self.jobs.retain(|id, _| self.cluster.job(id).is_some());
             }
@@ -306,6 +308,7 @@ impl<L: Log> Leader<L> {
                 self.coordinators
                     .on_rejected(step, log_error, &self.directory)
             }
+            // Nobody would send these commands again, so they are retried at the next tick.
             Waiter::Report(_) | Waiter::Nobody => {
                 if self.leadership.is_leader()
                     && let Some(command) = command

@@ -40,6 +40,8 @@ impl LostCommands {
                 self.lost_since.insert(id.clone(), since);
                 continue;
             }
+            // The node is not put back into `lost_since`, so these exits are not proposed again
+            // until another timeout has passed.
             for command in exits(cluster, id, node, reason) {
                 proposals.propose(command, Waiter::Nobody);
             }

@@ -13,6 +13,7 @@ impl<L: Log> Leader<L> {
     /// outlive the command.
     pub(super) fn member_addresses(&self) -> Arc<[String]> {
         let replicas = self.cluster.replicas();
+        // Only the coordinator of a `convoy run` stops its agents.
         let replicas = replicas.filter(|_| !self.sessions.stops_agents());
         let address = |address: &str| format!("http://{address}");
         replicas

@@ -103,6 +103,7 @@ impl<L: Log> Leader<L> {
             remote_address,
             outbound: directive_sender,
             allows_chaos: hello.allows_chaos,
+            // The builds that report an epoch are those that can search for checkpoints.
             finds_checkpoints: hello.epoch.is_some(),
             supports_cleanup: hello.supports_cleanup,
             verifies_copies: hello.verifies_copies,
@@ -181,6 +182,7 @@ impl<L: Log> Leader<L> {
     }
 
     fn on_copy_report(&mut self, agent: AgentRef, session: SessionId, mut copy_report: CopyReport) {
+        // An older agent answers a request to verify a copy with a copy report.
         let legacy_problem = self.sessions.agent(&agent.node).and_then(|agent_session| {
             self.copies
                 .inventory

@@ -188,6 +188,7 @@ impl<L: Log + ?Sized> Proposals<L> {
         if let Some(Command::RecordEvaluation { by, evaluation }) = command {
             let key = (by.worker.job.clone(), evaluation.step);
             let count = self.evaluations.remove(&key).unwrap_or(0) + change;
+            // Put the entry back unless its count has dropped to 0.
             self.evaluations.extend((count > 0).then_some((key, count)));
         }
     }

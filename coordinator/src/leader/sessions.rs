@@ -218,6 +218,7 @@ impl Sessions {
         &mut self,
         in_use: impl Iterator<Item = &'a NodeId>,
     ) -> Vec<NodeId> {
+        // Drop the agents that are gone, or that know that they run nothing and are not leaving.
         self.agents_to_sync.retain(|node| {
             self.agents.get(node).is_some_and(|agent| {
                 let runs_none = agent.desired.as_ref().is_some_and(Vec::is_empty);

@@ -124,6 +124,8 @@ impl<L: Log> Leader<L> {
         let is_large = |job: &Job| job.workers.len() > MAX_WORKERS_FOR_INSTANT_VIEWS;
         for id in std::mem::take(&mut self.views.changed) {
             let is_watched = self.views.is_watched(&id);
+            // A watched view is published now, or at the next tick if the job is large. An
+            // unwatched one is only marked as stale, and is rebuilt when someone asks for it.
             if is_watched && !is_tick && self.cluster.job(&id).is_some_and(is_large) {
                 self.views.mark_for_tick(&id);
                 self.views.outdated.insert(id);
@@ -152,6 +154,7 @@ impl<L: Log> Leader<L> {
         let job = find_job(&self.cluster, &id)?;
         let view = self.with_live_state(job, |live| job_view(&self.cluster, job, live));
         Ok(NumberedView {
+            // This view is not published, so it has no term or revision.
             term: 0,
             revision: 0,
             view: Arc::new(view),

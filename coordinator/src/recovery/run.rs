@@ -47,6 +47,7 @@ pub fn continue_run(
 /// If the log cannot be written.
 pub fn archive_runs(runs: Vec<Backup>, replica: &ReplicaSettings) -> anyhow::Result<()> {
     let cluster = Cluster::archive(runs.into_iter().map(|run| run.cluster).collect());
+    // The new log begins in a term above that of every attempt that the jobs have recorded.
     let terms = cluster.jobs().map(|job| job.newest_attempt().term);
     create_log(
         &cluster,
@@ -104,6 +105,7 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
             folder.display()
         );
     }
+    // Try the most advanced log first, and fall back to the next one if it can't be replayed.
     logs.sort_by_key(|(survivor, ..)| survivor.end);
     while let Some((survivor, disk, folder)) = logs.pop() {
         match replay(&survivor, disk, Cluster::for_single_run(job_number)) {

@@ -72,6 +72,8 @@ impl Driver {
                 };
                 self.handle_request(request)?;
             }
+            // Tick only after the waiting messages, so that a peer whose message is queued doesn't
+            // count as silent.
             if is_tick {
                 self.adapter.tick();
             }

@@ -64,6 +64,7 @@ impl ReplicatedLog {
         self.requests
             .try_send(request)
             .map_err(|error| match error {
+                // The queue is limited by count, so there are no byte counts to report.
                 mpsc::error::TrySendError::Full(_) => ProposalError::Busy {
                     waiting_bytes: 0,
                     limit_bytes: 0,

@@ -73,6 +73,7 @@ impl Raft for RaftService {
                 // The sender may be gone.
                 let _ = status_sender.send(Err(status)).await;
             }
+            // End the response now, because the probe below may take an election timeout.
             drop(status_sender);
             if let Some(stream) = lost {
                 service.on_connection_lost(stream).await;
@@ -93,6 +94,7 @@ impl Raft for RaftService {
         let mut pieces = call.into_inner();
         let (meta, message) = self.parse_snapshot_header(pieces.message().await?)?;
         self.receive_snapshot(meta, pieces).await?;
+        // Raft gets the message only now that the snapshot file is in place.
         let announcement = DriverRequest::Receive(vec![message]);
         self.requests
             .send(announcement)
@@ -295,6 +297,8 @@ impl RaftService {
                 Err(status) => break Err(status),
             }
         };
+        // Closing the channel ends the write task. After a failed transfer it has seen no end
+        // marker, so it installs nothing.
         drop(contents);
         let written = write_task.await;
         transfer_result?;

@@ -144,6 +144,7 @@ impl<D: Disk> SimulatedReplica<D> {
 
     /// Installs a snapshot received from the leader.
     pub(crate) fn install(&self, meta: SnapshotMeta, state: Bytes) -> Result<(), SnapshotError> {
+        // The empty piece marks the end of the snapshot.
         let pieces = [state, Bytes::new()].into_iter();
         snapshot_files::install(&self.adapter.replica_ref().snapshots(), meta, pieces)
     }

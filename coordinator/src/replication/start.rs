@@ -229,6 +229,8 @@ fn open(
             Replica::create(disk, config, &voters)
         }
         StartMode::Open => Replica::open(disk, config),
+        // A joiner opens its log if it has one. Otherwise it creates one without voters, and learns
+        // the members from the leader.
         StartMode::Join => match Replica::open(Arc::clone(&disk), config) {
             Err(ReplicaError::NotCreated { .. }) => Replica::create(disk, config, &[]),
             opened => opened,

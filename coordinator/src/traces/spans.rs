@@ -113,6 +113,7 @@ impl Trace {
             since_epoch.unwrap_or_default().as_nanos()
         );
         let trace = TraceId::from_bytes(first_bytes(blake3::hash(name.as_bytes())));
+        // The root span has the number 0 and no parent.
         let mut root = span(trace, 0, SpanId::INVALID, "job", time);
         root.attributes = vec![KeyValue::new("convoy.job", job.to_string())];
         let phase = phase_span(&root, "waiting", number, time);
@@ -198,6 +199,7 @@ impl Trace {
             return None;
         }
         let mut ended = self.start_phase("recovery", number, time);
+        // The span events from the loss on belong to the new `recovery` span.
         let span_events = &mut ended.events.events;
         let first_later = span_events
             .iter()

@@ -64,10 +64,12 @@ impl Delivery {
 
     pub(super) async fn run(mut self) {
         loop {
+            // Do all pending work, then wait for a new event or for the next poll.
             self.source.newest_event.mark_unchanged();
             while self.advance().await.is_some() {}
             let changed = timeout(POLL_PERIOD, self.source.newest_event.changed());
             if matches!(changed.await, Ok(Err(_))) {
+                // The leader loop has ended.
                 return;
             }
         }
@@ -79,6 +81,8 @@ impl Delivery {
         let cluster = self.source.leader_state().await;
         let cluster = cluster.filter(|cluster| cluster.version() >= ClusterVersion::WEBHOOKS)?;
         let Some(cursor) = cluster.webhook_cursor(&self.config.name) else {
+            // A new webhook has no cursor. Whatever number is committed, the state machine starts
+            // it at the newest event.
             return self.commit_cursor(0).await;
         };
         let (log, webhook) = (cluster.events(), &self.config.name);
@@ -121,6 +125,7 @@ impl Delivery {
         // Retry only the commit, not the request, so that the receiver gets no duplicates while the
         // replicated log is rejecting writes.
         while self.commit_cursor(number).await.is_none() {
+            // Give up if this coordinator is no longer the leader.
             self.source.directory.is_leader().then_some(())?;
             sleep(POLL_PERIOD).await;
         }
@@ -161,6 +166,7 @@ fn next_event<'a>(
         wanted.iter().any(|wanted| kind(*wanted) == event.kind)
             && !is_repeat(
                 event,
+                // The events before this one, newest first.
                 log.newest_first(0).skip_while(|(other, _)| other >= number),
             )
     })

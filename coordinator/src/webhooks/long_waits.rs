@@ -34,6 +34,7 @@ async fn poll(
 ) -> Option<()> {
     let state = |reply| StateRead::State { reply };
     let (cluster, now) = (source.stale_read(state).await?, Instant::now());
+    // A job that is still waiting keeps its start time, and all others are dropped.
     let since = |job: &JobId| (job.clone(), *waiting_since.get(job).unwrap_or(&now));
     *waiting_since = cluster.waiting_jobs().map(|job| since(&job.id)).collect();
     if !source.directory.is_leader() || cluster.version() < ClusterVersion::LONG_WAITS {
@@ -44,6 +45,7 @@ async fn poll(
     let cluster = source.leader_state().await?;
     let waiting: BTreeSet<&JobId> = cluster.waiting_jobs().map(|job| &job.id).collect();
     let reported: BTreeSet<&JobId> = cluster.long_waits().collect();
+    // These jobs no longer wait. Ending their waits lets a later one be reported again.
     for &job in reported.difference(&waiting) {
         let job = job.clone();
         source.commit(Command::EndLongWait { job }).await?;

@@ -44,6 +44,7 @@ pub(super) fn prepare(
     let receivers = source.as_ref().map_or(&[][..], |source| &source.receivers);
     let listing = Listing::new(&plan.members, receivers, peers_of);
     v1::Prepare {
+        // Filled in by `session::secrets`.
         ring_key: Vec::new(),
         encryption: encryption(security),
         attempt: Some(common_wire::attempt(attempt)),
@@ -66,6 +67,7 @@ pub(super) fn prepare_next(
 ) -> v1::PrepareNext {
     let listing = Listing::new(&next.members, &next.receivers, peers_of);
     v1::PrepareNext {
+        // Filled in by `session::secrets`.
         ring_key: Vec::new(),
         encryption: encryption(security),
         attempt: Some(common_wire::attempt(attempt)),
@@ -98,6 +100,7 @@ impl Listing {
     /// order.
     fn new(members: &[Member], receivers: &[Rank], peers_of: Option<WorkerId>) -> Self {
         let world_size = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        // The ranks that the message lists: all of them, or the worker's neighbourhood.
         let ranks = match peers_of.map(|worker| rank_of(worker, members)) {
             None => Vec::from_iter((0..world_size).map(Rank)),
             Some(Some(rank)) => Vec::from_iter(neighbourhood(rank, world_size)),
@@ -108,6 +111,7 @@ impl Listing {
         Self {
             members: Vec::from_iter(ranks.iter().map(|rank| member(&members[rank.0 as usize]))),
             receiver_ranks: Vec::from_iter(ranks.iter().filter(is_receiver).map(|rank| rank.0)),
+            // 0 means that all members are listed, so their number is the world size.
             world_size: peers_of.map_or(0, |_| world_size),
         }
     }

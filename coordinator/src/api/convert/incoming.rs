@@ -54,6 +54,7 @@ pub(in crate::api) fn submission(
         common_wire::scheduling::parse_request(request.request).map_err(malformed)?;
     let spec = JobSpec::from_json(&request.spec_json);
     let mut spec = callers::validate_spec(caller, spec, &mut job_request)?;
+    // `continues` is the encoded record of an earlier job that this job continues from a bucket.
     if spec.has_bucket() && !request.continues.is_empty() {
         let record = convoy_state_machine::codec::decode_record(&request.continues);
         spec.continues = Some(Box::new(record.map_err(Status::invalid_argument)?));
@@ -116,6 +117,8 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
         }
         FromAgent::Heartbeat(heartbeat) => AgentReport::Heartbeat {
             load: heartbeat.load.map(load::parse),
+            // `None` if the heartbeat doesn't report withheld slots, and `Some(None)` if it reports
+            // that there are none.
             withheld: heartbeat.withheld.map(withheld),
         },
         FromAgent::WorkerStarted(started) => super::exits::parse_started(started)?,
@@ -320,6 +323,7 @@ fn class_result(wire: v1::ClassResult) -> ClassResult {
         name: wire.name,
         samples: wire.samples,
         correct: wire.correct,
+        // The class that this one was most often mistaken for, and how often.
         confused: (wire.confused > 0).then_some((wire.confused_with, wire.confused)),
     }
 }

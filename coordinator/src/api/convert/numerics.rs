@@ -61,6 +61,7 @@ fn script_fingerprint(wire: v1::ScriptFingerprint) -> Result<ScriptFingerprint, 
             digest: file.digest,
             is_used: file.is_used,
         };
+        // File names come from the worker and are shown to users, so remove control characters.
         (file.name.replace(char::is_control, "?"), fingerprint)
     });
     Ok(ScriptFingerprint {

@@ -60,6 +60,7 @@ pub(super) async fn readyz(State(api): State<Api>) -> (StatusCode, String) {
     let request = Request::new(v1::StatusRequest { any: true });
     let status = match timeout(HEALTH_TIMEOUT, api.status(request)).await {
         Ok(Ok(status)) => status.into_inner(),
+        // Let the liveness probe try again and describe the failure.
         Ok(Err(_)) | Err(_) => return livez(State(api)).await,
     };
     let lag = status.commit.saturating_sub(status.applied);

@@ -95,6 +95,8 @@ pub(super) async fn submit(
         priority: params.priority.unwrap_or_default(),
         ..JobRequest::default()
     };
+    // A TOML body holds only the spec, so the size and priority come from the URL. Any other body
+    // must be JSON, which holds all of them.
     let (spec, workers, mut request) = match (body.media_type.as_str(), params.workers) {
         ("application/toml", Some(workers)) => (from_toml(&body)?, workers, query_request),
         ("application/toml", None) => {

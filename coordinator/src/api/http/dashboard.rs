@@ -81,6 +81,7 @@ async fn page(
             }
             // Browsers get the dashboard, which fetches the error and explains how to get a new
             // link.
+            // The empty headers drop `If-None-Match`, so that the response always has a body.
             let page = index(uri, &HeaderMap::new());
             (problem.status(), [(CACHE_CONTROL, "no-store")], page).into_response()
         }

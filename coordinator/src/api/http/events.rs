@@ -136,6 +136,7 @@ async fn stream_events(
     // Fetch the first page now: errors can't be returned once the stream has started.
     let mut query = events_request(query, 0);
     let first_page = api.events_page(&query, ReadSource::Local).await?;
+    // From here on, `query` is the long poll for the events after the first page.
     query.wait_ms = POLL_WAIT_MS;
     query.after = first_page.next;
     query.newest = false;

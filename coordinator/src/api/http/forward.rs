@@ -102,8 +102,11 @@ pub(super) async fn to_leader(
         let attempt = request.clone().map(Body::from);
         let response = match forwarder.leader() {
             Some((leader, address)) => forward_once(&forwarder, leader, &address, attempt).await,
+            // Either this coordinator is the leader or no leader is known. In the second case, the
+            // local handler responds with `MOVED`.
             None => next.clone().run(attempt).await,
         };
+        // `MOVED` marks a response that failed only because it didn't reach the leader.
         if !response.headers().contains_key(MOVED) {
             return response;
         }
@@ -125,6 +128,7 @@ fn idempotency_key(parts: &Parts, body: &[u8]) -> HeaderValue {
         Some(client_key) => hasher.update(client_key.as_bytes()),
         None => hasher.update(&random_u64().to_le_bytes()),
     };
+    // A zero byte separates the parts, so that different requests never give the same input.
     for part in [parts.method.as_str(), &parts.uri.to_string()] {
         hasher.update(&[0]).update(part.as_bytes());
     }

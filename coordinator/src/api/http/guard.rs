@@ -77,6 +77,8 @@ impl AccessGuard {
             .await?;
         match rule(&request.method, request.uri.path()).check(&caller) {
             Ok(()) => Ok(caller),
+            // This caller has only a read-only token made from the cluster key, so the error says
+            // that.
             Err(_) if caller == Principal::Anonymous(Role::Viewer) => {
                 Err(ApiError::forbidden(KeyTokenError::ReadOnly.to_string()))
             }
@@ -111,6 +113,7 @@ impl AccessGuard {
                 "there is no need to sign in: this cluster has no key and needs no token",
             ));
         }
+        // Called only to check the token.
         self.caller(Some(&format!("Bearer {token}")), request)
             .await?;
         let name = cookie_name(&request.headers);
@@ -184,6 +187,7 @@ pub(super) async fn guard(
 /// comparing `Origin` with `Host`: behind a reverse proxy, `Host` may differ from the page's host.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get(FETCH_SITE) {
+        // "none" means that the user started the request, for example from the address bar.
         return site != "same-origin" && site != "none";
     }
     let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());

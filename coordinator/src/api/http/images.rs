@@ -166,6 +166,8 @@ async fn list(api: &Api, job: &JobId, steps: v1::StepRange) -> Result<Listing, S
     while let Some((node, files)) = lists.next().await {
         match files {
             Ok(files) => listing.add(&node, files),
+            // A change of leader fails the whole request, so that it is retried at the new leader.
+            // The error of a single node is only a warning.
             Err(status) if Redirect::from_status(&status).is_some() => return Err(status),
             Err(status) => listing.warnings.push(status.message().to_owned()),
         }
@@ -224,6 +226,7 @@ async fn download(api: &Api, job: &JobId, source: &NodeFile) -> Result<Vec<u8>, 
     let mut bytes = Vec::new();
     while part.offset < source.file.bytes {
         let reply = read_with_retries(api, job, &source.node, &part).await?;
+        // Each reply repeats the file's entry, which must still be the one that was listed.
         if reply.files.first() != Some(&source.file) || reply.bytes.is_empty() {
             return Err(Status::unavailable(
                 "the image changed while it was being read: try again",

@@ -258,6 +258,8 @@ pub(super) async fn spec(
         submitted.owner.as_ref(),
         &submitted.json,
     );
+    // Callers who may not manage the job get the masked spec. Even the others get no passwords or
+    // tokens. `None` means that nothing had to be removed.
     let redacted_json = masked.or_else(|| convoy_common::redaction::redacted_spec(&submitted.json));
     let redacted = redacted_json.is_some();
     let spec = RawValue::from_string(redacted_json.unwrap_or_else(|| submitted.json.to_string()));

@@ -166,6 +166,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
             let has_trained = summary.generation.0 > 0;
             let waits = matches!(state, JobState::Waiting | JobState::Forming);
             let trains = state == JobState::Training || (waits && has_trained);
+            // `Running` is the state of a job that runs a command. It has only GPU metrics.
             if trains || state == JobState::Running {
                 let job = summary.id;
                 let view = api

@@ -26,6 +26,8 @@ pub(super) struct AgentSecrets {
     identity: Identity,
     accounts: watch::Receiver<Accounts>,
     node: NodeId,
+    /// How often the node had been revoked when its certificate was issued. Worker tokens carry it,
+    /// so that revoking the node invalidates them too.
     epoch: u32,
 }
 
@@ -64,6 +66,8 @@ impl AgentSecrets {
         directives: ResponseStream<v1::AgentDirective>,
     ) -> ResponseStream<v1::AgentDirective> {
         let (accounts, identity) = (self.accounts.clone(), self.identity.clone());
+        // Send the revocations once at the start, and again whenever the accounts or the trusted
+        // keys change.
         let changes = stream::select(
             WatchStream::new(accounts.clone()).map(drop),
             WatchStream::from_changes(identity.trust_changes()),

@@ -65,6 +65,7 @@ impl<L: Log> Leader<L> {
                 && (query.kinds.is_empty() || kinds.any(|kind| kind == event.kind.as_ref()))
         };
         let to_owned = |(number, event): (u64, &Event)| (number, event.clone());
+        // `fits` counts the large events that it has seen, and fails once the page has too many.
         let mut not_finite = 0;
         let mut fits = |(_, event): &(u64, &Event)| {
             not_finite += usize::from(event.not_finite_step().is_some());
@@ -78,6 +79,8 @@ impl<L: Log> Leader<L> {
             newest
         } else {
             let mut oldest = log.after(query.after).filter(is_match).peekable();
+            // Unlike `take_while`, `next_if` doesn't consume the event that didn't fit, so that
+            // event still counts for `more`.
             let page = std::iter::from_fn(|| oldest.next_if(&mut fits));
             let page = page.take(limit).map(to_owned).collect();
             more = oldest.next().is_some();

@@ -164,23 +164,28 @@ fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(
 fn jobs_to_clean(cleanup: &CleanupRequest, cluster: &Cluster) -> Result<JobsToClean, LeaderError> {
     let mut jobs = Vec::new();
     let mut spec_bytes = 0;
+    // The inputs that must not be listed for deletion: those of the remaining jobs and, as the loop
+    // goes on, those that are already listed.
     let mut excluded_inputs = retained_inputs(cleanup, cluster);
     for id in cleanup.jobs.iter().take(MAX_CLEANED_JOBS) {
         let record = match cluster.job(id) {
             Some(job) => removed_job(job, cleanup, cluster).map(Some),
+            // The state has forgotten the job, and the client asked to clean such jobs too.
             None if cleanup.options.forgotten_idle_s.is_some() => Ok(None),
             None => Err(LeaderError::NoSuchJob { job: id.clone() }),
         };
         match record {
             Ok(mut record) => {
                 if let Some(record) = &mut record {
-                    // A shared input is deleted with the first job that uses it.
+                    // Keep only the inputs that are not excluded yet, and exclude them from later
+                    // jobs. So a shared input is deleted with the first job that uses it.
                     record.inputs.retain(|input| excluded_inputs.insert(*input));
                 }
                 spec_bytes += record.as_ref().map_or(0, |record| record.spec_json.len());
                 jobs.push((id.clone(), record));
             }
             Err(error) if jobs.is_empty() => return Err(error),
+            // Return the jobs before this one. Its error is reported when it is requested first.
             Err(_) => break,
         }
         if spec_bytes >= MAX_SPEC_BYTES {
@@ -214,9 +219,12 @@ fn removed_job(
     let CleanOptions {
         dry_run, models, ..
     } = cleanup.options;
+    // A real removal has already recorded whether models are deleted. A dry run has no such record,
+    // so it passes the client's option.
     let (mut removal_record, retained_steps) = job
         .plan_removal(dry_run && models)
         .map_err(LeaderError::State)?;
+    // A folder that names no node counts as being on every node.
     let is_on_node = |node: &Option<NodeId>| node.as_ref().is_none_or(|node| *node == cleanup.node);
     removal_record.folders.retain(|(node, _)| is_on_node(node));
     let id = &job.id;

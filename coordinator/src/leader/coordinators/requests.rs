@@ -35,6 +35,7 @@ impl Coordinators {
                 reply,
             } => match self.check_joiner(replica, &address, &departed, cluster, directory) {
                 Err(error) => reply.send(Err(error)),
+                // A retry of a request that has already succeeded.
                 Ok(()) if self.members.contains(replica) => reply.send(Ok(())),
                 Ok(()) => {
                     self.start_adding(replica, address, Some(reply), cluster, proposals);
@@ -74,6 +75,7 @@ impl Coordinators {
             if !is_former_member {
                 return reply.send(Err(self.no_such_member(replica)));
             }
+            // Raft has already removed it, but its record may still be in the state.
             return proposals.propose(
                 Command::RemoveCoordinator { replica },
                 Waiter::Client(reply),
@@ -112,6 +114,7 @@ impl Coordinators {
         }
         self.check_joiner(new, &address, departed, cluster, directory)?;
         let is_new_voter = self.members.is_voter(new);
+        // The cases below go from the last step of a replacement to the first.
         if !is_old_member {
             if is_new_voter {
                 return Ok(ReplaceProgress::Done);
@@ -133,6 +136,7 @@ impl Coordinators {
             proposals.change_coordinators(MembershipChange::Remove(old), step);
             return Ok(ReplaceProgress::WaitsFor(format!("{old} to leave")));
         }
+        // With this entry, `promote` removes `old` in the same change that makes `new` a voter.
         self.replacements.insert(new, old);
         if self.members.contains(new) {
             return Ok(ReplaceProgress::WaitsFor(format!("{new} to catch up")));

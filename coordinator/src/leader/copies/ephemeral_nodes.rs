@@ -46,6 +46,7 @@ impl<L: Log> Leader<L> {
                 lost.insert(id.clone(), previous.get(id).copied().unwrap_or(newly_lost));
             }
         }
+        // At most one node is checked per call.
         if let Some((id, node)) = lost.iter_mut().find(|(_, node)| now >= node.next_check) {
             node.next_check = now.plus_ms(RECHECK_MS);
             let may_return = now.ms_since(node.since) < RETURN_TIMEOUT_MS;
@@ -77,6 +78,8 @@ impl<L: Log> Leader<L> {
             }
             tracing::warn!(%node, files, "removing an ephemeral node that is gone; it had the only copy of some files");
         }
+        // Without `force`, the state machine rejects the removal of a node with last copies. It
+        // doesn't know that they are in a bucket, which was checked above.
         let force = !last_copies.is_empty();
         let command = Command::ForgetNode(NodeRemoval { node, force });
         self.proposals.propose(command, Waiter::Nobody);

@@ -16,6 +16,8 @@ impl Copies {
     pub(in crate::leader) fn collect_garbage(&mut self, cluster: &Cluster, sessions: &Sessions) {
         self.planner
             .retain(|node, order| sessions.agent_with_session(node, order.session).is_some());
+        // The list is moved out and put back, because `send_order` borrows all of `self`. An entry
+        // whose deletion is ordered here stays until the agent reports on it.
         let mut untracked = std::mem::take(&mut self.untracked);
         untracked.retain(|(node, target)| !is_recorded(node, target, cluster));
         for (node, target) in &untracked {
@@ -39,6 +41,8 @@ impl Copies {
         self.untracked.extend(leftovers);
     }
 
+    /// Updates the list of untracked copies from an agent's report. A stored copy is listed until
+    /// the state records it. Any other outcome removes the entry.
     pub(super) fn update_untracked(
         &mut self,
         node: &NodeId,
@@ -92,6 +96,7 @@ fn must_keep(target: &CheckpointRef, cluster: &Cluster) -> bool {
             .lost_copies
             .iter()
             .any(|lost| target.refers_to(&lost.checkpoint));
+        // A copy that was recorded as lost is kept too, since it may have reappeared.
         is_unknown
             || is_lost
             || job

@@ -161,6 +161,7 @@ impl Inventory {
                 );
             }
             let is_due = agent.verifies_copies && now >= entry.next_pass;
+            // While a request is in flight, its response continues the pass (see `on_verified`).
             if entry.pending.is_empty() && (!entry.is_verified || is_due) {
                 entry.continue_pass(node, agent, cluster, now);
             }
@@ -208,6 +209,7 @@ impl Inventory {
         let Some(entry) = self.nodes.get_mut(node).filter(matches_request) else {
             return Vec::new();
         };
+        // The results are collected first, because `continue_pass` refills `pending`.
         let results = Vec::from_iter(entry.pending.drain(..problems.len()))
             .into_iter()
             .zip(problems);
@@ -240,10 +242,13 @@ impl NodeInventory {
                 self.jobs.remove(&number);
                 continue;
             };
+            // A suspect job's copies are hashed again, once.
             let copies = expected_copies(job, node, self.suspects.remove(&job.id));
             if copies.is_empty() && job.phase.is_over() {
                 self.jobs.remove(&number);
             }
+            // An older agent only looks for the manifest, so it can't check a copy without one, or
+            // prove that a lost copy is intact again.
             let is_verifiable = |copy: &ExpectedCopy| {
                 agent.verifies_copies || (!copy.is_lost && copy.checkpoint.manifest_written)
             };
@@ -279,12 +284,14 @@ fn can_verify(agent: &AgentSession) -> bool {
 
 /// The job's copies that `node` is to verify: first the lost ones, then the retained ones.
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
+    // `is_ending` means that the job is stopping or finishing, and still has a worker here.
     // If the job's workers on this node are exiting, they would not rewrite a damaged last
     // checkpoint. So that checkpoint is verified only after they have exited.
     let is_ending =
         (job.is_vacant() || job.final_checkpoint().is_some()) && job.has_writer_on(node);
     // Newest first, so that `skip` omits the last checkpoint.
     let retained = job.checkpoints.iter().rev().skip(usize::from(is_ending));
+    // Each checkpoint is paired with whether its copy is recorded as lost.
     let lost = job
         .lost_copies
         .iter()
@@ -296,6 +303,8 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
         let write_manifest = checkpoint.manifest_written
             && !holder.manifest_written
             && (is_lost || !job.has_writer_on(node));
+        // The agent needs the folder and manifest state of its own copy, which may differ from
+        // those of the checkpoint as a whole.
         let mut checkpoint = checkpoint.clone();
         checkpoint.key.folder.clone_from(&holder.folder);
         checkpoint.manifest_written = holder.manifest_written;
@@ -338,6 +347,7 @@ impl ExpectedCopy {
                 folder: self.checkpoint.key.folder,
                 is_shared: self.is_shared,
             }),
+            // The state is right: the copy is intact as recorded, or it is still lost.
             (_, true) | (true, false) => None,
         }
     }

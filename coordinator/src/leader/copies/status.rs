@@ -100,6 +100,8 @@ impl<L: Log> Leader<L> {
             );
         }
         let mut pending = CheckpointList::default();
+        // Wait only for the copies that can be made. `would_lose` reports the last copies that
+        // can't.
         for (job, shortfall) in self.shortfalls_on(node) {
             if self.obstacle(job, &shortfall).is_none() {
                 pending.push(&job.id, shortfall.checkpoint);
@@ -142,6 +144,8 @@ impl<L: Log> Leader<L> {
             return None;
         }
         let (mut last_copies, mut reason) = (CheckpointList::default(), None);
+        // `copies` doesn't count the copies on lost or draining nodes, so 0 means that no
+        // remaining node has one.
         for (job, shortfall) in self
             .shortfalls_on(node)
             .filter(|(_, shortfall)| shortfall.copies == 0)

@@ -126,6 +126,8 @@ fn contains(steps: &Steps, (generation, step): (Generation, StepIndex)) -> bool 
     steps.get(&step.0) == Some(&generation.0)
 }
 
+/// The committed note is the evidence: it names the newest checkpoint, and lists no missing steps.
+//
 /// Whether the job has ended and has nothing left to upload.
 fn is_settled(job: &Job) -> bool {
     let noted = job.annotations.get(UPLOADED_ANNOTATION);
@@ -154,6 +156,9 @@ impl BucketState {
         let on_nodes = missing
             .iter()
             .filter(|entry| job.checkpoints.contains(entry));
+        // A task is `Some(checkpoint)`, or `None` for the record alone. The missing checkpoints
+        // come first, then the record if it has changed. The first task that some node can do is
+        // chosen.
         let record = (self.synced.as_ref() != Some(summary)).then_some(None);
         let tasks = on_nodes.copied().map(Some).chain(record);
         let mut tasks = tasks.map(|task| {
@@ -192,6 +197,8 @@ impl BucketState {
         let note = summary.note()?;
         let steps = summary.kept.keys();
         let absent = Vec::from_iter(steps.filter(|step| !self.uploaded.contains_key(step)));
+        // Match on the newest step that is not uploaded. If it is the newest step of all, there is
+        // no note yet. Otherwise the note lists the older steps that are missing.
         match absent.last().copied() {
             None => Some(format!("{address}{note}")),
             last if last == summary.kept.keys().next_back() => None,
@@ -206,15 +213,19 @@ impl BucketState {
     fn missing<'a>(&self, job: &'a Job) -> Vec<&'a Checkpoint> {
         let mut missing = job.bucket_checkpoints();
         missing.retain(|entry| !contains(&self.uploaded, entry.id()) && !entry.awaits_download());
+        // Newest first.
         missing.reverse();
         if let Some(rule) = job.spec.retention()
             && !self.uploaded.is_empty()
         {
+            // `expiring` holds the checkpoints that the rule keeps only for being recent, except
+            // the newest. They go last, and both groups are ordered oldest first.
             let rule = Retention { last: 1, ..rule };
             let expiring = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, []);
             missing.sort_by_key(|entry| (expiring.contains(&&entry.key), entry.key.step));
         }
         let saved = saved_step(job).map(Checkpoint::id);
+        // The sort is stable, so this only moves the saved step to the front.
         missing.sort_by_key(|entry| Some(entry.id()) != saved);
         missing
     }
@@ -284,10 +295,13 @@ fn uploaders<'a>(
 ) -> Vec<&'a NodeId> {
     let holders = |entry: &'a Checkpoint| entry.holders.iter().map(|holder| &holder.node);
     let mut nodes = Vec::from_iter(checkpoint.into_iter().flat_map(holders));
+    // The record, or a checkpoint in a shared folder, has no holders. Any node that runs the job or
+    // has one of its checkpoints can upload it.
     if nodes.is_empty() {
         nodes.extend(job.workers.values().map(|worker| &worker.node));
         nodes.extend(job.checkpoints.iter().flat_map(holders));
     }
+    // `verifies_copies` also serves as the sign that the agent's build can upload.
     nodes.retain(|node| {
         sessions
             .agent(node)

@@ -152,6 +152,8 @@ impl Inputs {
 
     /// Call when a node's session, store or drain has changed.
     pub(super) fn restart_evacuations(&mut self, node: &NodeId) {
+        // Drop the node's own evacuation and those that copied files to it; the next round begins
+        // them again. The others only have to check their copies again.
         self.evacuations.remove(node);
         self.evacuations
             .retain(|_, evacuation| !evacuation.holders.contains(node));
@@ -198,8 +200,9 @@ impl Inputs {
             if has_files {
                 jobs.insert(job.id.clone());
             }
-            // If an earlier leader already evacuated this node and an ended job's input is missing
-            // now, its new holder has evicted it. So don't assume that this node holds it.
+            // If the node's contents are unknown, assume that it holds each of the job's inputs.
+            // The exception is an ended job that an earlier leader already evacuated from this
+            // node: if its input is missing now, the new holder has evicted it.
             let was_copied = || !has_files || job.are_files_copied_from(node, cluster);
             let was_evacuated = needs_evacuation && job.phase.is_over() && was_copied();
             let may_hold = !is_known && !was_evacuated;
@@ -225,6 +228,7 @@ impl Inputs {
         }
     }
 
+    /// The inputs and job files of `evacuation` that still have to be copied.
     fn missing_copies<'a>(
         &'a self,
         node: &'a NodeId,
@@ -236,6 +240,8 @@ impl Inputs {
             !self.has_staying_holder(id, round)
                 && evacuation.jobs_with_input(id, cluster).next().is_some()
         });
+        // An agent that can serve its files has them checked again. Otherwise a copy that the state
+        // records is enough.
         let can_check = self.copies_job_files(node);
         let jobs = evacuation.jobs.iter().filter_map(|id| cluster.job(id));
         let jobs = jobs.filter(move |job| can_check || !job.are_files_copied_from(node, cluster));
@@ -274,6 +280,7 @@ impl Inputs {
 
     /// Orders the missing copies, and finds out what can't be copied.
     pub(super) fn plan_evacuations(&mut self, round: Round<'_>) {
+        // Both fields are moved out and put back, because `plan_evacuation` borrows all of `self`.
         let mut repairs = std::mem::take(&mut self.repairs);
         let mut evacuations = std::mem::take(&mut self.evacuations);
         for (node, evacuation) in &mut evacuations {
@@ -295,6 +302,8 @@ impl Inputs {
         let mut at_risk = FilesAtRisk::default();
         let mut pending = 0;
         for subject in self.missing_copies(node, evacuation, round) {
+            // `obstacle` says why no copy can be made. It is `None` if the copy is under way or can
+            // be made later.
             let obstacle = match &subject {
                 RepairSubject::JobFiles { job, .. } => {
                     self.assign_files(repairs, round.cluster.job(job)?, node, round)
@@ -302,6 +311,7 @@ impl Inputs {
                 RepairSubject::Input(id) if self.holders.contains_key(id) => {
                     self.assign(repairs, &subject, round)
                 }
+                // No connected node reports having the input, so there is nothing to copy from.
                 RepairSubject::Input(_) | RepairSubject::Network { .. } => {
                     Some(self.why_unavailable(node, round).to_owned())
                 }

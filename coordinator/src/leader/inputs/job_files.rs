@@ -105,6 +105,7 @@ impl Inputs {
         let copy = FileCopy {
             source: node.clone(),
             generation: cluster.job(job)?.file_generation(),
+            // There is no holder if the drained node turned out to have no files of the job.
             holder: copied.has_files.then(|| receiver.clone()),
             output_folder: copied.output_folder.clone(),
         };

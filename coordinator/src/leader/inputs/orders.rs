@@ -79,12 +79,15 @@ impl Inputs {
         let all_nodes_reported = cluster.nodes().all(|(node, _)| self.has_store(node));
         for job in cluster.open_jobs() {
             let pins = job.pins();
+            // Every node that holds an input of an open job must keep it. That is what `pinned`
+            // means in an agent's orders.
             for (id, node) in pins
                 .values()
                 .flat_map(|id| self.holders_of(id).map(move |node| (id, node)))
             {
                 orders.entry(node.clone()).or_default().pinned.insert(*id);
             }
+            // The remaining orders are for the nodes that run the job's workers.
             let mut nodes = job.busy_nodes();
             nodes.retain(|node| self.has_store(node));
             if nodes.is_empty() {
@@ -95,6 +98,7 @@ impl Inputs {
             let pinner = self.pinner(job, &nodes);
             for &node in &nodes {
                 let pins_data = Some(node) == pinner && unpinned.contains(&InputKind::Data);
+                // Only the node that pins the data gets peers, which help it index the dataset.
                 let peers = nodes.iter().filter(|peer| **peer != node);
                 let peers = peers.take(if pins_data { MAX_INDEX_PEERS } else { 0 });
                 let order = JobInputOrder {
@@ -114,6 +118,7 @@ impl Inputs {
         }
         for (node, repair) in self.repairs.in_flight() {
             let orders = orders.entry(node.clone()).or_default();
+            // The receiver must keep the input that it fetches.
             if let RepairSubject::Input(id) = repair.subject {
                 orders.pinned.insert(id);
                 orders.pinned.extend(self.evacuated_inputs(node));

@@ -152,6 +152,7 @@ impl Inputs {
         let leaving = self.stores.iter().filter(|(node, _)| !is_staying(node));
         let departures = leaving.map(|(node, store)| {
             let since = self.departures.get(node).map_or(now, |known| known.since);
+            // Whether the holder's last message is newer than the start of the departure.
             let has_reported = |holder: &NodeId| {
                 let silent_ms = sessions.silent_ms(holder, now);
                 silent_ms.is_some_and(|silent_ms| silent_ms < now.ms_since(since))
@@ -187,6 +188,8 @@ impl Inputs {
         let Round {
             cluster, sessions, ..
         } = round;
+        // `repairs` is moved out so that it can be changed while `self` is borrowed. The early
+        // return doesn't put it back: without any store, all repairs are dropped.
         let mut repairs = std::mem::take(&mut self.repairs);
         if self.stores.is_empty() {
             return;
@@ -207,6 +210,8 @@ impl Inputs {
                     .chain(repairs.unpinned_network(job, cluster)),
             );
         }
+        // Keep a running repair only while its receiver stays, the copy is still needed, and the
+        // receiver doesn't have it yet.
         repairs.planner.retain(|node, repair| {
             let subject = &repair.subject;
             is_staying(node)
@@ -243,6 +248,8 @@ impl Inputs {
         };
         self.holders.contains_key(id)
             && copies < INPUT_COPIES
+            // A node that is staging the job is only relied on if a staying node has a copy
+            // already.
             && (copies == 0 || !job.busy_nodes().iter().any(is_fetching))
     }
 

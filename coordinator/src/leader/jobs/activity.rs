@@ -90,6 +90,7 @@ impl Observation {
 impl ActivityTracker {
     /// Stores the worker's latest activity. Its stall continues if it has made no progress.
     pub(super) fn record(&mut self, worker: &WorkerRef, activity: Activity, now: MonotonicTime) {
+        // A worker has made progress if any of these has changed.
         let progress_key = |activity: &Activity| {
             (
                 activity.position,
@@ -98,9 +99,11 @@ impl ActivityTracker {
             )
         };
         let before = self.latest.get(&worker.worker);
+        // A report of an earlier incarnation of the worker doesn't count.
         let before = before.filter(|observed| observed.worker == *worker);
         let unchanged =
             before.filter(|observed| progress_key(&observed.activity) == progress_key(&activity));
+        // The worker has resumed after a pause. Time spent waiting for others is not its own pause.
         if let Some(before) = before
             && unchanged.is_none()
             && !before.activity.waits_for_others
@@ -186,7 +189,8 @@ impl ActivityTracker {
         });
         // Nothing can be concluded until every member has reported.
         let observed: Vec<&Observation> = observed.collect::<Option<_>>()?;
-        // A reduction completes only after all workers have contributed. So a worker that is still
+        // `completed` holds the most reductions that any member of each generation has completed. A
+        // reduction completes only after all workers have contributed. So a worker that is still
         // inside a reduction that another worker has completed isn't waiting for anyone.
         let mut completed: BTreeMap<Generation, u64> = BTreeMap::new();
         for Observation { activity, .. } in &observed {
@@ -227,6 +231,7 @@ impl ActivityTracker {
                     stall_time(longest_waiter),
                 ),
             }),
+            // There is no suspect, because every member is waiting.
             None if waiters
                 .iter()
                 .all(|observed| observed.stalled_ms() >= timeout_ms) =>

@@ -94,6 +94,7 @@ impl LiveJob {
             return None;
         }
         let unresponsive = self.attempts.unresponsive();
+        // `locate` asks the workers for their stacks, and returns `None` until they have arrived.
         Some(self.locate(cx, &unresponsive)?.explain(&reason, ""))
     }
 
@@ -198,6 +199,7 @@ impl LiveJob {
             Ok(FormationStep::RollBack(rollback)) => self.propose_rollback(cx, attempt, rollback),
             Ok(FormationStep::Form(formation)) => commit(cx, formation),
             Err(formation_error) => match *formation_error {
+                // The workers' training states differ, which a rollback may resolve.
                 FormationError::States(digest_mismatch) => {
                     self.resolve_mismatch(cx, &digest_mismatch)
                 }
@@ -245,6 +247,7 @@ fn is_rollback_outdated(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
         };
         (by.worker.job == cx.job.id).then_some(*step)
     });
+    // `None` stands for the job's start, and is less than any step.
     in_flight.chain(recorded).max() > rollback.checkpoint || cx.job.has_lost_state()
 }
 

@@ -78,6 +78,7 @@ impl BreakTracker {
     ) -> Option<String> {
         // `group_state` lists all workers, which is slow, so it is called only for the first report
         // of each break.
+        // End the streak if this is another break, and the job's step or workers have changed.
         self.streak
             .take_if(|streak| attempt != streak.attempt && streak.group_state != group_state());
         let streak = self.streak.get_or_insert_with(|| Streak {
@@ -121,6 +122,7 @@ impl BreakTracker {
         now: MonotonicTime,
     ) -> bool {
         self.repeated(group_state).is_some_and(|streak| {
+            // The second argument is the number of doublings: 0 for the first break with a delay.
             let delay_ms = backoff_ms(
                 INITIAL_BACKOFF_MS,
                 streak.count - BREAKS_WITHOUT_BACKOFF - 1,

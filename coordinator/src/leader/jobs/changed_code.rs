@@ -18,10 +18,12 @@ use super::JobContext;
 /// agree, the command instead annotates the job with how their code differs from its original code.
 pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
+    // `own` is the job's recorded class, which describes its original code.
     let own = job.numerics.as_ref().filter(|own| own.is_script())?;
     if job.live_workers().next().is_none() {
         return lift_exclusions(job, own);
     }
+    // The class of a loaded worker that passes the numerics check, whatever its files are.
     let class_of = |worker: &WorkerRef| {
         let class = cx.sessions.worker(worker)?.numerics.as_ref();
         class.filter(|class| job.is_live(worker) && class.matches(own) && class.script.is_some())
@@ -33,6 +35,7 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
         .or_else(|| loaded().find(|class| edited_files(own, class).is_none()))
         .or_else(|| loaded().next())?;
     let rejection = job.live_workers().find_map(|worker| {
+        // A worker that has already trained is never rejected.
         let class = class_of(&worker).filter(|_| !job.was_member(&worker))?;
         let files = edited_files(reference, class)?;
         let node = &job.workers.get(&worker.worker)?.node;
@@ -71,6 +74,9 @@ fn annotate(job: &Job, own: &NumericsClass, running: &NumericsClass) -> Option<C
     let step = newest.map_or(0, |newest| newest.key.step.0);
     let prefix = format!("the job continues after step {step} with changed code");
     let noted = job.annotations.get(CHANGED_CODE_ANNOTATION);
+    // `value` is the new annotation, or `None` to remove it. The arms that return leave the
+    // annotation as it is: it already lists these files, there is no room for it, or no code has
+    // changed.
     let value = match changed_files(own, running) {
         Some(files) if noted.is_some_and(|noted| noted.ends_with(&format!(": {files}"))) => {
             return None;

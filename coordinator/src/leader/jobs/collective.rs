@@ -24,6 +24,7 @@ impl LiveJob {
         if !cx.survives_worker_loss() {
             return self.on_fatal_break(cx, worker, attempt, reason, unreachable);
         }
+        // The report may be about a planned switch instead of the running generation.
         if self.on_plan_broken(cx, worker, attempt, &reason, unreachable) {
             return cx.request_round();
         }
@@ -50,6 +51,8 @@ impl LiveJob {
         } else if generation != Generation::default()
             && self.switch.has_entered(worker, job.current_generation())
         {
+            // The worker is already in the current generation, and the report is about some other
+            // attempt, so it is only logged.
             tracing::info!(%worker, %attempt, reason, "communication failed between the workers of the next generation");
         } else {
             self.on_unknown_attempt(cx, worker, attempt);

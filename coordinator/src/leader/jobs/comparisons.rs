@@ -136,6 +136,7 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
     // Stop when the list of excluded nodes is full. That gives the job a chance to move to other
     // hardware before older entries, which record the nodes' numerics, are dropped.
     match MAX_EXCLUDED_NODES.saturating_sub(job.excluded_nodes.len()) {
+        // The list was already full, so waiting gains nothing.
         0 => exclusions.collect(),
         capacity => exclusions.take(capacity).collect(),
     }
@@ -205,6 +206,7 @@ impl LiveJob {
         };
         match (faulty.is_empty(), mismatch) {
             (false, _) => self.roll_back_and_exclude(cx, &faulty, Some(verified)),
+            // The results differ, but no worker can be blamed, so the job fails.
             (true, Some(mismatch)) => {
                 let hint = match cx.job.runs_script() {
                     true => SCRIPT_HINT,
@@ -248,6 +250,8 @@ impl LiveJob {
     /// Handles members whose states differ: rolls back, excluding any minority, or fails the job.
     pub(super) fn resolve_mismatch(&mut self, cx: &mut JobContext<'_>, mismatch: &DigestMismatch) {
         let faulty = mismatch.minority();
+        // `lacked_majority` is about the previous mismatch. A second one in a row without a
+        // majority fails the job.
         let lacked_majority = self.comparisons.lacks_majority;
         self.comparisons.lacks_majority = faulty.is_empty();
         if !cx.survives_worker_loss() {

@@ -62,6 +62,7 @@ impl DataWaits {
         let reason = waiting.next().map(|(_, reason)| {
             format!("waiting for data on {}: {reason}", format_workers(&workers))
         });
+        // The share of the member that waits most.
         let share = job
             .active_members()
             .filter(|member| job.is_live(&member.worker))

@@ -81,10 +81,12 @@ impl RingPolicy {
         sessions: &Sessions,
         members: impl Iterator<Item = &'w WorkerRef> + Clone,
     ) -> Option<Obstacle> {
+        // Finds the first member that has a session without the given property.
         let first_without = |has: fn(&WorkerSession) -> bool| {
             let lacks = |member: &&WorkerRef| !sessions.worker(member).is_none_or(has);
             members.clone().find(lacks).map(|member| member.worker)
         };
+        // A spec that can't be parsed counts as wanting encryption.
         let parse = || JobSpec::from_json(job.spec.json()).map_or(true, |spec| spec.ring.encrypt);
         if let Some(worker) = first_without(|session| session.has_token) {
             Some(Obstacle::NoToken(worker))

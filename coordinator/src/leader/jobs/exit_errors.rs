@@ -55,6 +55,8 @@ impl ExitErrors {
             let Some(cause) = worker.exit_reason() else {
                 continue;
             };
+            // `failed_starts_after` also counts the process that has just exited, if its start
+            // failed. The worker's own field counts only the earlier processes.
             let failed_starts = job.failed_starts_after(*id);
             let has_just_failed = failed_starts > worker.failed_starts;
             if has_just_failed && failed_starts >= MIN_FAILED_STARTS_FOR_WARNING {

@@ -37,8 +37,9 @@ impl GpuUsage {
                 continue;
             };
             utilizations.push(gpus.utilization);
-            // Warn only from a node's second isolated worker on: a single one has no use for
-            // NVLink.
+            // A worker is isolated if it can't access other GPUs. `insert` returns false for a
+            // node's second such worker, and only then is there a warning: a single worker has no
+            // use for NVLink.
             if gpus.lacks_peer_access && !isolated_nodes.insert(&assigned.node) {
                 nodes_without_nvlink.insert(assigned.node.to_string());
             }

@@ -65,6 +65,7 @@ impl LiveJob {
         let Some(hang) = hang else {
             return Vec::new();
         };
+        // `locate` returns `None` until the stacks have arrived, and a later round tries again.
         let Some(stack_report) = self.locate(cx, &hang.workers) else {
             return Vec::new();
         };
@@ -110,6 +111,7 @@ impl LiveJob {
                 workers: vec![worker],
                 reason,
             }),
+            // The stuck worker has already exited or been evicted.
             Stall::Stuck { .. } => None,
             Stall::Deadlock { reason } => {
                 tracing::warn!(job = %job.id, reason, "the workers are deadlocked; regrouping them");
@@ -161,6 +163,7 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
             ". To continue from the newest checkpoint, run `convoy fork {} --set \
              elastic.step_timeout_s={}`",
             job.id,
+            // Suggest ten times the timeout, but at most a day.
             (10 * timeout_s).min(86_400)
         );
     }

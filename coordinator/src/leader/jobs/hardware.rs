@@ -25,6 +25,7 @@ impl HardwareWait {
     /// job instead.
     pub(super) fn due_move(&mut self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
+        // The node and numerics of each worker that has loaded the job.
         let reported = job.live_workers().filter_map(|worker| {
             let class = cx.sessions.worker(&worker)?.numerics.as_ref()?;
             Some((&job.workers.get(&worker.worker)?.node, class))
@@ -35,6 +36,7 @@ impl HardwareWait {
             return None;
         };
         let waited_ms = cx.now.ms_since(*self.since.get_or_insert(cx.now));
+        // The argument says whether the job has waited long enough for a node of its own kind.
         let numerics = search.destination(waited_ms >= ms(cx.timings.hardware_wait))?;
         if search.is_same_hardware() {
             return Some(Command::AcceptCode {

@@ -54,9 +54,11 @@ impl LiveProgress {
             return;
         }
         cx.ensure_started(worker, generation);
+        // The worker's list of skipped steps is merged with the one that the job has recorded.
         progress.skipped_steps = cx.job.skipped_steps(&progress.skipped_steps);
         let recorded = cx.job.progress.as_ref();
         let recorded_waits = recorded.map_or(0, |recorded| recorded.coordinator_waits);
+        // Keep the sum up to date by replacing this worker's earlier count.
         let waits = &mut self.coordinator_waits;
         let previous = waits.insert(worker.worker, progress.coordinator_waits);
         self.total_waits -= u128::from(previous.unwrap_or(0));

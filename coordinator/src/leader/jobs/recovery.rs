@@ -106,6 +106,8 @@ impl Recovery {
         let members = job
             .newest_generation()
             .map_or(0, |newest| newest.members.len());
+        // The first condition is a cheap filter: there are members, and no more of them than failed
+        // workers.
         (1..=self.failed_workers.len()).contains(&members)
             && job
                 .members()
@@ -179,6 +181,8 @@ impl Recovery {
             let assigned = cx.job.workers.get(&worker.worker)?;
             let node = cx.cluster.node(&assigned.node);
             let observed = self.incarnations.get(&worker.worker)?;
+            // `waited_ms` is how long the worker has been absent. `stalled_ms` is shorter if its
+            // node has since made progress in staging or loading the job.
             let waited_ms = cx.now.ms_since(observed.since);
             let stalled_ms = cx.stalled_ms(&assigned.node, observed.since);
             let status = cx.inputs.status_on(&cx.job.id, &assigned.node);
@@ -190,6 +194,7 @@ impl Recovery {
                 {
                     format!("node {} was lost: {reason}", assigned.node)
                 }
+                // In all other cases, the worker is evicted only once its start has stalled.
                 Some(NodeState::Lost { .. } | NodeState::Alive) | None
                     if stalled_ms < attach_timeout_ms =>
                 {
@@ -245,6 +250,7 @@ impl LiveJob {
         if commands.is_empty() && self.attempts.current().is_none() {
             commands = self.switch.evict_leavers(cx);
         }
+        // Record the progress first, because the commands may evict the worker that reported it.
         if !commands.is_empty() {
             self.progress.record_now(cx);
             for command in commands {
@@ -296,7 +302,9 @@ impl LiveJob {
             return false;
         };
         let is_intact = worker_set.lost.is_empty() && recovery.broken.is_none();
+        // A generation without members, as after a rollback, must be followed by a new one too.
         let needs_generation = !is_intact || newest.members.is_empty();
+        // All members are leaving, and are still saving their state. Don't interrupt that.
         let is_saving = is_intact && job.is_vacant() && !job.is_saved();
         // An absent worker may hold the state, so wait until it reconnects or is evicted.
         if !needs_generation || is_saving || !worker_set.absent.is_empty() {

@@ -183,6 +183,7 @@ fn on_loaded(
 /// Records a step with NaN or infinite values. It is proposed at once, so that it precedes the end
 /// of the job in the log.
 fn on_not_finite(cx: &mut JobContext<'_>, worker: &WorkerRef, step: Box<NotFiniteStep>) {
+    // `not_finite_index` is where the step would be recorded, or `None` if it wouldn't be.
     let is_new = cx.job.not_finite_index(step.step).is_some();
     if is_new && cx.cluster.version() >= ClusterVersion::NOT_FINITE_STEPS {
         let worker = worker.clone();

@@ -53,6 +53,7 @@ impl LiveJob {
         }
         let failure = format!("{worker} could not read the checkpoint of step {step} ({reason})");
         tracing::warn!(job = %job.id, "{failure}");
+        // Here and below, ending the attempt is the retry: a later round starts a new one.
         let Some(checkpoint) = job
             .checkpoints
             .iter()
@@ -110,6 +111,8 @@ impl LiveJob {
     ) {
         self.attempts.end();
         let (job, (generation, step)) = (cx.job.id.clone(), checkpoint.id());
+        // A checkpoint without holders is in a shared folder. Recording it as lost makes the job
+        // wait for the folder.
         if checkpoint.holders.is_empty() && !cx.is_single_run {
             if let Some(node) = cx.locate(worker).map(|reader| reader.node) {
                 cx.propose_decision(Command::CopyLost(CopyLoss {

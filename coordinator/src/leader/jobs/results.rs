@@ -195,6 +195,8 @@ impl LiveJob {
         }
         // Agents will verify, copy and delete the contents of this folder, so a sandboxed job may
         // only report a folder of its own.
+        // `job_folder` is the parent of the checkpoint's folder. It is `None` if the path ends in
+        // `..`, which has no file name.
         let folder = Path::new(&key.folder);
         let job_folder = folder.file_name().and(folder.parent());
         let is_own = job_folder.is_some_and(|folder| folder.ends_with(worker.job.as_str()));
@@ -205,6 +207,7 @@ impl LiveJob {
         cx.ensure_started(worker, key.generation);
         let members = cx.members_of(key.generation).len();
         let slices = &mut self.results.slices;
+        // There is a command only once all members have reported their slices.
         let Some(command) = slices.on_written(worker, key, report, members) else {
             return;
         };
@@ -246,10 +249,12 @@ impl LiveJob {
             report,
         };
         let copies = &mut self.results.copies;
+        // There is a command only once all holders have reported their copies.
         let Some(command) = copies.on_written(worker, key, copy, holders.len()) else {
             return;
         };
         if let Command::CommitCopies { key, copies, .. } = &command {
+            // The digest of the copy on a member's node, for the members that wrote a copy.
             let weights = |member: &Member| {
                 let node = &job.workers.get(&member.worker.worker)?.node;
                 let member_copy = copies.iter().find(|copy| copy.node == *node);

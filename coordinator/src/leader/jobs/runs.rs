@@ -29,6 +29,7 @@ impl LiveJob {
         let run = cx.job.runs.number;
         let unstarted_workers = unstarted(cx.job).count();
         let stage = &mut self.run_stage;
+        // `since` restarts with each run, each time that a worker starts, and with a new leader.
         stage.take_if(|stage| stage.run != run || stage.unstarted_workers != unstarted_workers);
         let since = stage
             .get_or_insert(RunStage {

@@ -44,11 +44,14 @@ impl LiveJob {
         });
         let workers = Vec::from_iter(overdue.map(|(id, _)| *id));
         let remaining = job.size() - u32::try_from(workers.len()).ok()?;
+        // Either enough workers remain, so the lost ones were in effect spares, or not all of the
+        // remaining workers can be used at that size.
         let is_worthwhile =
             remaining >= job.active_size() || job.useful_size(remaining) < remaining;
         if workers.is_empty() || !is_worthwhile {
             return None;
         }
+        // Keep them if the scheduler is about to give the job a slot, or one is free already.
         let gets_slot =
             cx.plan?.job(job)?.target > remaining || replacement_slot_count(cx.cluster, job) > 0;
         let (names, timeout) = (format_workers(&workers), Seconds { ms: timeout_ms });
@@ -62,6 +65,7 @@ impl LiveJob {
 /// well.
 fn release_slow(cx: &JobContext<'_>, worker_set: &WorkerSet, switch: &Switch) -> Option<Resize> {
     let job = cx.job;
+    // Return early if there is no slow worker.
     job.slow_workers().next()?;
     let (live, ended): (Vec<_>, Vec<_>) =
         job.slow_workers().partition(|id| job.workers[id].is_live());
@@ -73,6 +77,9 @@ fn release_slow(cx: &JobContext<'_>, worker_set: &WorkerSet, switch: &Switch) ->
         !cx.is_leaving(worker)
             && (!joins_first || switch.has_entered(worker, job.current_generation()))
     });
+    // Release the exited slow workers if there are any, or else the live ones. `available` counts
+    // the workers that could take over, and only its surplus over the job's active size may be
+    // released.
     let (mut workers, available) = match ended.is_empty() {
         true => (live, staying.count()),
         false => (ended, job.size() as usize),
@@ -102,10 +109,12 @@ pub(super) fn limit_group(cx: &JobContext<'_>, mut workers: Vec<WorkerRef>) -> V
         return workers;
     }
     let needed = job.needed_workers();
+    // `false` sorts first, so the workers to drop come last.
     workers.sort_by_cached_key(|worker| {
         let is_joiner = !needed.contains(worker) && !job.was_member(worker);
         (is_joiner, cx.is_leaving(worker))
     });
+    // More than `limit` workers may stay if they all support spares.
     let supporting = workers
         .iter()
         .take_while(|worker| cx.supports_spares(worker));
@@ -117,6 +126,7 @@ pub(super) fn limit_group(cx: &JobContext<'_>, mut workers: Vec<WorkerRef>) -> V
 /// [`limit_group`] drops.
 pub(super) fn next_group(cx: &JobContext<'_>, worker_set: &WorkerSet) -> Option<Vec<WorkerRef>> {
     let is_leaving = |worker: &WorkerRef| cx.is_leaving(worker);
+    // `next_workers` runs again, because the limited group may need no change at all.
     let limited = WorkerSet {
         present: limit_group(cx, next_workers(cx.job, worker_set, is_leaving)?),
         ..WorkerSet::default()

@@ -65,6 +65,7 @@ impl LiveJob {
         cx: &mut JobContext<'_>,
     ) -> Option<Vec<StackGroup>> {
         let request = self.complete_stack_request(cx)?;
+        // Placeholders for the workers that sent no stacks, one for each reason.
         let silent = [ProcessStack::without_frames("no answer")];
         let absent = [ProcessStack::without_frames("not connected")];
         let old = [ProcessStack::without_frames(
@@ -94,6 +95,8 @@ impl LiveJob {
         }
         let suspects = BTreeSet::from_iter(suspects);
         let mut answers = Vec::from_iter(&self.complete_stack_request(cx)?.answers);
+        // Put the suspects first. If the first answer is then not a suspect's, none of them has
+        // answered.
         answers.sort_by_key(|(worker, _)| !suspects.contains(worker));
         let first = answers.first();
         let Some((worker, stacks)) = first.filter(|(worker, _)| suspects.contains(worker)) else {
@@ -173,6 +176,7 @@ impl LiveJob {
             });
         }
         let request = self.stack_request.as_mut()?;
+        // With nobody left to answer, the request is complete now instead of at its timeout.
         if request.pending.is_empty() {
             request.complete_at = request.complete_at.min(cx.now);
         }

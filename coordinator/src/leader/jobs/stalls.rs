@@ -66,12 +66,15 @@ impl LiveJob {
         let seconds = pause.ms / 1_000;
         let previous = self.stalls.current.as_ref();
         let is_new = previous.is_none();
+        // Stacks are collected once, when the stall is first reported. After that, only its
+        // duration is updated, once per second.
         let stack_report = match previous {
             Some(previous) if previous.view.seconds == seconds => return,
             Some(previous) => Some(previous.stack_report.clone()),
             None => self.locate(cx, &pause.suspects),
         };
         let Some(stack_report) = stack_report else {
+            // The stacks have not arrived yet, so a later round makes the report.
             return;
         };
         let reason = format!(
@@ -106,6 +109,7 @@ impl LiveJob {
         // take long is reported only the first time.
         let usual_ms = self.activities.longest_pause_ms();
         let delay_ms = REPORT_DELAY_MS.min(timeout_ms / 2).max(2 * usual_ms);
+        // In any case, report the stall before the step timeout acts on it.
         if standstill.ms < delay_ms.min(timeout_ms * 3 / 4) {
             return None;
         }
@@ -114,6 +118,7 @@ impl LiveJob {
             return None;
         }
         let mut suspects = standstill.busy;
+        // All members are waiting for each other, so all are suspects.
         if suspects.is_empty() {
             suspects.extend(cx.job.live_members().map(|member| member.worker.clone()));
         }
@@ -140,6 +145,7 @@ impl LiveJob {
             let assigned = cx.job.workers.get(&worker.worker)?;
             Some(cx.stalled_ms(&assigned.node, self.stalls.starting_since))
         };
+        // The start has stalled only for as long as none of these workers has made progress.
         let paused_ms = self.stalls.starting.iter().filter_map(stalled_ms).min()?;
         let is_long = paused_ms >= ms(start_delay(cx.timings.attach_timeout));
         (is_long && !self.data_waits.delays_forming(cx)).then(|| LongPause {
@@ -154,6 +160,7 @@ impl LiveJob {
 /// `CONVOY_STARTUP_TIMEOUT_S` if that is less.
 fn start_delay(attach_timeout: Duration) -> Duration {
     let half = attach_timeout / 2;
+    // By default, the leader's timeout is the user's startup timeout plus `STARTUP_MARGIN`.
     match attach_timeout.saturating_sub(STARTUP_MARGIN) {
         Duration::ZERO => half,
         requested => requested.min(half),

@@ -97,6 +97,7 @@ impl LiveJob {
         if culprits.is_empty() {
             return None;
         }
+        // The stuck workers are those that are gone, and those that the faults point to.
         let workers = job.current_workers();
         let stuck = workers.filter(|(id, assigned)| !assigned.is_live() || culprits.contains(*id));
         let stuck: BTreeMap<WorkerId, &AssignedWorker> =
@@ -192,6 +193,7 @@ fn avoid_bad_nodes(
     if cx.is_single_run || cx.cluster.version() < ClusterVersion::QUEUE_AFTER_BAD_START {
         return None;
     }
+    // Collect the nodes on which a worker failed although the node itself is still usable.
     let failed = stuck.values().filter(|worker| !worker.has_lost_node);
     let mut nodes = BTreeSet::from_iter(failed.map(|worker| worker.node.clone()));
     nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::accepts_workers));

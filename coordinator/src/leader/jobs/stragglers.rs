@@ -63,6 +63,8 @@ impl LiveJob {
         if chosen.is_empty() || job.slow_workers().next().is_some() || job.has_leaving_workers() {
             return Vec::new();
         }
+        // `chosen` holds indexes into the window, slowest first. Keep as many as there are spares
+        // and free slots to succeed them; the rest are `unserved`.
         let possible = job.live_workers().count() + successor_slot_count(cx.cluster, job);
         let successors = possible.saturating_sub(job.active_size() as usize);
         let unserved = chosen.split_off(successors.min(chosen.len()));
@@ -74,6 +76,8 @@ impl LiveJob {
         let steps_left = progress.map_or(0, |newest| {
             newest.steps.saturating_sub(newest.position.step.0)
         });
+        // The gain per step must be noticeable, and over the remaining steps it must exceed the
+        // cost of a resize.
         let pays = saved_us > before_us / 100 * MIN_REPLACEMENT_GAIN_PERCENT
             && saved_us.saturating_mul(steps_left) / 1_000 >= ms(cx.timings.resize_cooldown);
         if pays {

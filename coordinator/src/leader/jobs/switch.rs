@@ -89,6 +89,8 @@ impl Switch {
             .take_if(|switch_attempt| switch_attempt.has_participant(worker));
     }
 
+    /// Call when the plan is committed. Forgets the plan and the earlier failures, but keeps which
+    /// generation each worker has entered.
     pub(super) fn on_committed(&mut self) {
         *self = Self {
             entered: std::mem::take(&mut self.entered),
@@ -126,7 +128,8 @@ impl Switch {
     pub(super) fn evict_leavers(&self, cx: &JobContext<'_>) -> Vec<Command> {
         let job = cx.job;
         let needed = job.needed_workers();
-        // A paused job gets no replacements for lost workers.
+        // A paused job gets no replacements for lost workers. So once it has too few to form a
+        // group, it can't save its state any more, and nobody needs to stay.
         let is_below_minimum =
             job.is_suspended() && job.live_workers().count() < job.min_members() as usize;
         let is_settled = self.is_settled(job);
@@ -147,6 +150,7 @@ impl Switch {
     pub(super) fn check_plan(&mut self, cx: &mut JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         if let Some(switch_attempt) = &self.planning {
+            // The plan is unneeded if it removes members although none is due to leave any more.
             let is_unneeded = switch_attempt.removes_members()
                 && !job.members().any(|member| cx.is_leaving(&member.worker));
             let is_infeasible = switch_attempt.participants().any(|worker| {
@@ -174,6 +178,7 @@ impl Switch {
             "this worker was the likely cause in {count} of {failed_plans} failed attempts to add \
              or remove workers"
         );
+        // A worker that has already trained is not evicted for this.
         let is_joiner = job.is_live(&worker) && !job.was_member(&worker);
         is_joiner.then_some(Command::EvictWorker { worker, reason })
     }
@@ -209,6 +214,7 @@ impl Switch {
         }
         let entered = (fence.worker.incarnation, fence.generation);
         self.entered.insert(fence.worker.worker, entered);
+        // The comparison restarts the count at 0 if this report is about a newer generation.
         let (generation, count) = self.entered_count.max((fence.generation, 0));
         self.entered_count = (generation, count + 1);
         // Only the last member's report can settle the generation.

@@ -40,6 +40,7 @@ impl LiveJob {
     /// A worker opened a session, possibly replacing an older one.
     pub(in crate::leader) fn on_attached(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
         self.ending.clear_write_errors(worker);
+        // The empty reason ends any wait for data that the previous session reported.
         self.data_waits.record(cx, worker, String::new());
         self.evidence.on_reconnected(worker.worker);
         self.drop_attempts_involving(worker);
@@ -61,10 +62,13 @@ impl LiveJob {
     ) {
         match cause {
             DetachReason::Closed(reason) => self.on_session_lost(cx, worker, reason.clone()),
+            // The leader closed the connection on purpose and the worker will reconnect, so this is
+            // no fault.
             DetachReason::Rotation if cx.job.is_live(worker) => {
                 self.drop_attempts_involving(worker);
                 cx.request_round();
             }
+            // The worker is not live, so the reason is never used.
             DetachReason::Rotation => self.on_session_lost(cx, worker, String::new()),
             DetachReason::Invalid(reason) => {
                 let reason = format!("it sent an invalid report: {reason}");
@@ -146,6 +150,7 @@ impl LiveJob {
         let (sent, unsent): (Vec<WorkerAction>, Vec<WorkerAction>) = pending
             .into_iter()
             .partition(|pending| session.sent_actions.contains(pending));
+        // `sent_actions` becomes exactly the pending actions, which drops the completed ones.
         session.sent_actions = sent;
         session.sent_actions.extend(unsent.iter().cloned());
         for pending in unsent {

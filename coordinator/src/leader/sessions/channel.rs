@@ -88,6 +88,8 @@ impl<D> DirectiveReceiver<D> {
     pub(crate) async fn next(&mut self) -> SessionItem<D> {
         tokio::select! {
             biased;
+            // If the sender is dropped without an error, this pattern doesn't match, and the queued
+            // directives are still delivered.
             Ok(error) = &mut self.close => SessionItem::Closed(error),
             directive = self.directives.recv() => directive.map_or(SessionItem::End, SessionItem::Directive),
         }

@@ -70,6 +70,7 @@ impl<L: Log> Leader<L> {
         if next != Some(saved) {
             return None;
         }
+        // Whether an order uploads something other than the saved step of its own job.
         let is_older_upload = |order: &Order| {
             let job = self.cluster.job_by_number(order.job);
             let saved = job.and_then(saved_step).map(Checkpoint::id);
@@ -77,7 +78,9 @@ impl<L: Log> Leader<L> {
             order.checkpoint != saved
         };
         let is_leaving = |node: &NodeId| !self.cluster.node(node).is_some_and(Node::is_in_service);
-        // Don't cancel other jobs' uploads for a job whose own uploads are failing.
+        // The job is blocked if it has no upload running, and all nodes with its saved step are
+        // busy with other uploads. A job whose own uploads are failing doesn't count, so that it
+        // cancels no other job's upload.
         let is_blocked = state.problem.is_none()
             && !planner.is_running(&number)
             && holders.iter().all(|node| planner.order(node).is_some());
@@ -105,6 +108,8 @@ impl<L: Log> Leader<L> {
             .filter(|_| !planner.is_running(&number))?;
         let summary = Summary::new(job);
         let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
+        // A job that still has workers publishes its note at once. One without workers waits until
+        // there is nothing more to upload, because the note ends the CLI's wait.
         if (task.is_none() || !job.busy_nodes().is_empty()) && state.note.is_some() {
             let command = Command::AnnotateJob {
                 job: job.id.clone(),
@@ -135,6 +140,7 @@ impl<L: Log> Leader<L> {
         let id = checkpoint.as_ref().map(Checkpoint::id);
         let node = planner.choose(
             &number,
+            // All nodes have the same rank.
             nodes.iter().map(|node| (node, ())),
             self.clock.now(),
         )?;
@@ -176,6 +182,7 @@ impl<L: Log> Leader<L> {
             return;
         };
         match &result {
+            // Both arms end the node's order. A failure also delays the next try on that node.
             Ok(_) => planner.retain(|other, _| other != node),
             Err(reason) => _ = planner.fail(node, reason, self.clock.now()),
         }
@@ -199,6 +206,7 @@ impl<L: Log> Leader<L> {
             .checkpoint
             .filter(|id| !order.is_cancelled && !contains(&synced.uploaded, *id));
         let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
+        // `earlier` is set if this node had already failed to read the same checkpoint.
         let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
         // If this was a failed retry, keep the warning set, because CLI commands measure how long
         // it has lasted without interruption.

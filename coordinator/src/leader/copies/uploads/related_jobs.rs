@@ -34,6 +34,8 @@ impl RelatedJobs {
             let Some(previous) = &previous else {
                 return MAX_IDLE_UPLOADS;
             };
+            // The count restarts for a job that is new or has uploaded another step. Otherwise it
+            // grows if this job has advanced.
             let unchanged = previous
                 .get(address)
                 .filter(|job| job.last_step == last_step);

@@ -96,6 +96,8 @@ fn shard_us_between(start: &Activity, end: &Activity) -> Option<u64> {
 }
 
 impl Window<'_> {
+    /// The workers that are much slower than the median. They are a prefix of `timings`, so their
+    /// indexes are the same in both.
     fn slow(&self) -> impl Iterator<Item = &Timing<'_>> {
         let limit_us = self.median_us as f64 * STRAGGLER_RATIO;
         self.timings
@@ -133,6 +135,8 @@ impl Window<'_> {
             .map(|timing| (timing.member.shards.len() as u32, timing.shard_us));
         let (shards, mut times): (Vec<u32>, Vec<u64>) = measured.unzip();
         let data_shards = shards.iter().sum();
+        // The part of a step that is not computation, such as communication, is assumed to stay the
+        // same.
         let overhead_us = self
             .step_us
             .saturating_sub(ShardAssignment::new(shards, &times).step_us);
@@ -165,6 +169,8 @@ impl StragglerDetector {
         let latest = job.members().filter_map(|member| {
             Some((member.worker.clone(), *activities.latest(&member.worker)?))
         });
+        // The latest activities end this window and are the baselines of the next. From here on,
+        // `starts` has the start of this window and `self.baselines` its end.
         let starts = std::mem::replace(&mut self.baselines, latest.collect());
         let lacks_totals = |member: &Member| {
             let end = self.baselines.get(&member.worker);
@@ -176,6 +182,7 @@ impl StragglerDetector {
             let worker = &member.worker;
             let (start, end) = (starts.get(worker)?, self.baselines.get(worker)?);
             let mut shard_us = shard_us_between(start, end);
+            // Use the worker's own average instead of the totals, so that all times are comparable.
             if is_estimate && (shard_us.is_some() || lacks_totals(member)) {
                 shard_us = (end.shard_us > 0).then_some(end.shard_us);
             }
@@ -203,6 +210,8 @@ impl StragglerDetector {
 
     /// Updates the scores. Returns the workers whose warning starts now.
     pub(super) fn update(&mut self, window: &Window<'_>) -> Vec<SlowWorker> {
+        // The scores are rebuilt in three parts: slow workers gain a point, unmeasured workers keep
+        // their score, and all that then remain in `previous` lose a point.
         let mut previous = std::mem::take(&mut self.suspects);
         let mut findings = Vec::new();
         for timing in window.slow() {
@@ -223,7 +232,8 @@ impl StragglerDetector {
         }
         let unmeasured = window.unmeasured.iter().copied();
         for member in window.slow().map(|timing| timing.member).chain(unmeasured) {
-            // An unmeasured worker keeps its score, and doesn't show that a replacement helped.
+            // An unmeasured worker keeps its score; the slow ones have already left `previous`.
+            // Neither kind shows that a replacement helped, so the count of its shards restarts.
             self.suspects.extend(previous.remove_entry(&member.worker));
             for shard in &member.shards {
                 let replaced = self.replaced_shards.entry(*shard);
@@ -235,6 +245,7 @@ impl StragglerDetector {
             suspect.score > 0
         });
         self.suspects.append(&mut previous);
+        // Forget a shard's replacements once it has not been slow for long enough.
         self.replaced_shards.retain(|_, replaced| {
             replaced.windows_since_slow += 1;
             replaced.windows_since_slow <= RECOVERY_WINDOWS
