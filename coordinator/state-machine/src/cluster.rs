@@ -127,10 +127,12 @@ impl Cluster {
             mut command,
         } = envelope.into();
         self.applied += 1;
+        // A command without an origin is not deduplicated, and has no user whose rights to check.
         let Some(origin) = origin else {
             return self.dispatch_and_record(unix_ms, command, None);
         };
         TextField::ClientId.check(&origin.client_id)?;
+        // Ties the client id to its user, so that different users can't share one.
         let origin = origin.scoped();
         if let Some(result) = self.clients.cached_result(&origin, self.applied) {
             return result;

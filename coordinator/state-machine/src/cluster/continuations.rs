@@ -26,6 +26,7 @@ impl Cluster {
                 checkpoint: last.key.step,
             };
         }
+        // The job has the number 1, so the next one would get 2.
         let mut cluster = Self::for_single_run(2);
         cluster.jobs.insert(job);
         cluster
@@ -65,5 +66,6 @@ pub(super) fn continue_from(job: &mut Job, record: JobRecord) {
         .map(|id| (WorkerId(id), released.clone()))
         .collect();
     job.recount_released();
+    // The rollback makes the job start from that checkpoint, or from step 0 if there is none.
     roll_back(job, Attempt::default(), newest.unwrap_or_default(), reason);
 }

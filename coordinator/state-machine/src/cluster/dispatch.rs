@@ -151,6 +151,7 @@ impl Cluster {
             Command::AdvanceWebhook { name, event } => Ok(self.advance_webhook(name, event)),
             Command::RecordLongWait { job, waited_ms, .. } => self.record_long_wait(job, waited_ms),
             Command::EndLongWait { job } => Ok(self.end_long_wait(&job)),
+            // Changes no state. It is only checked here, and then recorded as an event.
             Command::RecordStall { job, .. } => self.open_job(&job).map(|_| Outcome::Done),
             // Only recorded as an event: Raft decides the leader.
             Command::LeaderElected { .. } => Ok(Outcome::Done),

@@ -33,6 +33,8 @@ impl Cluster {
         // move their records to the new holder.
         let is_on_source = |earlier: &mut FileCopy| earlier.holder.as_ref() == Some(&copy.source);
         let earlier_copies = Vec::from_iter(job.file_copies.extract_if(.., is_on_source));
+        // If the source had nothing to copy, it no longer had those files, so their records are
+        // dropped.
         for mut earlier in earlier_copies.into_iter().filter(|_| copy.holder.is_some()) {
             earlier.holder.clone_from(&copy.holder);
             if earlier.output_folder.is_some() && copy.output_folder.is_some() {

@@ -196,6 +196,7 @@ pub(super) fn find_miscounted(
     for index in indexes.clone() {
         *counts.entry(index).or_default() += 1;
     }
+    // The expected indexes reveal the missing ones, and the given ones those out of range.
     let all = (0..).take(len).chain(indexes);
     all.map(|index| (index, counts.get(&index).copied().unwrap_or(0)))
         .find(|(index, count)| *count != 1 || *index as usize >= len)

@@ -97,6 +97,7 @@ impl Cluster {
         attempt: Attempt,
         suspected: &[WorkerId],
     ) -> CommandResult {
+        // The attempt must be newer than all recorded ones.
         check_attempt(self.training_job(id)?, attempt)?;
         let job = self.job_mut(id)?;
         let suspected = suspected.iter().copied();

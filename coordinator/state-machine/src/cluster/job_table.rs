@@ -122,6 +122,7 @@ impl JobTable {
         };
         let key = (assigned.node.clone(), assigned.slot);
         let previous = job.workers.insert(worker, assigned);
+        // The new incarnation is not released, so the count drops if the previous one was.
         job.released_workers -= usize::from(previous.is_some_and(|old| old.released.is_some()));
         if let Some(worker) = job.worker_ref(worker) {
             self.holders.insert(key, worker);
@@ -157,6 +158,7 @@ impl JobTable {
         let Some(job) = number.and_then(|number| self.jobs.get_mut(number)) else {
             return;
         };
+        // An incarnation that was already replaced only has its slot left to free.
         if let Some(DepartingWorker { node, slot, .. }) = job.departing.remove(worker) {
             self.holders.remove(&(node, slot));
             return;

@@ -94,6 +94,7 @@ impl Cluster {
         if let JobPhase::Cancelled { .. } = self.require_job(id)?.phase {
             return Ok(Outcome::Unchanged);
         }
+        // Only a check: a finished or failed job can't be cancelled.
         self.open_job(id)?;
         let reason = truncate_reason(reason);
         self.jobs.set_phase(id, JobPhase::Cancelled { reason });

@@ -152,6 +152,7 @@ impl Cluster {
             // for its hardware may try it again.
             self.lift_hardware_exclusions(Some(&node));
         }
+        // A drain by an admin outlasts the agent's restart.
         let existing = self.nodes.get(&node);
         let drained = existing.and_then(|existing| existing.drained.clone());
         self.nodes
@@ -232,6 +233,7 @@ impl Cluster {
             return Ok(Outcome::Unchanged);
         }
         if let Some(node) = self.nodes.get_mut(&id) {
+            // Ending a drain also clears the node's record of slowness.
             if reason.is_none() {
                 node.slow_jobs.clear();
             }

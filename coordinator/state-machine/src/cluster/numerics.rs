@@ -40,6 +40,7 @@ impl Cluster {
             }
             let job = self.job_mut(&worker.job)?;
             job.evict_without_fault(worker.worker, reason.clone());
+            // The node no longer counts as one of the job's own kind.
             job.hardware.nodes.retain(|id| *id != node);
         }
         if !is_new_exclusion || lacks_kind {

@@ -29,6 +29,8 @@ impl Cluster {
             return self.dispatch(command);
         }
         let unix_ms = self.events.advance_clock(unix_ms);
+        // `dispatch` consumes the command and changes the job, so note first what is needed
+        // afterwards.
         let job = command.job().cloned();
         let event_command = facts::is_event(&command).then(|| command.clone());
         let is_progress = matches!(command, Command::RecordProgress { .. });
@@ -114,6 +116,8 @@ impl Cluster {
         if self.version < ClusterVersion::IDLE_TIME {
             return;
         }
+        // `paused` is the new start of the pause (`None` if it is over), and `idle_ms` the idle
+        // time to add.
         let (paused, idle_ms) = match (job.is_suspended(), idle_since) {
             // The job had ended, and was resumed into the queue: its idle time continues.
             (true, _) if job.times.paused.is_none() && idle_since.is_some() => (idle_since, 0),
@@ -121,6 +125,7 @@ impl Cluster {
             (true, _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
             // The job runs again.
             (false, Some(since)) => (None, unix_ms.saturating_sub(since)),
+            // The pause continues, or there is none.
             (true, _) | (false, None) => return,
         };
         if let Some(job) = self.jobs.get_mut(id) {

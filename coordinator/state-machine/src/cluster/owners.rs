@@ -49,7 +49,9 @@ impl Job {
         let mut on_node = all.filter(is_on_node);
         let predates_tokens = self.owner_token.is_none() && !self.generations.is_empty();
         // Adoption decides whether the job may claim existing folders that have no owner mark. Even
-        // a job with a token has unmarked checkpoints if an older agent ran it.
+        // a job with a token has unmarked checkpoints if an older agent ran it. The job may claim
+        // any folder if its final checkpoint is on this node, and an unfinished one if it may have
+        // written other checkpoints there.
         let checkpoints = if on_node.clone().any(|checkpoint| checkpoint.key.last) {
             Adoption::Always
         } else if predates_tokens || on_node.next().is_some() {

@@ -70,6 +70,7 @@ impl Cluster {
             }
             check_attempt(job, attempt)?;
         } else if !is_over && job.paused.is_none() && !may_move {
+            // Without `from_start`, there is nothing to resume in a job that is simply running.
             return Ok(Outcome::Unchanged);
         }
         if is_over {
@@ -110,6 +111,8 @@ impl Cluster {
     fn reopen(&mut self, id: &JobId) -> Result<(), Rejection> {
         let job = self.job_mut(id)?;
         (job.crashes, job.suspicion, job.times.ended) = (None, None, None);
+        // A worker that exceeded its limit would fail the job again at once, so its exit now counts
+        // as an ordinary kill.
         for worker in job.workers.values_mut() {
             if let WorkerProcess::Ended(exit_report) = &mut worker.process
                 && exit_report.cause == Some(ExitCause::OverLimit)

@@ -94,6 +94,7 @@ impl Cluster {
         let job = self.job_mut(id)?;
         (job.max_workers, job.request.min_workers) = (workers.max, workers.min);
         job.request.priority = priority;
+        // `has_fallen` means that the job has shrunk below its minimum. A new range clears it.
         job.scheduling.has_fallen &= workers == old_workers;
         // Clear the resize cooldown, so that the new range takes effect at once.
         if workers != old_workers && !job.has_leaving_workers() {
@@ -165,6 +166,7 @@ impl Cluster {
     ) -> CommandResult {
         let job = self.training_job(id)?;
         let id_limit = job.spec.bounds().max_workers + job.wanted_spares();
+        // A worker id is free if its worker was released and is gone, or if it is new and in range.
         let is_unused = |worker: &&WorkerId| match job.workers.get(worker) {
             Some(entry) => entry.released.is_some() && !entry.is_live(),
             None => worker.0 < id_limit,
@@ -225,10 +227,13 @@ impl Cluster {
             return;
         };
         let mut scheduling = job.scheduling;
+        // A size of `None` means paused, ended or not yet submitted, and `Some(0)` means queued.
         match (before, size) {
             // The job was submitted or resumed.
             (None, Some(0)) => {
                 scheduling.since_unix_ms = Some(unix_ms);
+                // A new job, or one that has trained, joins the back of the queue. One that is
+                // resumed before it has trained keeps its place.
                 if job.scheduling.since_unix_ms.is_none() || job.phase == JobPhase::Training {
                     (scheduling.queued_unix_ms, scheduling.turn_unix_ms) = (unix_ms, None);
                 }
@@ -249,6 +254,7 @@ impl Cluster {
                 (scheduling.since_unix_ms, scheduling.resized_unix_ms) =
                     (Some(unix_ms), Some(unix_ms))
             }
+            // The job grew or shrank. `has_fallen` records that it dropped below its minimum.
             (Some(before), Some(size)) => {
                 scheduling.resized_unix_ms = Some(unix_ms);
                 let min = job.worker_range().min_workers();
@@ -259,6 +265,7 @@ impl Cluster {
         }
         // Users take turns: when a job first starts or gives up its slots, its owner goes to the
         // back of the line.
+        // In these comparisons, `> Some(0)` means that the job has workers.
         let is_first_start = job.scheduling.turn_unix_ms.is_none() && size > Some(0);
         let is_served = is_first_start || (before > Some(0) && size.is_none());
         if let Some(user) = job.owner_name().filter(|_| is_served).cloned() {

@@ -123,6 +123,7 @@ impl Cluster {
         if job.is_command() {
             return self.fail_recovered_command(id);
         }
+        // A job that has trained continues from its checkpoints.
         if !job.generations.is_empty() {
             job.skip_generations_after(job.next_generation());
             job.drop_checkpoints_without_manifest();

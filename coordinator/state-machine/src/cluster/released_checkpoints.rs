@@ -87,6 +87,7 @@ impl Cluster {
 /// Queues checkpoints for deletion by the responsible worker or agent.
 pub(super) fn release(job: &mut Job, checkpoints: impl IntoIterator<Item = Checkpoint>) {
     job.released.extend(checkpoints);
+    // Beyond the limit the oldest records are dropped, although their files may remain.
     let excess = job.released.len().saturating_sub(MAX_CHECKPOINTS);
     job.released.drain(..excess);
 }
@@ -100,5 +101,6 @@ pub(super) fn discard_results_after(job: &mut Job, start: StepIndex) {
     let abandoned: Vec<Checkpoint> = job.checkpoints.extract_if(.., is_abandoned).collect();
     let lost = job.abandon_lost(|step| step > start);
     release(job, lost.into_iter().chain(abandoned));
+    // `None` (nothing verified) is the smallest value, so it stays.
     job.verified = job.verified.min(Some(start));
 }

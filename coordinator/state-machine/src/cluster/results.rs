@@ -68,7 +68,8 @@ impl Cluster {
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);
-        // Drop the oldest evaluations beyond the limit.
+        // Drop the oldest evaluations beyond the limit. `last_expired` is the index of the newest
+        // of them.
         if let Some(last_expired) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if compacts_epochs {
                 job.compact_epoch(last_expired);
@@ -85,6 +86,7 @@ impl Cluster {
             let old = job
                 .evaluations
                 .extract_if(..=last_expired, |old| !is_needed(old.step));
+            // `extract_if` removes elements only as it is iterated.
             old.for_each(drop);
         }
         Ok(Outcome::Done)
@@ -138,6 +140,7 @@ impl Cluster {
         let weights_sha256 = check_slices(&key, &slices, generation.members.len())?;
         let mut slices: Vec<_> = slices.into_iter().map(|report| report.slice).collect();
         slices.sort_by_key(|slice| slice.rank);
+        // One holder if all writers are on one node, and none for a shared folder.
         let holders = Vec::from_iter(self.sole_holder(job, &generation.members, &key.folder));
         let committed = Checkpoint {
             key,

@@ -20,6 +20,7 @@ impl Cluster {
             RunChange::SetMasterPort(_) | RunChange::Fail { .. } => true,
             RunChange::Finish => !job.has_processes() && !job.has_failed_run(),
         };
+        // The leader decided on the change from an older state, so it is rejected as stale.
         if !job.has_current_run() || job.runs.number != run || !is_possible {
             return Err(job.stale_resize());
         }

@@ -42,6 +42,8 @@ impl Cluster {
     pub(super) fn on_worker_slow(&mut self, slow: &SlowWorker) -> CommandResult {
         let (job, unix_ms) = (slow.worker.job.clone(), self.events.latest_unix_ms());
         let node = self.current_worker(&slow.worker)?.1.node.clone();
+        // `is_slow` marks the worker for replacement. A report that asks for one sets it, a mere
+        // warning leaves it as it is, and a report without `slowness` (a recovery) clears it.
         if let Some(assigned) = self.job_mut(&job)?.workers.get_mut(&slow.worker.worker) {
             assigned.is_slow = slow
                 .slowness

@@ -28,6 +28,8 @@ impl Cluster {
     /// # Errors
     /// If it does. The process must then stop.
     pub fn check_build(&self, command: &Command) -> Result<(), BuildTooOld> {
+        // An upgrade that `check_upgrade` rejects is harmless, because every build rejects it
+        // alike.
         if let Command::SetClusterVersion { version } = command
             && self.check_upgrade(*version).is_ok()
         {

@@ -353,6 +353,7 @@ impl Cluster {
         let departing = job.departing.get(worker);
         let found = departing.filter(|entry| entry.node == agent.node);
         if found.is_some() {
+            // Only a check: the report must come from the node's current agent.
             self.current_agent(agent)?;
         }
         Ok(found.is_some())

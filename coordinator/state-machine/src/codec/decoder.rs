@@ -163,6 +163,8 @@ impl Decoder<'_> {
 
     /// Skips one value, including nested values.
     fn skip(&mut self) -> Result<(), Error> {
+        // The number of values still to skip. Each list or map adds its items, so no recursion is
+        // needed.
         let mut values = 1_u64;
         while values > 0 {
             values -= 1;
@@ -187,6 +189,7 @@ impl Decoder<'_> {
         length: u32,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        // `enter` increases the depth, and `Items::end` decreases it again.
         self.enter()?;
         let mut items = Items::new(self, length);
         let value = visitor.visit_seq(&mut items)?;
@@ -320,6 +323,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
         if marker == Marker::Null {
             return visitor.visit_none();
         }
+        // The marker belongs to the value inside the `Some`, so put it back.
         self.peeked = Some(marker);
         visitor.visit_some(self)
     }
