@@ -67,6 +67,7 @@ impl Installation<'_> {
             .with_context(|| format!("cannot open {}", path.display()))?;
         let mut built_folders = Vec::new();
         for layer in environment.layers() {
+            // The last two futures never finish. They run for as long as the build does.
             tokio::select! {
                 result = self.build(layer, &built_folders, &log) => result?,
                 never = self.report_progress(layer, &log) => match never {},
@@ -91,6 +92,7 @@ impl Installation<'_> {
         let folder = layer.folder();
         let layer = Arc::clone(layer);
         let progress = Arc::clone(self.progress);
+        // `None` means that the layer is already built.
         let Some(build) = run_on_thread(move || layer.begin_build(&progress)).await? else {
             return Ok(());
         };
@@ -111,10 +113,12 @@ impl Installation<'_> {
     async fn report_progress(&self, layer: &Layer, log: &LogFile) -> Infallible {
         loop {
             tokio::time::sleep(STATUS_PERIOD).await;
+            // The zeros are the bytes done and the total, which are not known for uv.
             self.progress.mirror(&layer.activity(), 0, 0);
             self.progress
                 .set_obstacle(log.last_lines().last().and_then(|line| status_detail(line)));
-            // This fails only on cancellation, which happens only after this future is dropped.
+            // Advancing by zero bytes only counts as a sign of progress. The error is ignored: it
+            // means cancellation, which happens only after this future is dropped.
             let _ = self.progress.advance(0);
         }
     }
@@ -127,6 +131,7 @@ fn status_detail(line: &str) -> Option<String> {
         "Building" | "Built" | "Downloading" | "Downloaded" | "Updating" => {
             Some(line[..line.floor_char_boundary(MAX_STATUS_BYTES)].to_owned())
         }
+        // uv prints this before its last phase, in which it is silent.
         "Installed" => Some("compiling bytecode".to_owned()),
         _ => None,
     }

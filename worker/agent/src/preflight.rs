@@ -57,7 +57,7 @@ pub(crate) enum CheckFailure {
 
 impl CheckFailure {
     /// Whether the check failed because libtorch is missing. On a GPU node, a CPU-only libtorch
-    /// counts as missing.
+    /// counts as missing. This is recognised by the messages that `missing_library` writes.
     pub(crate) fn lacks_libtorch(&self) -> bool {
         let is_missing =
             |reason: &str| reason.ends_with(SETUP_HINT) || reason.contains("libtorch_cuda.so");

@@ -68,6 +68,7 @@ async fn request_certificate(
     let accounts = AccountsClient::new(Caller::new(endpoints.clone()));
     let signed = accounts.renew(key.public_key_raw()).await?;
     let write = move || {
+        // Saving the certificate may replace the authority, so record the current one first.
         if is_rotation {
             remember_authority(&folder)?;
         }

@@ -170,6 +170,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         labels,
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
+        // Capabilities that older agents lack.
         cleans: true,
         verifies_copies: true,
         cancels_uploads: true,
@@ -215,6 +216,7 @@ fn worker_context(
     let has_fallback = endpoints.credentials().key().is_some();
     let worker_key = config.cluster_key.as_deref().filter(|_| has_fallback);
     Ok(WorkerContext {
+        // `Settings::from_config` replaces this if the node needs sandboxes.
         sandboxes: Err(NoSandbox::NoMembers),
         sandboxes_all: std::env::var_os(convoy_session::SANDBOX_ALL_VARIABLE).is_some(),
         confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?

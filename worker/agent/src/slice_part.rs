@@ -30,6 +30,7 @@ impl SliceRequest {
     /// If the folder's path does not match the job and step.
     pub(crate) fn parse(request: v1::SliceWanted) -> anyhow::Result<Self> {
         let (job, step) = (parse_job_id(&request.job_id)?, StepIndex(request.step));
+        // The folder must be `ROOT/JOB/step-N`. Rebuilding it from its root checks that.
         let folder = Path::new(&request.folder);
         let root = folder.parent().and_then(Path::parent);
         let root =
@@ -72,6 +73,7 @@ pub(crate) fn read(request: v1::SliceWanted) -> anyhow::Result<LogPart> {
     let request = SliceRequest::parse(request)?;
     let offset = request.offset;
     let bytes = request.read_at(offset, MAX_LOG_PART_BYTES)?;
+    // For a slice, `length` is the offset at which this part ends, not the size of the file.
     let length = offset.saturating_add(bytes.len() as u64);
     Ok(LogPart {
         offset,

@@ -94,6 +94,7 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
 }
 
 fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
+    // Ask for SIGTERM if the agent dies. Unlike SIGKILL, it leaves time to end the ranks.
     die_with_parent(parent, Signal::TERM)?;
     let plan: Plan = serde_json::from_str(plan)
         .context("internal error: cannot parse the command's launch settings")?;
@@ -134,6 +135,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
             command,
             local_rank,
         };
+        // Start the rank through the `tied_process` wrapper, so that it dies with this process.
         let mut process = Command::new("/proc/self/exe");
         process
             .arg(tied_process::ARGUMENT)

@@ -38,6 +38,7 @@ pub(crate) fn command(inner: &Command) -> Command {
 /// Returns only if `program` can't be run.
 pub(crate) fn exec(parent: u32, program: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
     die_with_parent(parent, Signal::KILL)?;
+    // `exec` replaces this process, and returns only on failure.
     let error = Command::new(program).args(arguments).exec();
     eprint_line(format_args!("cannot run {program:?} on this node: {error}"));
     let is_missing = error.kind() == io::ErrorKind::NotFound;

@@ -29,6 +29,7 @@ enum TrialError {
 pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
     let gpus = &context.gpus;
     if gpus.count() == 0 {
+        // Test on the CPU (`on_gpu` is false), without variables that select a GPU.
         let result = run_check(context, Environment::new(), false).await;
         return result.map_err(|error| error.to_string());
     }
@@ -56,6 +57,7 @@ pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
     }
 }
 
+/// Runs the worker binary's self-check once. `device_env` has the variables that select the GPU.
 async fn run_check(
     context: &WorkerContext,
     device_env: Environment,

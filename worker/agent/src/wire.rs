@@ -36,6 +36,7 @@ pub(crate) fn log_read(request: u64, part: Result<LogPart, String>) -> Report {
             offset: part.offset,
             bytes: part.bytes,
             length: part.length,
+            // Only the leader knows whether the log can still grow, and sets this itself.
             is_complete: false,
         }),
         Err(reason) => Outcome::Failure(reason),
@@ -94,6 +95,7 @@ pub(crate) fn load(load: NodeLoad, status: NodeStatus<'_>) -> Report {
         memory_bytes: load.memory_bytes,
         memory_used_bytes: load.memory_used_bytes,
         disk_free_bytes: status.disk_free_bytes,
+        // A node that needs no sandbox does not report its absence as an error.
         sandbox_error: no_sandbox
             .filter(|reason| !matches!(reason, NoSandbox::NoMembers))
             .map(ToString::to_string),

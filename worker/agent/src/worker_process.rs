@@ -148,6 +148,7 @@ pub(crate) async fn run_worker(
         Err(error) => return launch_failure_report(worker, error),
     };
     let (mut pid, mut is_stopped) = (running.child.pid(), false);
+    // With a sandbox, `child` is the launcher. Start the sandbox to learn the worker's own pid.
     if let Some(sandbox) = &mut running.sandbox {
         tokio::select! {
             worker_pid = sandbox.start(pid) => pid = worker_pid.unwrap_or(pid),
@@ -164,6 +165,7 @@ pub(crate) async fn run_worker(
             .and_then(SupervisedCommand::master_port),
     };
     on_started(start_report.clone(), running.child.clone());
+    // A receiver that has already completed above must not be awaited again.
     let stop = async {
         if !is_stopped {
             let _ = stop.await;
@@ -205,6 +207,7 @@ async fn report_exit(
     let last_lines = running.log.last_lines();
     let evidence = ExitEvidence {
         exit: &exit,
+        // A limit that was reached does not matter if the worker succeeded anyway.
         violation: violation.filter(|_| !exit.success),
         follows_oom_kill: oom_kills.explains_kill(Instant::now()),
         last_lines: &last_lines,
@@ -240,6 +243,7 @@ async fn supervise(
             None => std::future::pending().await,
         }
     };
+    // Wait until the process exits or must be ended. `None` means a requested stop.
     let violation = tokio::select! {
         biased;
         _ = &mut running.exited => return cgroup.and_then(WorkerCgroup::violation),
@@ -258,10 +262,12 @@ async fn supervise(
                 tracing::error!(%error, "cannot kill a worker that is over a limit");
             }
         }
+        // A supervisor or a sandbox's launcher forwards SIGTERM to its children itself.
         None if running.supervised.is_some() => child.begin_relayed_stop(SUPERVISOR_GRACE),
         None if running.sandbox.is_some() => child.begin_relayed_stop(context.stop_grace),
         None => child.begin_stop(context.stop_grace),
     }
     let _ = (&mut running.exited).await;
+    // The cgroup may have reached a limit while the worker was stopping.
     violation.or_else(|| cgroup?.violation())
 }

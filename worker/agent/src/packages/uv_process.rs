@@ -58,6 +58,7 @@ impl UvRunner<'_> {
         command
             .stdout(self.log.writer()?)
             .stderr(self.log.writer()?);
+        // The folders whose disks the command could fill.
         let mut outputs = vec![self.folder.clone(), folders.logs.clone()];
         outputs.extend(sandbox.iter().flat_map(SandboxProcess::temporary_folders));
         let disks = run_on_thread(move || DiskMonitor::new(&outputs)).await;
@@ -80,6 +81,7 @@ impl UvRunner<'_> {
         if let Some(sandbox) = &mut sandbox {
             sandbox.start(pid).await;
         }
+        // The reason why the command failed, or `None` if it succeeded.
         let failure = tokio::select! {
             exit = &mut exited => {
                 let exit = exit.context("cannot get uv's exit status")?;
@@ -95,6 +97,7 @@ impl UvRunner<'_> {
                 Some(format!("it did not finish within {}", duration(MAX_RUN_TIME)))
             }
         };
+        // Kill uv if it is still running.
         drop(guard);
         if let Some(sandbox) = sandbox {
             sandbox.finish(context.store.clone()).await;

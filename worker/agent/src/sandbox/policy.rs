@@ -297,6 +297,7 @@ fn grant_job_files(
     scratch: &Scratch,
 ) {
     policy.grant(Access::Read, &needs.inputs);
+    // These paths may lead into an opened folder through a link.
     policy.linked_paths.clone_from(&needs.data);
     policy
         .linked_paths
@@ -310,6 +311,7 @@ fn grant_job_files(
     );
     // The worker may open objects in the input store but not list them. They are named by the hash
     // of their content, and a worker knows only the hashes of its own job's data.
+    // `objects` is the folder on the host, and `store` gives the paths inside the sandbox.
     let (objects, store) = (
         context.store.objects_folder(),
         Store::new(STORE.into(), None),

@@ -53,7 +53,10 @@ impl SandboxProcess {
     /// status then gives the reason.
     pub(crate) async fn start(&mut self, launcher: u32) -> Option<u32> {
         self.socket.write_all(&self.message).await.ok()?;
+        // A byte arrives once the sandbox has started; its value is irrelevant.
         self.socket.read_u8().await.ok()?;
+        // The list has all descendants. The first is the sandbox's init process, and the second is
+        // the worker.
         let [init, worker, ..] = children_of(launcher)[..] else {
             return None;
         };
@@ -70,6 +73,7 @@ impl SandboxProcess {
             if let Some(init) = &self.init {
                 // Errors are ignored, because the process has usually exited already.
                 let _ = pidfd_send_signal(init, Signal::KILL);
+                // A pidfd becomes readable when its process has exited.
                 let _ = retry_on_intr(|| poll(&mut [PollFd::new(init, PollFlags::IN)], None));
             }
             store.discard_reported(&self.scratch.unpacked());

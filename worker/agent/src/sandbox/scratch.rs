@@ -58,6 +58,7 @@ impl ScratchRoots {
 
     pub(super) fn remove_leftovers(&self) {
         let roots = [&self.work_dir, Path::new(SHARED_MEMORY)];
+        // Skip folders and entries that can't be read.
         let entries = roots.into_iter().flat_map(fs::read_dir).flatten().flatten();
         let paths = entries
             .filter(|entry| (entry.file_name().to_string_lossy()).starts_with(&self.prefix))

@@ -28,6 +28,7 @@ pub(super) struct Tail {
 /// Copies `pipe` to stderr line by line, until all writers have closed the pipe.
 pub(super) fn forward(mut pipe: PipeReader) -> Tail {
     let mut tail = Tail::default();
+    // The start of a line whose end has not arrived yet.
     let mut pending = Vec::new();
     let mut buffer = [0; 8192];
     loop {
@@ -37,6 +38,7 @@ pub(super) fn forward(mut pipe: PipeReader) -> Tail {
                 Some(&LINE_TIMEOUT),
             ) == Ok(0)
         };
+        // Forward an incomplete line if it is very long, or if nothing follows it in time.
         if !pending.is_empty() && (pending.len() >= buffer.len() || is_silent()) {
             tail.write(&std::mem::take(&mut pending));
         }
@@ -45,6 +47,7 @@ pub(super) fn forward(mut pipe: PipeReader) -> Tail {
             Ok(0) | Err(_) => break,
             Ok(count) => pending.extend_from_slice(&buffer[..count]),
         }
+        // Forward all complete lines.
         if let Some(end) = pending.iter().rposition(|byte| b"\r\n".contains(byte)) {
             tail.write(pending.drain(..=end).as_slice());
         }

@@ -100,10 +100,12 @@ impl Ranks {
         if !has_succeeded {
             self.wait_for_children(SETTLE_TIME);
         }
+        // Stop whatever still runs. Even after a success, the ranks may have left children behind.
         let signalled_at = SystemTime::now();
         signal_descendants(Signal::TERM);
         self.wait_for_children(STOP_GRACE);
         self.kill_all();
+        // Report the earliest failure. A rank that died of SIGTERM during a stop has not failed.
         let failures = self
             .ranks
             .iter()
@@ -148,6 +150,8 @@ impl Ranks {
     /// Collects the children that have ended. Returns whether any is left.
     fn reap(&mut self) -> bool {
         loop {
+            // `Ok(None)` means that children exist but none has ended. An error other than an
+            // interruption means that there are no children.
             let (pid, status) = match wait(WaitOptions::NOHANG) {
                 Ok(Some(ended)) => ended,
                 Ok(None) | Err(Errno::INTR) => return true,
@@ -175,6 +179,7 @@ impl Rank {
     fn failure(&self, signalled_at: SystemTime) -> Option<FailureReport> {
         let tail = self.output.recv_timeout(OUTPUT_TIMEOUT).unwrap_or_default();
         let exit = self.exit.filter(|exit| !exit.status.success())?;
+        // When the exception that caused the failure was raised, if there was one.
         let raised_at = tail
             .traceback_at
             .filter(|at| *at + MAX_TRACEBACK_AGE > exit.at);

@@ -134,6 +134,7 @@ pub(super) async fn launch(
     if sandboxes.is_some() || context.limits.cgroups.is_some() {
         command.env(PROCESS_LIMIT_VARIABLE, limits.processes.to_string());
     }
+    // `outputs` collects the folders that the worker writes to. Their disks are monitored below.
     let (mut outputs, mut sandbox) = (folders.outputs(&worker.job), None);
     if let Some(sandboxes) = sandboxes {
         let needs = WorkerNeeds {
@@ -154,6 +155,7 @@ pub(super) async fn launch(
         let prepared = sandboxes.prepare(context, &needs);
         let (process, launcher) = prepared.map_err(LaunchError::Sandbox)?;
         outputs.extend(process.temporary_folders());
+        // From here on, `command` starts the sandbox's launcher, which then runs the worker.
         (command, sandbox) = (launcher, Some(process));
     }
     outputs.push(folders.logs.clone());
@@ -242,6 +244,7 @@ async fn acquire(
         .await
         .map_err(LaunchError::Inputs)?;
     spec.resolve_paths(&context.spec_base_dir);
+    // Point the spec at this node's copies of the inputs.
     staged.apply(&mut spec);
     let folders = context.folders.claim_async(job, owner, spec).await?;
     convoy_files::ensure_folder(&folders.work)?;
@@ -259,6 +262,7 @@ async fn acquire(
     let gpu_count = folders.spec.slots_per_worker();
     let gpu = context.gpus.lease(assignment.slot, gpu_count)?;
     if let Some(lease) = &gpu {
+        // The flag says whether the worker lacks access to the GPUs of its peers.
         lease.set_holder(worker, is_sandboxed && !admission.has_all_gpus);
     }
     Ok(Resources {

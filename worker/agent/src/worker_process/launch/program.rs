@@ -45,6 +45,8 @@ impl Program {
         })
     }
 
+    /// Builds the command that starts a supervisor. The job's variables reach the user's command
+    /// through the spec file, which the supervisor reads.
     async fn for_command(
         context: &WorkerContext,
         assignment: &Assignment,
@@ -87,6 +89,7 @@ async fn worker_command(
 ) -> Result<Command, LaunchError> {
     let (spec, on_gpu) = (&folders.spec, gpu.is_some());
     let environment = environment(spec, gpu.as_ref(), &context.data_plane);
+    // Commands don't get here, so a working folder means that the job runs a script.
     let mut command = if let Some(folder) = &staged.working_dir
         && let Some(executable) = &python.executable
     {
