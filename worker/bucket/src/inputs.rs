@@ -47,7 +47,8 @@ pub fn keeps_data_list(spec: &JobSpec) -> bool {
 }
 
 impl JobFolder {
-    /// Whether this folder has each kind of input that `other` has.
+    /// Whether this folder has each kind of input that `other` has, and a data list if `other` has
+    /// one.
     #[must_use]
     pub fn has_inputs_like(&self, other: &Self) -> bool {
         let own = self.pins();
@@ -130,6 +131,7 @@ impl CheckpointBucket {
     ) -> anyhow::Result<bool> {
         let mut result = Ok(false);
         let inputs = folders.iter().flat_map(|folder| &folder.inputs);
+        // Try each stored copy in turn. If all fail, return the last error.
         for input in inputs.filter(|input| input.id == claim.id()) {
             let stage = format!("downloading the {noun} from the bucket");
             progress.start_stage(stage, input.file.bytes.unwrap_or(0));

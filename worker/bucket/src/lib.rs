@@ -123,6 +123,7 @@ impl CheckpointBucket {
 
     /// The folders of all jobs with the same name as `job`.
     pub fn list_same_name(&self, job: &JobId) -> anyhow::Result<Vec<JobFolder>> {
+        // A job id is `NAME-NUMBER`. The prefix also matches longer names, which are filtered out.
         let (name, _) = job.as_str().rsplit_once('-').unwrap_or_default();
         let mut folders = self.list(&format!("{name}-"))?;
         folders.retain(|folder| folder.number(name).is_some());
@@ -165,6 +166,7 @@ impl CheckpointBucket {
         let is_kept = |name: &&CheckpointName| kept.get(&name.step) == Some(&name.generation);
         let uploaded = listed.complete().filter(is_kept);
         let uploaded = uploaded.map(|name| (name.step, name.generation)).collect();
+        // The numbers are zero-padded, so a record whose name sorts later is newer.
         let name = format!("{folder}/{RECORD_PREFIX}{term:020}-{counter:020}");
         if listed.records.iter().any(|other| other.name >= name) {
             bail!(
@@ -183,6 +185,7 @@ impl CheckpointBucket {
             return Ok(uploaded);
         };
         self.put(&name, record)?;
+        // `listed` predates the new record, so this deletes only the earlier ones.
         self.delete(&listed.all_records())?;
         // Coordinators track a limited number of checkpoints, so `kept` may lack old milestones.
         // Find them in the listing instead: the first checkpoint of each matching epoch, except
@@ -192,6 +195,9 @@ impl CheckpointBucket {
             keep_every.is_some_and(|every| name.epoch.is_multiple_of(every))
                 && epochs.insert(name.epoch)
         }));
+        // Delete the unneeded checkpoints that were written before `newest`, unless their step is
+        // higher, as it can be after a rollback. `continued` is the highest step that another job
+        // needs; if it is `None`, the comparison with it is false.
         for (name, files) in listed.checkpoints.range(..newest) {
             let is_needed =
                 is_kept(&name) || milestones.contains(name) || Some(name.step) <= listed.continued;
@@ -276,6 +282,8 @@ impl CheckpointBucket {
         }
         deleted.extend(listed.inputs.iter().map(|input| input.file.clone()));
         deleted.extend(listed.data_list.clone());
+        // Without checkpoints, the records and marks are useless. `deleted` is in the order of
+        // deletion: records first, marks last.
         if kept.is_empty() {
             deleted = [listed.all_records(), deleted, listed.marks.clone()].concat();
         }

@@ -22,6 +22,7 @@ pub(crate) const BEGAN_PREFIX: &str = "began-";
 pub struct JobFolder {
     /// See [`folder_name`].
     pub name: String,
+    /// The manifest and slices of each checkpoint, including incomplete ones.
     pub(crate) checkpoints: BTreeMap<CheckpointName, Vec<RemoteFile>>,
     pub(crate) records: Vec<RemoteFile>,
     /// A record written before the first manifest, in case the job ends before it has written a
@@ -55,6 +56,7 @@ pub fn folder_name(job: &JobId, token: OwnerToken) -> String {
 }
 
 /// Identifies a checkpoint by the BLAKE3 digests of its slices.
+// `OwnerToken::from_parts` serves only as a 64-bit hash function here.
 pub fn slices_digest<'a>(digests: impl Iterator<Item = &'a [u8]>) -> u64 {
     OwnerToken::from_parts(&Vec::from_iter(digests)).0
 }
@@ -86,6 +88,7 @@ impl JobFolder {
         self.complete().any(|name| name.is_final)
     }
 
+    /// The checkpoints that have their manifest and all slices, in the order of writing.
     pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &CheckpointName> {
         let checkpoints = self.checkpoints.iter();
         checkpoints.filter_map(|(name, files)| is_complete(files).then_some(name))
@@ -122,6 +125,7 @@ fn is_complete(files: &[RemoteFile]) -> bool {
 pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
     let mut folders = BTreeMap::<String, JobFolder>::new();
     for file in files {
+        // An object's name is `JOB_FOLDER/CHECKPOINT/FILE` or `JOB_FOLDER/FILE`.
         let Some((name, rest)) = file.name.split_once('/') else {
             continue;
         };

@@ -97,6 +97,7 @@ impl CheckpointBucket {
             self.reader.address()
         ));
         let folders = self.list_same_name(&manifest.job)?;
+        // Try each copy until one succeeds. If all fail, return the last error.
         for source in folders.iter().filter_map(|job| job.find(digest)) {
             result = result.or_else(|_| self.download_from(&source, manifest, local));
         }

@@ -69,6 +69,7 @@ pub(crate) fn read_header(
         path: path.to_path_buf(),
         reason,
     };
+    // A file has the length of its JSON header (8 bytes), that header, and the tensors' data.
     let mut length = [0; 8];
     file.read_exact(&mut length).map_err(read_error)?;
     let json_bytes = u64::from_le_bytes(length);

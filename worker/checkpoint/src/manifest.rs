@@ -65,6 +65,7 @@ impl Manifest {
     /// Compares two manifests, ignoring `holders`, which changes as copies are made and lost.
     #[must_use]
     pub fn is_same_checkpoint(&self, other: Self) -> bool {
+        // Give `other` the same holders, so that only the remaining fields can differ.
         let holders = self.holders.clone();
         *self == Self { holders, ..other }
     }

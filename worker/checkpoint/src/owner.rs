@@ -62,6 +62,8 @@ impl FolderClaim<'_> {
     pub fn find(&self) -> Result<Option<PathBuf>, FileError> {
         Ok(match self.default_folder_state()? {
             FolderState::Owned => Some(self.root.to_owned()),
+            // A job that has once used its fallback root stays there, even if the default folder
+            // has become available. `claim` follows the same rule.
             FolderState::Free | FolderState::Adoptable | FolderState::Foreign
                 if self.uses_fallback()? =>
             {
@@ -140,6 +142,7 @@ impl FolderClaim<'_> {
         // owned folder never appears to have files but no owner.
         let contents =
             has_files(&folder).and_then(|has_files| Ok((has_files, read_owner(&folder)?)));
+        // The pair is whether the folder has files, and the content of its owner file.
         Ok(match contents {
             Ok((_, Some(owner))) if owner == self.owner_text().as_bytes() => FolderState::Owned,
             Ok((false, None)) => FolderState::Free,

@@ -18,6 +18,7 @@ pub fn assign_to_ranks(bytes_per_tensor: &[usize], world: u32) -> Vec<Rank> {
         "no rank to write {} tensors",
         bytes_per_tensor.len()
     );
+    // The bytes assigned to each rank so far. The least loaded rank sorts first.
     let mut loads: BTreeSet<(usize, Rank)> = (0..world).map(|rank| (0, Rank(rank))).collect();
     let mut largest_first: Vec<usize> = (0..bytes_per_tensor.len()).collect();
     largest_first.sort_by_key(|index| (Reverse(bytes_per_tensor[*index]), *index));

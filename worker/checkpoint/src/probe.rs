@@ -182,6 +182,7 @@ pub fn choose_storage_mode(sees_probe: &[bool]) -> StorageMode {
         (Some(with_probe), Some(without_probe)) => {
             StorageMode::Copies([with_probe.min(without_probe), with_probe.max(without_probe)])
         }
+        // All ranks gave the same answer. Rank 0 wrote the probe, so they all see it.
         (Some(_) | None, Some(_) | None) => StorageMode::SharedFolder,
     }
 }

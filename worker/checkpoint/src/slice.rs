@@ -122,6 +122,7 @@ pub fn write_slice(
     convoy_files::ensure_folder(folder)?;
     let file = identity.file_name();
     let path = folder.join(&file);
+    // The length and digest of the bytes that the callback wrote.
     let mut written = None;
     let create_outcome = convoy_files::create_new(&path, |writer| {
         let mut hashing = HashingWriter::new(writer);

@@ -21,6 +21,7 @@ const TMPFS_MAGIC: FsWord = 0x0102_1994;
 #[derive(Default)]
 pub struct Spool {
     len: usize,
+    /// The content if it is kept in memory. It is stored as `u64` for alignment.
     words: Vec<u64>,
     /// If set, used instead of `words`: a writable and a read-only mapping of one file. Only the
     /// read-only mapping can return plain slices.

@@ -116,6 +116,7 @@ fn map_slices<T: Send>(
     if reader_count < 2 {
         return slices.iter().map(work).collect();
     }
+    // Each thread repeatedly takes the next slice that no other thread has taken.
     let next = AtomicUsize::new(0);
     let reader = || {
         let mut results = Vec::new();
@@ -187,6 +188,8 @@ impl<'a> SliceReader<'a> {
         };
         self.hasher.update(&buffer[..count]);
         let has_ended = count == 0 && !buffer.is_empty();
+        // Verify as soon as the expected length is reached, because the caller may never read on to
+        // the end of the file.
         if has_ended || self.hasher.count() >= self.slice.bytes {
             check_length(&self.path, self.slice, self.hasher.count())?;
             check_digest(self.path.clone(), self.slice, &self.hasher)?;

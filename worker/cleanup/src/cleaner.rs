@@ -250,6 +250,7 @@ impl<'a> Cleaner<'a> {
     fn note_unknown_entry(&mut self, folder: &Folder, name: &str) {
         let mut reason = format!("Convoy did not write {name:?}");
         let path = folder.path.canonicalize().ok();
+        // Whether this is the checkpoint folder, where unknown entries are the script's outputs.
         let has_outputs = path.is_some() && path == self.output_folder;
         if has_outputs && !self.plan.deletes_outputs {
             reason.push_str("; to delete output files too, use `convoy rm --files`, which works only until the job is removed");

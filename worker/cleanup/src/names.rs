@@ -87,6 +87,7 @@ pub(crate) fn is_known(name: &str) -> bool {
 #[must_use]
 pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
     let path = path.to_string_lossy();
+    // Convoy's own files lie directly in the folder, in the folder of logs, or in a checkpoint.
     let is_convoys = match path.split_once('/') {
         None => {
             path == convoy_checkpoint::OWNER_FILE

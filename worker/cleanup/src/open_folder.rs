@@ -56,6 +56,7 @@ impl OpenFolder {
     ) -> io::Result<T> {
         let name = path.file_name();
         let name = name.ok_or_else(|| io::Error::other("the path has no file name"))?;
+        // Replacing the file name with an empty one gives the path of the parent folder.
         let folder = self.descend(&path.with_file_name(""), create)?;
         action(&folder.path().join(name))
     }
@@ -111,6 +112,7 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
     pub fn next_entry(&mut self) -> io::Result<Option<WalkEntry>> {
         loop {
             if let Some(folder) = self.unread.take() {
+                // Add the folder's entries to `pending`, unless the folder has disappeared.
                 unless_gone(self.read_folder(&folder), &folder)?;
             }
             let Some(path) = self.pending.pop() else {
@@ -123,6 +125,7 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
             if metadata.is_dir() {
                 self.unread = Some(path.clone());
             }
+            // `after` itself and its ancestors are entered, but not returned.
             if path.as_path() > self.after {
                 return Ok(Some(WalkEntry { path, metadata }));
             }
@@ -139,6 +142,8 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
         let start = self.pending.len();
         for entry in fs::read_dir(opened.path())? {
             let path = folder.join(entry?.file_name());
+            // Keep the entries that sort after `after`, and the folders that lead to it, since they
+            // may contain later entries.
             let is_ahead = path.as_path() > self.after || self.after.starts_with(&path);
             if !is_ahead || !(self.is_wanted)(&path) {
                 continue;
@@ -154,6 +159,7 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
             }
             self.pending.push(path);
         }
+        // Sort the new entries in descending order, so that the smallest is popped first.
         self.pending[start..].sort_unstable_by(|one, other| other.cmp(one));
         Ok(())
     }

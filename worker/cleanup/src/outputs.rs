@@ -82,6 +82,8 @@ impl OutputFolder {
         }
     }
 
+    /// Lists the files that sort after `part.list_after`, as many as fit into one reply. If
+    /// `part.images` is set, lists only the images that were logged at those steps.
     fn list(&self, part: &v1::OutputsPart) -> io::Result<v1::OutputsReply> {
         let after = Path::new(OsStr::from_bytes(&part.list_after));
         let is_wanted = |path: &Path| {
@@ -95,6 +97,8 @@ impl OutputFolder {
             let Some(entry) = walk.next_entry()? else {
                 return Ok(page);
             };
+            // `is_wanted` goes by path alone, so it also passes a file that is named like a folder
+            // of images.
             let is_selected = part.images.is_none() || ImageId::from_path(&entry.path).is_some();
             if !entry.metadata.is_file()
                 || !is_selected
@@ -152,6 +156,8 @@ pub fn is_unchanged_code(path: &Path, metadata: &Metadata) -> bool {
 
 /// Whether `path` is an image logged at one of `steps`, or a folder that may contain one.
 fn leads_to_image(path: &Path, steps: v1::StepRange) -> bool {
+    // Files rescued from a drained node lie in a folder for that node. `original` is the path
+    // within that folder. The folders above it must be entered too.
     let (node, original) = split_drained(path);
     if node.is_none() && path.starts_with(DRAINED_NODES_FOLDER) {
         return true;

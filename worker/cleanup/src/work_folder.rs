@@ -46,6 +46,7 @@ impl WorkFolder {
         filter: impl Fn(&JobId) -> bool,
     ) -> Result<Vec<Self>, FileError> {
         let mut folders = Vec::new();
+        // The folders still to search: `work_dir`, and then the fallback roots found in it.
         let mut parents = Vec::from_iter(Folder::open_root(work_dir)?);
         while let Some(parent) = parents.pop() {
             for entry in parent.entries()? {
@@ -56,6 +57,7 @@ impl WorkFolder {
                 if !is_fallback_root && job.is_none() {
                     continue;
                 }
+                // An entry that is not named after a job is a fallback root here.
                 match (parent.open_child(&entry.name)?, job) {
                     (Child::Folder(folder), None) => parents.push(folder),
                     (Child::Folder(folder), Some(job)) => {
@@ -139,6 +141,7 @@ impl WorkFolder {
         let token = owner_of(&self.path)?;
         let spec = spec.as_ref();
         let tensorboard_dir = spec.and_then(|spec| spec.logging.tensorboard.as_deref());
+        // Maps a root from the spec to where it is now, without any fallback root at its end.
         let current_root = |root: &Path| {
             let relocated =
                 tensorboard_dir.and_then(|tensorboard_dir| self.relocated(root, tensorboard_dir));
@@ -190,6 +193,8 @@ impl WorkFolder {
     /// work folder, with the same owner token, at the same relative path as the current project.
     fn relocated_by_original(&self, root: &Path) -> Option<PathBuf> {
         let token = owner_of(&self.path).ok()??;
+        // Any ancestor of `work_dir` may be the current project, and any ancestor of `root` the
+        // original one, so try all pairs.
         let projects = Vec::from_iter(self.work_dir.ancestors().skip(1));
         for original in root.ancestors() {
             // Try the longest relative path first, since a shorter one may lead to yet another

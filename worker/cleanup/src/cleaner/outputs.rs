@@ -36,10 +36,12 @@ impl Cleaner<'_> {
         let plan = self.plan;
         let work_roots = plan.log_dir.iter().chain([&plan.work_dir]);
         let work_roots: Vec<&Path> = work_roots.map(PathBuf::as_path).collect();
+        // The root under which the job's folder lies, which may be a fallback root.
         let claimed = job.path.parent().unwrap_or(&job.path);
         let outputs = OutputFolder::open(claimed, &plan.job, &work_roots)?;
         let root = &outputs.folder;
         let is_output = |path: &Path| names::is_output(path, outputs.is_work_folder);
+        // The empty path makes the walk start at the first entry.
         let mut walk = root.walk(Path::new(""), is_output);
         // The stack of folders that the walk is currently inside. Each is removed, if it is empty,
         // once the walk has left it.
@@ -78,6 +80,7 @@ impl Cleaner<'_> {
             return Ok(());
         }
         if !self.dry_run {
+            // `false` means that missing parent folders are not created.
             match root.with_entry(&entry.path, false, |file| fs::remove_file(file)) {
                 Ok(()) => {}
                 // Another node that shares the folder has deleted the file already.
@@ -107,6 +110,7 @@ impl Cleaner<'_> {
 fn belongs_to_a_job(root: &OpenFolder, folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let has_file = |name: &str| root.open_file(&folder.join(name)).is_ok();
+    // A checkpoint directly in this job's folder is the job's own.
     let is_nested = folder.parent() != Some(Path::new(""));
     let is_checkpoint = names::parse_step(&name).is_some() && has_file(MANIFEST_FILE);
     has_file(OWNER_FILE)
