@@ -176,6 +176,7 @@ impl Group {
             op: request.op(),
             elements,
         };
+        // The operation's index in `pending`. The first rank to submit it creates the entry.
         let index = (sequence - state.completed) as usize;
         if index == state.pending.len() {
             let buffers = vec![None; self.world as usize];

@@ -55,6 +55,8 @@ impl Header {
             let operation = self.to_string();
             Err(Failure::InvalidBuffer { operation, message }.into())
         };
+        // Only the first call of the visitor counts. `outcome` stays `None` if the buffer never
+        // calls it, as one in device memory does.
         let mut outcome = None;
         buffer.with_elements(&mut |elements| {
             let (dtype, len) = (elements.dtype(), elements.len());

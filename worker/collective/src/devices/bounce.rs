@@ -61,6 +61,7 @@ impl BounceBuffer {
             let bytes = elements.into_bytes();
             bytemuck::cast_slice_mut(words)[..bytes.len()].copy_from_slice(bytes);
         });
+        // The 1 is the number of ranks that have contributed to these values so far.
         words[len] = checksum(&words[..len], header, 1);
         // SAFETY: both sides have `WORDS` words, and outlive the copy by the invariant.
         unsafe { result::memcpy_htod_async(address, words, stream.raw()) }

@@ -64,12 +64,15 @@ impl CommunicatorHandle {
         ring.check()?;
         // The caller may be an autograd thread without a current CUDA context.
         self.device.make_current()?;
+        // Mark the current end of the default stream (`None`). The operation waits for this event,
+        // so it starts only after the kernels that fill the buffer.
         let ready: Event = self.events.take()?;
         ready.record(None)?;
         let op = request.op();
         let Ticket(number) =
             self.queue
                 .submit(buffer, op, DeviceRequest { request, ready }, tag)?;
+        // The ticket also encodes which communicator issued it; `DeviceGroup::wait` decodes that.
         Ok(Ticket(
             number | ON_DEVICE | (self.ordinal as u64) << ORDINAL_SHIFT,
         ))

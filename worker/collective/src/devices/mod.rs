@@ -130,6 +130,7 @@ impl DeviceGroup {
             true => Ok(None),
             false => shrink::try_shrink(parent.as_ref(), &self.ring, timeouts),
         };
+        // The parent is no longer needed, whether or not the shrink succeeded.
         if let Some(parent) = parent {
             parent.abort(timeouts);
         }
@@ -177,6 +178,7 @@ impl DeviceGroup {
         let id = self.agree_on_id(&nccl)?;
         let communicator = Communicator::start_init(nccl, &id, self.rank().0, self.world())?;
         if let Err(error) = self.wait_until_joined(&communicator) {
+            // Dropping the communicator aborts it, which can hang in the driver.
             let _watchdog = Watchdog::watch(device, &self.gpus.timeouts);
             drop(communicator);
             return Err(error);
@@ -249,6 +251,7 @@ impl DeviceGroup {
     }
 }
 
+/// Sums `values` element-wise over all ranks on the TCP ring, and waits for the result.
 fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
     let buffer = Arc::new(HostBuffer::new(values));
     ring.wait(ring.submit(
@@ -309,6 +312,7 @@ impl Collective for DeviceGroup {
         let fits_bounce_buffer = buffer.len() <= bounce::MAX_ELEMENTS;
         let bounce_handle = first.filter(|_| fits_bounce_buffer);
         match self.handle_for(&*buffer)?.or(bounce_handle) {
+            // Skip the tag check over the ring, since the caller's confirmation replaces it.
             Some(handle) if self.needs_confirmation() => {
                 handle.enqueue(&self.ring, buffer, Request::Reduce(op), tag)
             }
@@ -354,6 +358,7 @@ impl Collective for DeviceGroup {
     }
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {
+        // An NCCL ticket has the `ON_DEVICE` bit and its GPU's ordinal. Others are the ring's.
         let ordinal = ((ticket.0 & !ON_DEVICE) >> ORDINAL_SHIFT) as usize;
         match self
             .communicators

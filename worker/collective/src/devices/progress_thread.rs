@@ -72,6 +72,8 @@ pub(super) struct ProgressThread {
 
 /// Launches operations until an error occurs or the group is dropped.
 pub(super) fn run(mut thread: ProgressThread, queue: &Queue<DeviceRequest>) {
+    // The guard fails the queue when this function ends, which is after `shut_down` has waited for
+    // the device. Only then do callers get their buffers back.
     let mut guard = FailOnDrop { queue, error: None };
     let Err(error) = thread.serve(queue);
     tracing::debug!(reason = %error, "the GPU group ended");
@@ -111,6 +113,8 @@ impl ProgressThread {
         }
     }
 
+    /// Whether an operation on a host buffer is in flight. Nothing is launched after such an
+    /// operation until it completes, so it can only be the newest.
     fn uses_bounce_buffer(&self) -> bool {
         let newest = self.in_flight.back();
         newest.is_some_and(|newest| newest.buffer.location() == MemoryLocation::Host)
@@ -210,6 +214,7 @@ impl ProgressThread {
             if !oldest.done.is_done()? {
                 break;
             }
+            // Copy the result of a host buffer out of the bounce buffer.
             if oldest.buffer.location() == MemoryLocation::Host {
                 self.bounce
                     .finish(&*oldest.buffer, &oldest.header, self.ring.world())?;

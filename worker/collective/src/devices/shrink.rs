@@ -52,13 +52,15 @@ pub(super) fn try_shrink(
         return Ok(None);
     };
     let (parent, started) = (&parent.communicator, Instant::now());
+    // `status` holds a local failure: first that of starting the shrink, later a timeout.
     let mut status = parent.shrink(&mut excluded);
     loop {
         let progress = status.and_then(|()| parent.progress());
         if let Err(error) = &progress {
             tracing::warn!(%error, "the NCCL communicator can't be shrunk, so a new one is created");
         }
-        // A member that failed must not leave the others waiting for it inside NCCL.
+        // Count the members that have failed and those that are still shrinking. All then take the
+        // same branch, and one that failed can't leave the others waiting for it inside NCCL.
         let local_flags = [progress.is_err(), matches!(progress, Ok(Progress::Pending))];
         let totals = ring_sum(ring, local_flags.map(i64::from).into())?;
         let (failed, pending) = (totals[0], totals[1]);

@@ -50,5 +50,6 @@ impl SharedBuffer for SelfTestBuffer {
         }
     }
 
+    // The elements are in device memory, so there is nothing to visit.
     fn with_elements(&self, _visit: &mut dyn FnMut(crate::Elements<'_>)) {}
 }

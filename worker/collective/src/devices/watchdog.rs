@@ -57,6 +57,7 @@ fn times_out(signals: &Receiver<Signal>, gpu_timeouts: &GpuTimeouts) -> bool {
     }
     loop {
         match signals.recv_timeout(gpu_timeouts.abort) {
+            // The kernels ended only after the first wait had timed out. Start this wait again.
             Ok(Signal::KernelsEnded) => {}
             Ok(Signal::Dropped) | Err(RecvTimeoutError::Disconnected) => return false,
             Err(RecvTimeoutError::Timeout) => return true,

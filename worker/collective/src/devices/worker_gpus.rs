@@ -36,6 +36,8 @@ impl WorkerGpus {
         ordinal: usize,
     ) -> (Option<RevokedCommunicator>, Weak<RevokedSlot>) {
         let mut slots = locked(&self.slots);
+        // `take` leaves a new, empty slot in the list. Dropping `previous` invalidates the old
+        // group's weak reference.
         let previous = std::mem::take(&mut slots[ordinal]);
         let revoked = locked(&previous).take();
         (revoked, Arc::downgrade(&slots[ordinal]))

@@ -142,13 +142,14 @@ impl<'a> Acceptor<'a> {
         self.accept(now)?;
         for mut handshake in std::mem::take(&mut self.handshakes) {
             match self.advance(&mut handshake) {
-                // A second connection from a rank means that it has abandoned the first.
+                // This replaces any earlier connection from the rank, which the peer has abandoned.
                 HandshakeStatus::Admitted(rank) => {
                     self.admitted.insert(rank, handshake.stream);
                 }
                 HandshakeStatus::Pending if now < handshake.deadline => {
                     self.handshakes.push(handshake)
                 }
+                // Dropping a handshake that has timed out or failed closes its connection.
                 HandshakeStatus::Pending | HandshakeStatus::Closed => {}
             }
         }

@@ -157,6 +157,7 @@ impl Dialer {
     /// If the handshake failed permanently.
     pub(super) fn step(&mut self, now: Instant) -> Result<(), CollectiveError> {
         loop {
+            // Move the stage out, leaving a placeholder that is overwritten below.
             let stage = std::mem::replace(&mut self.stage, Stage::BackingOff { until: now });
             let transition = match self.advance(stage, now) {
                 Ok(transition) => transition,
@@ -278,6 +279,8 @@ impl Dialer {
         request: &Outgoing,
         response: Frame,
     ) -> Result<Stage, DialError> {
+        // A dialer with a key trusts `Accepted` only as the response to its proof, because by then
+        // it has verified the peer's.
         match (response, request, &self.key) {
             (Frame::Accepted, Outgoing::Hello(_), None) | (Frame::Accepted, Outgoing::Proof(_), _) => {
                 Ok(Stage::Established { stream })

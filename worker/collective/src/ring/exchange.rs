@@ -98,6 +98,7 @@ impl<'a> Exchange<'a> {
             self.sent_header.done += sent.unwrap_or(0);
             return Ok(sent.is_some());
         }
+        // `usize::MAX` adds no limit to the payload's own chunk size.
         Ok(self.payload.send(next, self.buffer, usize::MAX)? > 0)
     }
 
@@ -121,6 +122,7 @@ impl<'a> Exchange<'a> {
             previous.peer_lost(cause, format_args!("before it sent its part of {header}"))
         })?;
         self.received_header.done += received.unwrap_or(0);
+        // All ranks must run the same operation, so the peer's header must equal ours.
         if self.received_header.done == HEADER_BYTES
             && self.received_header.bytes != self.sent_header.bytes
         {

@@ -134,6 +134,7 @@ impl Frame {
     }
 
     fn decode(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Self, FrameError> {
+        // Header offsets: magic 0 to 7, version 8 and 9, kind 10, zero 11, body length 12 and 13.
         let peer_version = u16::from_le_bytes([header[8], header[9]]);
         if peer_version != PROTOCOL_VERSION {
             return Err(FrameError::Version { peer_version });
@@ -239,7 +240,8 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Reads the available bytes. Returns `None` while the frame is incomplete.
+    /// Reads the available bytes. Returns `None` while the frame is incomplete. The outer error is
+    /// a failed connection, and the inner one an invalid frame.
     pub(super) fn receive(
         &mut self,
         stream: &mut impl Read,
@@ -250,6 +252,7 @@ impl FrameReader {
                 Ok(missing) => missing,
                 Err(error) => return Ok(Some(Err(error))),
             };
+            // Make space for the missing bytes, read into it, and cut off what was not filled.
             let filled = self.bytes.len();
             self.bytes.resize(filled + missing, 0);
             let received = stream.read(&mut self.bytes[filled..]);

@@ -53,11 +53,13 @@ impl Transfer {
     pub(super) fn scatter(partner: &Partner, bytes: usize) -> Self {
         let size = partner.merged_size;
         // The bytes that the member at position `from` held before the merge, and that the member
-        // at position `to` keeps after it.
+        // at position `to` keeps after it. Positions are those in the merged subgroup. It
+        // interleaves the two halves, so `from / 2` was the member's position in its own half.
         let moved = |from: u32, to: u32| {
             // The lower half has the even positions, and the extra member if there is one.
             let half_size = (size + 1 - from % 2) / 2;
             let (held, kept) = (part(bytes, half_size, from / 2), part(bytes, size, to));
+            // The intersection of both ranges, which may be empty.
             let start = held.start.max(kept.start);
             start..held.end.min(kept.end).max(start)
         };

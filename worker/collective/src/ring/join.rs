@@ -103,6 +103,8 @@ impl<'a> Join<'a> {
             })
         };
         let (rank, peers) = (self.identity.rank, self.peers);
+        // `dialled` is in the order of `dialers`: the next rank, then the lower partners in the
+        // order of `peers.shortcuts`. The code below takes the streams in that same order.
         let mut dialled = self.dialers.into_iter().filter_map(Dialer::into_stream);
         let mut accepted = self.acceptor.into_streams();
         let mut links = Links {

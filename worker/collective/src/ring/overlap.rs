@@ -91,9 +91,11 @@ impl Overlap {
         self.running.is_empty()
     }
 
-    /// Whether `operation` may start now.
+    /// Whether `operation` may start now: the limits must allow it, and no running operation may
+    /// use the same buffer.
     pub(super) fn admits(&self, operation: &Operation<Request>) -> bool {
         let running = self.running.iter();
+        // An operation's head start is the size of its first segment.
         let segments = running
             .clone()
             .map(|one| one.payload.schedule.head_start(0));
@@ -114,6 +116,7 @@ impl Overlap {
     /// was. Its credits must have been exchanged too, because closing a socket that has unread
     /// bytes would discard the data that it has yet to send.
     pub(super) fn finish_oldest(&mut self) -> bool {
+        // Credits count from the oldest operation, so a count above 0 includes it.
         let is_complete = self.credits_sent.min(self.credits_received) > 0
             && self.running[0].payload.unsent().is_empty()
             && self.running[0].payload.unreceived().is_empty();
@@ -121,6 +124,7 @@ impl Overlap {
             self.running.pop_front();
             self.credits_sent -= 1;
             self.credits_received -= 1;
+            // The indexes into `running` have shifted by one.
             for chunk in [&mut self.outgoing, &mut self.incoming] {
                 chunk.index = chunk.index.saturating_sub(1);
             }
@@ -165,6 +169,7 @@ impl Overlap {
     fn exchange_credits(&mut self, next: &Link, previous: &Link) -> Result<bool, CollectiveError> {
         let before = self.credits_sent + self.credits_received;
         if self.credits_sent < self.running.len() {
+            // A credit is one byte, whose value is irrelevant.
             let sent = previous.send(&[0], false);
             let sent = sent.map_err(|cause| self.peer_lost(previous, cause))?;
             self.credits_sent += sent.unwrap_or(0);
@@ -193,6 +198,7 @@ impl Overlap {
     /// after the oldest unfinished one qualify only if their credit has arrived.
     fn choose_chunk(&mut self) -> Option<Chunk> {
         let first = self.first_unsent()?;
+        // The range always includes `first`, which needs no credit.
         (first..self.credits_received.max(first + 1)).find_map(|index| {
             let payload = &mut self.running[index].payload;
             let sendable = payload.sendable();
@@ -215,6 +221,7 @@ impl Overlap {
         }
         let header_done = self.outgoing.header_done;
         if header_done < HEADER_BYTES {
+            // `true` tells the kernel that more data follows at once: the chunk's values.
             let sent = next.send(&self.outgoing.header[header_done..], true);
             let sent = sent.map_err(|cause| self.peer_lost(next, cause))?;
             self.outgoing.header_done += sent.unwrap_or(0);
@@ -259,6 +266,8 @@ impl Overlap {
         let index = headers.position(|header| header.sequence == sequence);
         let index = index.unwrap_or(expected);
         let payload = &mut self.running[index].payload;
+        // The header must be the one that this rank would send, and the length must be whole
+        // elements that fit into the current step.
         if *received != wire::encode_chunk(&payload.header, bytes)
             || !(1..=payload.unreceived().len()).contains(&bytes)
             || !bytes.is_multiple_of(payload.header.dtype.bytes())

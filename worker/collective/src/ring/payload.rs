@@ -111,6 +111,7 @@ impl Payload {
             self.receiving.advance(received);
             return Ok(received);
         };
+        // `scratch` begins with the `partial_bytes` left by the previous call. Receive after them.
         let scratch: &mut [u8] = bytemuck::cast_slice_mut(scratch);
         let end = values.len().min(scratch.len());
         let received = receive(&mut scratch[self.partial_bytes..end])?;

@@ -158,6 +158,7 @@ impl ProgressThread<'_> {
         let mut submitted = Some(first);
         loop {
             self.queue.check_interrupted()?;
+            // Start `first`, and then each queued operation that may join the running ones.
             while let Some(operation) = submitted.take().or_else(|| {
                 self.queue
                     .next_if(|next| self.overlaps(&next.header) && self.overlap.admits(next))
@@ -267,6 +268,7 @@ impl ProgressThread<'_> {
         let mut exchange = Exchange::new(header, schedule, buffer, &mut self.scratch);
         loop {
             self.queue.check_interrupted()?;
+            // If sending fails, the real cause may be a header mismatch, so look for one.
             let sent = exchange
                 .send(next)
                 .map_err(|lost| exchange.mismatch_or(lost, previous))?;
@@ -278,6 +280,7 @@ impl ProgressThread<'_> {
             if sent || received {
                 continue;
             }
+            // Neither direction can move, so sleep until one of them can.
             let mut send_flags = PollFlags::RDHUP;
             send_flags.set(PollFlags::OUT, exchange.has_sendable());
             let transfers = [
@@ -312,6 +315,7 @@ fn watch<'l>(
     queue: &Queue<Request>,
     links: impl Iterator<Item = (&'l Link, PollFlags)> + Clone,
 ) -> Result<Option<&'l Link>, CollectiveError> {
+    // Entry 0 is the wake event, and the links follow. The other copies only fill the array.
     let wake = PollFd::new(queue.wake_event(), PollFlags::IN);
     let mut interests: [_; MAX_INTERESTS] = std::array::from_fn(|_| wake.clone());
     let mut count = 1;

@@ -96,7 +96,7 @@ impl Schedule {
     pub(super) fn blocks_all_ranks(&self, step: u64) -> bool {
         match self {
             // Every rank depends on every step, except for the steps of the last piece's
-            // all-gather.
+            // all-gather. Those are the last `world_size - 1` steps.
             Self::AllReduce(all_reduce) => step + all_reduce.world_size <= all_reduce.steps(),
             Self::Broadcast(_) => false,
             Self::Header => true,

@@ -50,6 +50,7 @@ impl TlsSession {
             Role::Dialer => (own, &other),
             Role::Listener => (&other, own),
         };
+        // This hello is never sent. Both ends encode the same one as input to the key derivation.
         let purpose = Frame::Hello(Hello {
             sender: dialer.clone(),
             to: listener.rank,
@@ -96,6 +97,8 @@ impl TlsSession {
         let (wanted, mut received) = (bytes.len().min(CHUNK_BYTES), 0);
         while received < wanted {
             let read = try_io(|| self.connection.reader().read(&mut bytes[received..wanted]))?;
+            // `None` means that no decrypted bytes are left, so more records must be read. If the
+            // socket would block, return that error only if nothing has been received yet.
             match read {
                 Some(0) => return Err(closed_error()),
                 Some(count) => received += count,
