@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     let maker = |ordering| BatchMaker::new(Arc::clone(&train), transform.clone(), ordering);
     let shuffled = maker(SampleOrdering::Shuffled { seed: 1 })?.with_windows(plan);
+    // The pipeline requires a maker for evaluation batches, but none are requested.
     let unused = maker(SampleOrdering::Sequential)?;
     let pipeline = Pipeline::start_job(shuffled, unused, None, requests, threads, 2 * threads)?;
     let mut images = 0;

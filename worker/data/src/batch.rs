@@ -256,6 +256,7 @@ impl BatchMaker {
         images.resize(if defer_to_gpu { 0 } else { count * values }, values);
         let order = self.order_of(request.epoch);
         let (mut sample_hash_sum, mut skipped) = (0u64, 0);
+        // There are no slots if the images are deferred to the GPU; they go into `stored` instead.
         let mut image_slots = images.chunks_exact_mut(values);
         for position in request.positions.clone() {
             if stopped.load(Ordering::Relaxed) {
@@ -276,6 +277,7 @@ impl BatchMaker {
             samples.push(index);
             skipped += u64::from(sample.issues.is_skipped);
             let plan = self.plan.as_ref();
+            // A job that trains by steps audits the draw instead of the epoch entry.
             let entry = plan.map_or(entry, |plan| plan.audited_entry(step, position, entry));
             sample_hash_sum = sample_hash_sum.wrapping_add(sample_hash(entry));
         }
@@ -301,6 +303,7 @@ impl BatchMaker {
         position: u64,
     ) -> Result<(u64, u64, Sample<'_>), DataError> {
         let rng = self.sample_rng(request.step, position);
+        // In the order of a streamed dataset, the epoch entry is the sample index.
         if let Some((windows, dataset)) = self.windows.as_ref().zip(self.dataset.as_streamed()) {
             let (index, window) = windows.sample_at(request, position);
             return Ok((

@@ -202,6 +202,8 @@ impl CifarDataset {
     }
 }
 
+/// Checks the labels against the dataset's own number of classes, and then against the model's
+/// `classes`.
 fn check_labels(labels: &[u8], version: CifarVersion, classes: u32) -> Result<(), FileProblem> {
     let first_at_least = |bound: u32| labels.iter().position(|label| u32::from(*label) >= bound);
     if let Some(record) = first_at_least(version.class_count()) {

@@ -176,6 +176,9 @@ impl Files {
     /// If `path` is an archive or inside one, returns the archive's path and the name within it.
     pub(crate) fn enclosing_archive(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
         let archives = self.archives.as_ref()?;
+        // A path is read as an archive if it has an archive's extension, and either a reader has
+        // unpacked it, or its format is enabled and it is a regular file. Having an index proves
+        // the latter without a lookup.
         let is_archive = |ancestor: &&Path| {
             let is_unpacked = || locked(&self.shared.unpacked).contains_key(*ancestor);
             Format::from_path(ancestor).is_some_and(|format| {
@@ -231,6 +234,7 @@ impl Files {
             false => PathUse::UnreadFile,
         };
         if let Some(pinned) = self.pinned_list_for(path) {
+            // A streamed image may be missing from the list, but known to the stream.
             let in_table = || {
                 self.streamed
                     .as_ref()?

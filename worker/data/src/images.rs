@@ -105,6 +105,7 @@ fn read_classified_list(
     split: Split,
     known_names: Option<&[String]>,
 ) -> Result<(SampleList, Vec<String>), ImagesError> {
+    // The input shape and the class count are placeholders: only the labels are read here.
     let task = Task::classifier([0; 3], 0);
     let mut list = resolved.read(split, &task)?;
     let names = samples::classes::assign(&mut list, &task, known_names)?;

@@ -29,6 +29,8 @@ pub(super) fn sharpen(pixels: &mut [u8], width: usize, factor: f32) {
 fn smooth(pixels: &[u8], width: usize) -> Vec<u8> {
     let row = 3 * width;
     let mut smooth = pixels.to_vec();
+    // `index` is the offset of one channel value. Its neighbours are 3 bytes to the left and right,
+    // and `row` bytes above and below.
     for y in 1..(pixels.len() / row).saturating_sub(1) {
         for index in y * row + 3..(y + 1) * row - 3 {
             let row_sums = [index - row, index, index + row].map(|index| {
@@ -53,6 +55,7 @@ pub(super) fn blur(pixels: &mut [u8], width: usize, sigma: f64) {
     if side <= radius {
         return;
     }
+    // `weights[d]` is the weight at distance `d`, on either side of the centre.
     let weights: Vec<f64> = (0..=radius)
         .map(|distance| {
             let distance = distance as f64 / sigma;
@@ -80,6 +83,7 @@ fn convolve_1d(
 ) -> Vec<f32> {
     let mut sums = vec![0.0; values.len()];
     let lines = values.len() / (3 * len);
+    // `start` is the offset of one channel of a line's first pixel.
     for start in (0..lines)
         .flat_map(|line_index| (0..3).map(move |channel| line_index * line_stride + channel))
     {

@@ -45,6 +45,7 @@ pub(super) fn rotation(image: &mut Canvas, spec: &AugmentSpec, rng: &mut SampleR
 pub(crate) fn crop_and_flip(image: &mut Canvas, spec: &AugmentSpec, rng: &mut SampleRng) {
     let padding = u64::from(spec.crop_padding);
     if padding > 0 {
+        // Padding and then cropping equals a shift by up to `padding` pixels along each axis.
         image.translate([(); 2].map(|()| rng.below(2 * padding + 1) as f64 - padding as f64));
     }
     if spec.flip && rng.below(2) == 1 {
@@ -77,6 +78,7 @@ impl Canvas {
         let angle = -degrees.to_radians();
         let (sine, cosine) = (libm::sin(angle), libm::cos(angle));
         let (centre_x, centre_y) = (self.width as f64 / 2.0, self.height as f64 / 2.0);
+        // Choose the shift so that the centre maps to itself.
         let x = centre_x - centre_x * (cosine + sine * (centre_y / centre_x));
         let y = centre_y - centre_y * (cosine - sine * (centre_x / centre_y));
         self.warp([[cosine, sine, x], [-sine, cosine, y]]);
@@ -140,6 +142,8 @@ impl Canvas {
         self.transforms.push(matrix);
     }
 
+    /// Replaces each value with the one at its source position under the matrix, or with `fill` if
+    /// that lies outside the image.
     fn resample<T: Copy>(&self, values: &mut [T], [x_row, y_row]: InverseAffine, fill: T) {
         let source = values.to_vec();
         for (y, row) in values.chunks_exact_mut(self.width).enumerate() {

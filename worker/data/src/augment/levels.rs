@@ -43,6 +43,9 @@ pub(super) fn autocontrast(pixels: &mut [u8]) {
 pub(super) fn equalize(pixels: &mut [u8]) {
     apply_lookup_tables(pixels, |counts| {
         let total: u32 = counts.iter().sum();
+        // As in Pillow, `step` is the number of pixels per output level, not counting those with
+        // the highest value. A value maps to the number of darker pixels divided by `step`,
+        // rounded.
         let last_count = counts.iter().rfind(|count| **count > 0);
         let step = (total - last_count.copied().unwrap_or_default()) / 255;
         if step == 0 {
@@ -76,6 +79,7 @@ fn identity() -> [u8; 256] {
     std::array::from_fn(|value| value as u8)
 }
 
+/// Remaps each channel with the lookup table that `table` computes from the channel's histogram.
 fn apply_lookup_tables(pixels: &mut [u8], table: impl Fn(&Histogram) -> [u8; 256]) {
     let mut counts = [[0; 256]; 3];
     for pixel in pixels.as_chunks::<3>().0 {

@@ -160,6 +160,7 @@ impl Archive {
         if end > archive_bytes {
             return Err(io::Error::other("it is truncated: download it again"));
         }
+        // Skip entries whose names escape the archive, are empty or are nested too deeply.
         let name = normalised(name).filter(|name| (1..=MAX_DEPTH).contains(&name.iter().count()));
         let Some(name) = name else {
             return Ok(());
@@ -226,6 +227,7 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
     path: &Path,
     visit: &mut dyn FnMut(&mut tar::Entry<'_, R>) -> io::Result<()>,
 ) -> io::Result<Option<String>> {
+    // `end` is the offset just past the content of the last entry read so far.
     let (length, mut end) = (file.seek(SeekFrom::End(0))?, 0);
     file.rewind()?;
     for entry in tar::Archive::new(file.clone()).entries_with_seek()? {
@@ -259,6 +261,7 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
             visit(&mut entry)?;
         }
     }
+    // The entries must be followed by at least one block of zeros, and by nothing else.
     let mut rest = Vec::new();
     file.seek(SeekFrom::Start(end.next_multiple_of(TAR_BLOCK_BYTES)))?;
     file.take(MAX_TAR_END_BYTES + 1).read_to_end(&mut rest)?;

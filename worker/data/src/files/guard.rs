@@ -36,7 +36,6 @@ impl Files {
 
     /// Checks `path` against the policy; call it before opening the file. Relative paths refer to
     /// downloaded files and are always allowed.
-    /// allowed.
     pub(crate) fn check_access(&self, path: &Path) -> io::Result<()> {
         let guard = match &self.guard {
             Some(guard) if path.is_absolute() => guard,

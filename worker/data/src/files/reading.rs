@@ -25,10 +25,12 @@ impl Files {
     }
 
     pub fn is_file(&self, path: &Path) -> bool {
+        // A lookup returns `UnreadFile` for every regular file, whether or not it has been read.
         self.stat(path) == Some(PathUse::UnreadFile)
     }
 
     pub fn exists(&self, path: &Path) -> bool {
+        // On disk, special files such as FIFOs exist too, although `stat` ignores them.
         self.stat(path).is_some() || (self.is_disk() && path.exists())
     }
 
@@ -57,6 +59,7 @@ impl Files {
                 .map(|(name, is_subfolder)| (name.clone(), *is_subfolder))
                 .collect());
         }
+        // Outside archives, list the folder from the pinned list if there is one, else from disk.
         let folder = match folder.as_os_str().is_empty() {
             true => Path::new("."),
             false => folder,
@@ -85,6 +88,7 @@ impl Files {
                 self.record_use(&folder.join(&name), usage);
                 kept.push((name, is_folder));
             }
+            // Advancing by 0 signals that the work is still going on.
             let _ = self.progress().advance(0);
         }
         self.record_use(folder, PathUse::Folder);
@@ -95,6 +99,7 @@ impl Files {
     pub(crate) fn locate(&self, path: &Path) -> io::Result<PathBuf> {
         self.audit.mark_used(path);
         let enclosing = self.enclosing_archive(path);
+        // An empty name means the archive itself, which is a real file.
         if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
             let reason = "it is inside another archive; unpack the outer archive and use the extracted folder";
             return Err(io::Error::other(reason));
@@ -135,6 +140,7 @@ impl Files {
             bytes.truncate(usize::try_from(max_bytes).unwrap_or(usize::MAX));
             return Ok(bytes);
         }
+        // `length` is only used to preallocate the result.
         let (content, length) = match (self.archive_entry(path)?, self.pinned_list_for(path)) {
             (Some((archive, name)), _) => {
                 let (content, length) = archive.stream(&name)?;

@@ -170,6 +170,7 @@ impl Header {
                 }
                 (_, columns) => return Err(FileProblem::LabelColumns { columns }),
             },
+            // Labels with one dimension: a single value per sample.
             (_, _) => ([1, 1, 1], ChannelOrder::Planar),
         };
         let samples = dims.first().copied().unwrap_or_default();

@@ -42,6 +42,8 @@ pub fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
         let names = parse_json(&text).map_err(|reason| unusable(path, reason));
         return names.map(without_colours);
     }
+    // Try the remaining formats in turn: names with colours, plain names, and a CSV file of indexes
+    // and names. `rows` omits comments and a CSV header; plain names use all `lines`.
     let lines: Vec<(u64, &str)> = non_empty_lines(&text).collect();
     let rows = lines.iter().filter(|(_, line)| !line.starts_with('#'));
     let rows = rows.skip(usize::from(has_extension(path, &["csv"])));
@@ -86,6 +88,7 @@ fn parse_colour_line(line: &str) -> Option<(String, [u8; 3])> {
         let [red, green, blue] = fields.first_chunk()?.map(|field| field.parse().ok());
         Some([red?, green?, blue?])
     };
+    // Try the name before the colour, and then the colour before the name.
     if let Some(colour) = colour(fields.get(1..)?) {
         return Some((fields[0].to_owned(), colour));
     }
@@ -95,6 +98,7 @@ fn parse_colour_line(line: &str) -> Option<(String, [u8; 3])> {
 
 /// Accepts a list of names, an index-to-name map, or a name-to-index map.
 fn parse_json(text: &str) -> Result<Vec<String>, String> {
+    // Returns `(index, name)`. If the value is a number, it is the index.
     let pair = |(key, value): (String, Value)| {
         let text = sheet::scalar(&value)?;
         Some(if value.is_number() {

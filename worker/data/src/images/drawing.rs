@@ -51,6 +51,7 @@ impl Drawing {
     ) -> Self {
         Self(RgbImage::from_fn(width as u32, height as u32, |x, y| {
             Rgb(std::array::from_fn(|colour| {
+                // A grey image has one channel, which then serves for all three colours.
                 let channel = colour % channels;
                 let value = values[(channel * height + y as usize) * width + x as usize];
                 let channel_value =

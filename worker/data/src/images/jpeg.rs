@@ -38,6 +38,8 @@ pub(super) fn lacks_blocks(bytes: &[u8]) -> bool {
 
 /// Returns the segments up to and including the first scan header, and the bytes after it.
 fn headers(bytes: &[u8]) -> Option<(Vec<Segment<'_>>, &[u8])> {
+    // Start after the two bytes of `START_OF_IMAGE`. Each segment has 0xff, its kind, and a 16-bit
+    // length that includes the length field itself.
     let (mut segments, mut offset) = (Vec::new(), 2);
     loop {
         let [marker_prefix, kind, high, low] = *bytes.get(offset..)?.first_chunk()?;
@@ -73,6 +75,8 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
     // then three bytes per component: its id, sampling factors and quantisation table.
     let (&[_, height_0, height_1, width_0, width_1, count], components) =
         frame.split_first_chunk()?;
+    // The scan header has its number of components, and then two bytes for each: its id, and the
+    // numbers of its DC and AC tables.
     let (&scanned, selectors) = segments_of(START_OF_SCAN).next()?.split_first()?;
     let components = components.as_chunks::<3>().0.get(..count.into())?;
     // With a single component, an MCU (minimum coded unit) is one block, regardless of sampling
@@ -91,6 +95,7 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
         Some(usize::from(u16::from_be_bytes(side)).div_ceil(8 * factor))
     };
     let mcus = mcus([width_0, width_1], 0)? * mcus([height_0, height_1], 1)?;
+    // Each restart marker follows `interval` complete MCUs, so those need no decoding.
     let (data, restarts) = last_interval(scan);
     let interval = segments_of(RESTART_INTERVAL)
         .next_back()
@@ -111,6 +116,7 @@ fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
     for _ in restarts * interval..mcus {
         for (dc, ac) in &blocks {
             let skipped = skip_block(&data, &mut bit, dc, ac);
+            // Check this first: past the end of the data, an invalid code means truncation.
             if bit > 8 * data.len() {
                 return Some(false);
             }
@@ -158,6 +164,8 @@ fn parse_huffman_tables<'b>(
 ) -> Option<[Option<HuffmanTable<'b>>; 8]> {
     let mut definitions = [None; 8];
     for mut rest in segments {
+        // Each table has an id byte (DC or AC in the high nibble, its number in the low one), 16
+        // counts of codes, and one symbol per code.
         while let Some((id, table)) = rest.split_first() {
             let (counts, table) = table.split_first_chunk::<16>()?;
             let symbols;
@@ -189,6 +197,8 @@ impl HuffmanTable<'_> {
     /// The length and symbol of the code that `bits` starts with, if it has at most `max_length`
     /// bits.
     fn search(&self, bits: u16, max_length: usize) -> Option<(u8, u8)> {
+        // Codes of one length are consecutive numbers. `first` is the first code of the current
+        // length, and `index` is the position of its symbol.
         let (mut first, mut index) = (0, 0);
         for (length, count) in (1_u8..).zip(&self.counts[..max_length]) {
             let offset = usize::from(bits >> (16 - length)).checked_sub(first)?;
@@ -203,12 +213,14 @@ impl HuffmanTable<'_> {
 
     /// Advances `bit` past one code and its value bits, and returns the code's symbol.
     fn skip(&self, data: &[u8], bit: &mut usize) -> Option<u8> {
+        // Take the 16 bits that start at `bit`, with zeros past the end of the data.
         let byte = |offset: usize| data.get(*bit / 8 + offset).copied().unwrap_or(0);
         let bits = (u32::from_be_bytes([0, byte(0), byte(1), byte(2)]) >> (8 - *bit % 8)) as u16;
         let (length, symbol) = match self.fast[usize::from(bits >> (16 - FAST_BITS))] {
             (0, _) => self.search(bits, 16)?,
             entry => entry,
         };
+        // The symbol's low nibble is the number of value bits after the code.
         *bit += usize::from(length + (symbol & 0xf));
         Some(symbol)
     }

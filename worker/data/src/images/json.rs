@@ -142,6 +142,7 @@ impl<R: BufRead> NonFiniteAsNull<R> {
     }
 }
 
+/// Moves `word` to `output`, or writes `null` instead if it is one of the non-finite words.
 fn end_word(word: &mut Vec<u8>, output: &mut Vec<u8>) {
     if NON_FINITE_WORDS.contains(&word.as_slice()) {
         word.clear();

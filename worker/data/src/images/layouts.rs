@@ -118,12 +118,15 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
     }?;
     let labels_spec = &request.spec.labels;
     missing::remove_listed(&mut list, labels_spec, request.task);
+    // A class list in the spec takes precedence (it is read below), then the reader's own. Some
+    // layouts without either get names from their labels.
     let has_class_list = !list.class_names.is_empty() || labels_spec.class_names.is_some();
     let is_packed = matches!(layout, DataLayout::Webdataset | DataLayout::Parquet);
     let is_table = layout == DataLayout::Table;
     if !has_class_list && (is_packed || (is_table && request.reads_as_classifier())) {
         infer_class_names(&mut list, request.task);
     }
+    // These readers have already dropped the samples outside the subset.
     let reader_selects_subset = request.spec.labels.split_column.is_some()
         || layout == DataLayout::Cvat
         || yolo::is_config(&path);
@@ -219,7 +222,7 @@ fn resolve_layout(request: &SplitRequest<'_>) -> Result<(DataLayout, PathBuf), I
         let path = path.to_path_buf();
         return Err(ImagesError::Missing { key, path });
     }
-    // A split without class folders may have a table instead.
+    // With the layout `class_folders`, a split that has no class folders may be a table instead.
     let has_table = files.is_file(path) && !request.spec.labels.columns.is_empty();
     let inner_file = match layout {
         DataLayout::ClassFolders if has_table => return Ok((DataLayout::Table, path.into())),

@@ -162,6 +162,7 @@ impl Listing {
 
     /// Visits the images that are not stored in an archive.
     pub(crate) fn for_each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        // `locations` is either empty or complete, so this range has all images or none.
         (self.locations.len()..self.len()).for_each(|index| visit(&self.path(index)));
     }
 
@@ -261,6 +262,7 @@ impl<'a> ImageHasher<'a> {
     #[inline]
     pub(crate) fn add_image(&mut self, name: &[u8], label: u32) {
         if self.buffer.len() >= Self::BUFFER_BYTES {
+            // Hash only up to a multiple of `BUFFER_BYTES` in total, and keep the rest buffered.
             let to_boundary =
                 Self::BUFFER_BYTES - self.hasher.count() as usize % Self::BUFFER_BYTES;
             self.hasher.update(&self.buffer[..to_boundary]);

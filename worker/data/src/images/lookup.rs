@@ -111,7 +111,9 @@ impl NameIndex {
         let Some(name) = parts.next() else {
             return Vec::new();
         };
+        // The folders in the name, innermost first.
         let named_folders: Vec<String> = parts.map(fold_name).collect();
+        // Use the first stem that matches anything, with its most specific key.
         let indexes = candidate_stems(name).into_iter().find_map(|stem| {
             index_keys(&named_folders, &fold_name(stem)).find_map(|key| self.by_name.get(&key))
         });
@@ -247,6 +249,7 @@ impl FileLookup {
         }
         let index = self.index.as_ref().expect("it was just made");
         let mut matches = index.matches(raw_name);
+        // Prefer files whose whole relative path is in the name.
         let starts_at_root = |candidate: &NameMatch<'_>| candidate.base() == Path::new("");
         if matches.iter().any(starts_at_root) {
             matches.retain(starts_at_root);
@@ -262,6 +265,7 @@ impl FileLookup {
             let named_folder = normalised(named_folder);
             found.retain(|file| Some(parent(file)) == named_folder.as_deref());
         }
+        // Several matches in one folder, such as `a.jpg` and `a.png`, are not ambiguous.
         match found[..] {
             [] => Ok(None),
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {

@@ -79,6 +79,7 @@ impl SplitRole {
         roles.dedup();
         match roles[..] {
             [role] => Some(role),
+            // A name may mention two splits, as `train_val` and `val_test` do.
             [Self::Train, Self::Validation] => Some(Self::TrainVal),
             [Self::Validation, Self::Test] => Some(Self::Test),
             _ => None,
@@ -125,6 +126,7 @@ pub fn has_label_word(name: &str) -> bool {
 /// too. There must be both a training and a held-out split. If fewer than half of the folders
 /// mention a split, only one-word names count.
 pub fn are_splits(folders: &[PathBuf]) -> bool {
+    // For each folder that mentions a split: that split, and whether the name is one word.
     let roles = Vec::from_iter(folders.iter().filter_map(|folder| {
         let name = file_name(folder);
         Some((SplitRole::from_name(&name)?, split_words(&name).len() == 1))

@@ -112,6 +112,7 @@ fn update_extremes(extremes: &mut Vec<f32>, value: f32) {
             extremes.partition_point(|existing| *existing < value),
             value,
         );
+        // Drop an inner value, keeping the two at each end.
         if extremes.len() > 5 {
             extremes.remove(2);
         }

@@ -88,6 +88,7 @@ fn pixels_of_damaged_jpeg(image: &RgbImage) -> Option<Vec<u8>> {
     let table = bytes
         .windows(2)
         .position(|pair| pair == QUANTISATION_TABLE)?;
+    // Overwrite the 64 entries of the first quantisation table with very large values.
     bytes
         .get_mut(table + TABLE_HEADER_BYTES..)?
         .get_mut(..64)?

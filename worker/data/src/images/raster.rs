@@ -148,6 +148,8 @@ impl Raster {
             self.size
         };
         let mut values = Vec::with_capacity(self.values.len());
+        // For each output pixel, find its position in the stored image. EXIF orientations 5 to 8
+        // swap the axes; the lists below are those that reverse the stored columns or rows.
         for (x, y) in (0..size.1).flat_map(|y| (0..size.0).map(move |x| (x, y))) {
             let (x, y) = if is_transposed { (y, x) } else { (x, y) };
             let x = if matches!(orientation, 2 | 3 | 7 | 8) {
@@ -188,6 +190,8 @@ impl Raster {
     /// Converts to `channels` planes. Without `spec.bands`, one channel means grey and three mean
     /// RGB.
     pub(super) fn to_planes(&self, spec: &PixelsSpec, channels: usize) -> Result<Planes, String> {
+        // The band of each output plane, counted from 1. By default, grey is repeated in all
+        // planes.
         let mut bands = Vec::from_iter(spec.bands.iter().map(|band| usize::from(*band)));
         if let Some(band) = bands.iter().find(|band| !(1..=self.bands).contains(*band)) {
             return Err(format!(
@@ -225,6 +229,7 @@ impl Raster {
     /// composited over `spec.background` if the image has alpha.
     fn push_plane(&self, values: &mut Vec<f32>, band: usize, channel: usize, spec: &PixelsSpec) {
         let is_colour = band < self.colour_bands();
+        // The spec's value range applies only to colour bands of more than 8 bits.
         let range = spec
             .value_range
             .filter(|_| is_colour && self.depth.bits() > 8);
@@ -237,6 +242,8 @@ impl Raster {
         };
         let background = spec.background.as_ref().and_then(Colour::rgb);
         let background = background.filter(|_| is_colour && self.alpha != Alpha::None);
+        // Which component of the background to use. A grey image has one band for all channels, so
+        // there it is chosen by the channel.
         let component = if self.colour_bands() < 3 {
             channel
         } else {
@@ -264,6 +271,7 @@ impl Planes {
     pub(super) fn to_rgb(&self) -> RgbImage {
         let (width, height) = self.size;
         let plane_len = width as usize * height as usize;
+        // The distance between planes. With 0, all three colours read the first plane.
         let step = if self.values.len() < 3 * plane_len {
             0
         } else {

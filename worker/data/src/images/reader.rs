@@ -91,6 +91,7 @@ impl ImageReader {
     ) -> Result<Vec<(PathBuf, u32)>, ImagesError> {
         let (files, images) = read_split(spec, split, classes)?;
         if let Some(stream) = &files.streamed {
+            // Group the images into blocks, and widen each address to the block that contains it.
             let addresses = (0..images.len()).map_while(|index| images.address(stream, index));
             let blocks = Blocks::new(addresses.clone().map(SampleRun::from), None);
             for (index, mut address) in addresses.enumerate() {

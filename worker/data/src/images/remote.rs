@@ -59,6 +59,7 @@ pub(crate) fn remote_files(
         index_files = Some(indexes.cloned().collect());
         keep_matching(&remote, &mut files, &entry).map(|()| files)
     };
+    // `entry` is a range in braces, a pattern with `*`, a single file, or empty for the folder.
     let mut files = match (sources::expand_range(&entry), entry.split_once('*')) {
         (Some(names), _) => add_classes_file(&remote, find_all(&remote, &Vec::from_iter(names))?)?,
         (None, Some((prefix, _))) => add_classes_file(&remote, list_matching(prefix)?)?,
@@ -212,6 +213,7 @@ fn manifest_names(
         .suffix(&format!(".{extension}"))
         .tempfile();
     let copy = copy.map_err(temporary_file_error)?;
+    // Try the footer first, to avoid downloading a large Parquet file that embeds its images.
     if let Some(bytes) = file.bytes.filter(|_| is_parquet) {
         copy_footer(remote, file, bytes, copy.as_file())?;
         if !parquet::is_manifest(disk, copy.path())? {
@@ -229,6 +231,7 @@ fn manifest_names(
         }
         copied => copied?,
     }
+    // Check again, because the footer was not checked above if the file's size is unknown.
     if is_parquet && !parquet::is_manifest(disk, copy.path())? {
         return Ok(None);
     }

@@ -108,6 +108,7 @@ impl ResolvedSpec {
             return Ok(list);
         }
         let (spec, labels) = (&self.spec, &self.spec.labels);
+        // `index` is the split's position in `spec.folders` and `is_split_remote`.
         let (key, index, path, subset) = match split {
             Split::Train => ("data.train", 0, Some(&spec.train), &labels.train_subset),
             Split::Test => ("data.test", 1, spec.test.as_ref(), &labels.test_subset),
@@ -139,6 +140,7 @@ fn with_streaming(source: &Files, spec: &ImagesSpec, pattern: &Path) -> Result<F
     let Some(sizes) = spec.streaming().filter(|_| source.is_disk()) else {
         return Ok(source.clone());
     };
+    // All paths of the spec. They are taken out of a clone, since the accessor is mutable.
     let addresses = Vec::from_iter(spec.clone().locations_mut().into_iter().map(std::mem::take));
     let name = entry_name(&Files::streamed_path(pattern)).into_iter();
     let options = IndexOptions {

@@ -77,6 +77,7 @@ impl LabelInterner {
             self.has_numeric_labels || self.shard_index_map.contains_key(integer)
         });
         let label = integer.as_deref().unwrap_or(label);
+        // Translate a shard's own class index to the split's; see `SampleList::start_shard`.
         let label = self
             .shard_index_map
             .get(label)
@@ -107,7 +108,8 @@ impl LabelInterner {
         index
     }
 
-    /// Removes the labels for which `is_removed` is set. Returns the new index of each other label.
+    /// Removes the labels for which `is_removed` is set. Returns the new index for each old one.
+    /// The entries of removed labels are meaningless.
     fn remove(&mut self, is_removed: &[bool]) -> Vec<u32> {
         let mut new_indexes = Vec::new();
         self.indexes.clear();
@@ -160,6 +162,7 @@ impl SampleList {
     /// list different classes, so classes are matched by name.
     pub(crate) fn start_shard(&mut self, path: &Path, names: &[String]) {
         self.labels.shard_index_map.clear();
+        // The first class list becomes the split's. A shard with the same list needs no mapping.
         if self.class_names.is_empty() || self.class_names == names {
             return names.clone_into(&mut self.class_names);
         }
@@ -218,12 +221,14 @@ impl SampleList {
                 .count("image", "skipped (no class label)", example);
             return self.audit.mark_used(&self.images.folder().join(image));
         }
+        // The 0 is a placeholder for the listing's label, which is set once classes are assigned.
         self.images.push(image, 0);
         self.cells.extend(cells);
     }
 
     /// Keeps the samples whose entry in `keep` is true.
     pub(crate) fn retain(&mut self, keep: &[bool]) {
+        // Each sample has this many consecutive cells, so repeat its flag for each of them.
         let fields = self.cells.len() / keep.len().max(1);
         let mut flags = keep.iter().flat_map(|flag| vec![*flag; fields]);
         self.cells.retain(|_| flags.next() == Some(true));

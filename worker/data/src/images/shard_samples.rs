@@ -242,6 +242,7 @@ impl ShardSamples {
         failure: &OnceCell<ImagesError>,
     ) -> impl Iterator<Item = SampleRun<usize>> + Clone {
         let runs_in = |(object, shard): (usize, &Shard)| {
+            // Advancing by 0 signals that the work is still going on.
             let _ = self.progress.advance(0);
             let mut runs = Vec::new();
             match shard.content {
@@ -269,10 +270,12 @@ impl ShardSamples {
         self.shards.iter().enumerate().map_while(runs_in).flatten()
     }
 
+    /// Visits all samples in order, as a full list would have them.
     pub(crate) fn for_each(
         &self,
         mut visit: impl FnMut(ListedSample<'_>),
     ) -> Result<(), ImagesError> {
+        // Placeholder names are the same in every shard, so each is formatted only once.
         let mut names = Vec::new();
         for shard in &self.shards {
             self.progress.advance(0)?;
@@ -285,6 +288,8 @@ impl ShardSamples {
                     continue;
                 }
             };
+            // This shard's names and labels are unknown. The placeholder labels cycle through the
+            // classes by sample index, as in `row`.
             let images = shard.content.len();
             names.extend((names.len()..images).map(placeholder_name));
             let rows = &self.labels.by_number[..classes as usize];

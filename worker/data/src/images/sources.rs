@@ -86,6 +86,7 @@ fn find_in_folder(
         packed,
     } = folders::entries(files, folder)?;
     match (&folders[..], &packed[..]) {
+        // Only archives or Parquet files. They must all belong to one split.
         ([], [first, ..]) if images.is_empty() => {
             let splits = split_patterns(&packed);
             if splits.len() > 1 {
@@ -102,10 +103,12 @@ fn find_in_folder(
         // Unpacking or downloading may have added a wrapper folder.
         ([only], []) if images.is_empty() && level < MAX_WRAPPER_DEPTH => {
             match find_in_folder(files, key, &folder.join(only), level + 1)? {
+                // Return the outer folder: the reader of class folders skips wrappers itself.
                 Source::Folders(_) => Ok(Source::Folders(folder.to_path_buf())),
                 found @ (Source::Manifest(_) | Source::Shards(_) | Source::Tables(_)) => Ok(found),
             }
         }
+        // Only folders named like Parquet partitions (`column=value`).
         ([_, ..], [])
             if images.is_empty() && folders.iter().all(|name| partitions::is_partition(name)) =>
         {

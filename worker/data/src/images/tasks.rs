@@ -122,6 +122,8 @@ fn read_training_split(
         (Split::Test, &spec.test),
         (Split::Validation, &spec.validation),
     ] {
+        // A split that can't be read with the known names may have other classes. Read it again
+        // with its own.
         if is_partial && path.is_some() && read(split, Some(&names)).is_err() {
             let (_, mut others) = read(split, None)?;
             others.retain(|name| !names.contains(name));

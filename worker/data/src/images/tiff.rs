@@ -79,6 +79,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Raster, String> {
     }
     let is_planar = directory.first(Tag::PlanarConfiguration) == Some(SEPARATE_PLANES);
     decode_chunks(&mut raster, &patched, width_factor, is_planar)?;
+    // Invert the values, so that zero is black as in all other images.
     if directory.first(Tag::PhotometricInterpretation) == Some(WHITE_IS_ZERO) {
         let [black, white] = raster.depth.range();
         for pixel in raster.values.chunks_exact_mut(raster.bands) {
@@ -117,6 +118,7 @@ fn allocate_raster(directory: &Directory<'_>) -> Result<Raster, String> {
     };
     let model = directory.first(Tag::PhotometricInterpretation);
     let colours = if model == Some(RGB) { 3 } else { 1 };
+    // There can be alpha only if there is exactly one band besides the colours.
     let alpha = match directory.first(Tag::ExtraSamples) {
         _ if bands != colours + 1 => Alpha::None,
         Some(1) => Alpha::Premultiplied,
@@ -133,6 +135,7 @@ fn allocate_raster(directory: &Directory<'_>) -> Result<Raster, String> {
         }
         // Entries have 16 bits, though some programs write 8.
         let shift = 8 * u32::from(map.iter().any(|value| *value > 255));
+        // The colour map lists all red values, then all green, then all blue.
         let colour =
             |index| [0, 1, 2].map(|channel| (map[channel * entries + index] >> shift) as u8);
         palette.extend((0..entries).map(colour));
@@ -162,6 +165,7 @@ fn decode_chunks(
     let ((width, height), bands, depth) = (raster.size, raster.bands, raster.depth);
     let (chunk_width, chunk_height) = decoder.chunk_dimensions();
     let chunk_width = chunk_width / width_factor;
+    // The values per pixel in one chunk. A chunk is a strip or a tile.
     let samples = if is_planar { 1 } else { bands };
     // A strip may claim more rows than the image has.
     let has_tiles = decoder.tile_count().is_ok();
@@ -188,6 +192,7 @@ fn decode_chunks(
         }
         for (y, row) in (top..height).zip(chunk.chunks_exact(row_bytes)) {
             let start = (y as usize * width as usize + left as usize) * bands + band;
+            // A planar chunk fills every `bands`-th value of the raster; any other fills them all.
             let targets = raster.values[start..].iter_mut().step_by(bands / samples);
             for (index, target) in targets.take(columns * samples).enumerate() {
                 *target = read_sample(row, index, depth);

@@ -211,6 +211,7 @@ impl View {
                 tile.window.width as usize * tile.window.height as usize,
             );
             match image {
+                // A tile that fills the whole input needs no pasting.
                 DecodedImage::Bytes(image) if window == Region::whole(self.size) => {
                     pixels = self.scale_crop(image, *tile)?
                 }
@@ -241,6 +242,7 @@ impl View {
                 }
             }
         }
+        // If all tiles were floats, `pixels` is still empty, and becomes a black canvas here.
         pixels.resize(3 * height * width, 0);
         let canvas = self.to_augmented_canvas(pixels, rng);
         Ok(RenderedTiles { canvas, floats })
@@ -254,6 +256,7 @@ impl View {
         Tile { crop, window, .. }: Tile,
     ) -> Result<Vec<u8>, String> {
         let (mut region, crop) = image.geometry.locate(crop, window.size());
+        // Make the region relative to the part of the image that was decoded.
         region.left -= image.origin.0;
         region.top -= image.origin.1;
         crop_and_resize(

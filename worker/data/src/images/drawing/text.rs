@@ -49,6 +49,7 @@ impl Drawing {
 }
 
 fn font_with(letter: char) -> Option<&'static MonoFont<'static>> {
+    // A font maps the letters that it lacks to the glyph of `?`.
     let has_glyph = |font: &&MonoFont<'_>| {
         letter == '?' || font.glyph_mapping.index(letter) != font.glyph_mapping.index('?')
     };

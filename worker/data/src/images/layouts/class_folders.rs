@@ -93,13 +93,14 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
         );
         files.audit.reject_if_strict(unusable(&path, reason))?;
     }
+    // Order the classes by their names as text. The path in the key keeps two folders apart whose
+    // names differ only in bytes that are not UTF-8.
     let names = classes.iter().map(|name| name.to_string_lossy());
     let by_name: BTreeMap<_, _> = names.zip(&classes).zip(images).collect();
     Ok((root.clone(), by_name.into_values().flatten().collect()))
 }
 
-/// The paths are relative to `root`.
-/// Lists the images in each of the `classes` folders.
+/// Lists the images in each of the `classes` folders. The paths are relative to `root`.
 fn list_images_by_class(
     files: &Files,
     root: &Path,

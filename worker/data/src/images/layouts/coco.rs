@@ -171,6 +171,8 @@ fn build_samples<S: SegmentationField>(
 ) -> Result<SampleList, ImagesError> {
     let files = request.files;
     let invalid = |reason: String| unusable(request.path, reason);
+    // Sort by id, so that duplicates are adjacent and the annotations below can be matched by
+    // binary search.
     coco.images.sort_by(|a, b| a.id.cmp(&b.id));
     coco.categories.sort_by(|a, b| a.id.cmp(&b.id));
     if let Some([image, _]) = coco.images.array_windows().find(|[a, b]| a.id == b.id) {
@@ -185,11 +187,13 @@ fn build_samples<S: SegmentationField>(
         Path::to_path_buf,
     );
     let (mut images, mut list) = (FileLookup::new(files, &folder), request.empty_list(&folder));
+    // For each category, the index of its name in `list.labels`.
     let labels = Vec::from_iter(
         coco.categories
             .iter()
             .map(|entry| list.labels.add(&entry.name.0)),
     );
+    // In the same order as `coco.images`.
     let mut objects_by_image = Vec::from_iter(coco.images.iter().map(|_| Vec::new()));
     for object in coco.annotations {
         let unknown = |key, id| {
@@ -219,6 +223,7 @@ fn build_samples<S: SegmentationField>(
             });
         }
         let unit = CoordinateUnit::Pixels([image.width.0, image.height.0]);
+        // `None` means that the image is skipped.
         if let Some(name) = request
             .find_image(&mut images, image.name())
             .map_err(invalid)?
@@ -288,6 +293,7 @@ fn convert_object<S: SegmentationField>(
 /// Roboflow adds the dataset's name in this way, and it must not become a class.
 fn drop_parent_categories<S>(coco: &mut Coco<S>) {
     let used = BTreeSet::from_iter(coco.annotations.iter().map(|object| &object.category_id));
+    // Each supercategory's name, with the id of the category that refers to it.
     let parents = coco
         .categories
         .iter()
@@ -303,6 +309,7 @@ fn drop_parent_categories<S>(coco: &mut Coco<S>) {
                 .iter()
                 .any(|(name, id)| **name == category.name.0 && **id != category.id)
     };
+    // Decide for all categories first, because `is_parent` borrows the list.
     let mut dropped = Vec::from_iter(coco.categories.iter().map(is_parent)).into_iter();
     coco.categories.retain(|_| dropped.next() == Some(false));
 }

@@ -92,6 +92,7 @@ pub fn for_each_image(
     let text = sheet::read_text(files, path)?;
     let mut reader = Reader::from_str(&text);
     reader.config_mut().expand_empty_elements = true;
+    // `names` collects the declared labels. `image` is the `<image>` being read, if any.
     let (mut open_tags, mut names, mut image) = (Vec::<String>::new(), Vec::new(), None);
     loop {
         let event = reader.read_event();
@@ -119,6 +120,7 @@ pub fn for_each_image(
                     ("name", _, None) if open_tags.ends_with(&["label".into(), "name".into()]) => {
                         let name = inner_text(&mut reader, &start);
                         names.push(name.map_err(|reason| unusable(path, reason))?);
+                        // `inner_text` has consumed the end tag, so no `Event::End` follows for it.
                         open_tags.pop();
                     }
                     _ => {}
@@ -183,6 +185,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
                 format!("the image {}: {reason}", quote_truncated(&name)),
             )
         };
+        // Order the shapes from back to front.
         image
             .children
             .sort_by_key(|child| child.number_or_zero("z_order") as i64);
@@ -208,6 +211,7 @@ fn annotation(
     let sides = ["width", "height"].map(|key| image.element.number_or_zero(key));
     let mut annotation = Annotation::new(CoordinateUnit::Pixels(sides), Vec::new());
     for child in &image.children {
+        // `label` is a closure, so that the label of a skipped shape is not added.
         let (mut label, degrees) = (
             || label_interner.add(child.text("label").trim()),
             child.number_or_zero("rotation"),
@@ -236,6 +240,7 @@ fn annotation(
             }
             "mask" => {
                 let window = child.numbers(["left", "top", "width", "height"])?;
+                // The runs cover only `window`. `true` means that they go along the rows.
                 Runs::from_alternating(child.list("rle")?, window.map(|side| side as u32), true)?
             }
             _ => {

@@ -138,6 +138,7 @@ pub fn parse_regions(
                 .tags
                 .extend(texts("choices").map(|choice| label_interner.add(choice)));
         }
+        // The label is under a key named after the shape, such as `rectanglelabels`.
         let mut keys = value.as_object().into_iter().flat_map(|value| value.keys());
         let Some(label) = keys
             .find(|key| key.ends_with("labels"))
@@ -170,6 +171,7 @@ fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Objec
         |x: &Value, y: &Value| Some([x.as_f64()? * width / 100.0, y.as_f64()? * height / 100.0]);
     let pair = |x: &str, y: &str| scaled(&value[x], &value[y]);
     let degrees = value["rotation"].as_f64().unwrap_or_default();
+    // The keys tell the type: a polygon, a brush mask, an ellipse or a rectangle.
     let shape = if let Some(points) = value["points"].as_array() {
         let points = points
             .iter()
@@ -211,6 +213,7 @@ fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Objec
 /// the length minus one, and then one repeated value or all values.
 fn decode_brush(bytes: &[u8]) -> Option<Vec<u32>> {
     let mut position = 0_usize;
+    // Reads the next `count` bits as a number, most significant first.
     let mut bits = |count: u64| {
         (0..count).try_fold(0_u64, |number, _| {
             let bit = bytes.get(position / 8)? >> (7 - position % 8) & 1;
@@ -224,13 +227,17 @@ fn decode_brush(bytes: &[u8]) -> Option<Vec<u32>> {
     while decoded < values {
         let (repeats, size) = (bits(1)? == 1, bits(2)?);
         let length = bits(sizes[size as usize])? + 1;
+        // A repeated value is read once and covers the whole run. Otherwise each value is read and
+        // covers one position.
         let (pieces, piece) = if repeats { (1, length) } else { (length, 1) };
         for _ in 0..pieces {
             let is_inside = bits(value_bits)? >= 128;
-            // A pixel's last channel (opacity) decides whether it is inside.
+            // The number of pixels whose last channel (opacity) this value covers. That channel
+            // decides whether a pixel is inside.
             let pixels = (decoded + piece) / BRUSH_CHANNELS - decoded / BRUSH_CHANNELS;
             decoded += piece;
-            // Runs alternate and start outside, so with an odd count the last one is outside.
+            // Runs alternate and start outside, so with an odd count the last one is outside. Start
+            // a new run if these pixels are of the other kind.
             let is_last_run_outside = lengths.len() % 2 == 1;
             if pixels > 0 && is_inside == is_last_run_outside {
                 lengths.push(0);

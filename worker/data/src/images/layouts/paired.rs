@@ -159,6 +159,7 @@ impl<'a> Reader<'a> {
         let pattern = if is_main { label_name } else { None };
         let default_extensions = extensions(&field.kind, None);
         let layout_extensions = extensions(&field.kind, request.spec.layout);
+        // The candidate folders in order, each with the extensions to look for in it.
         let mut folders = Vec::new();
         if !is_main || set.labels.is_none() {
             for folder in set.folders_named(request.files, &field_aliases(field, task))? {
@@ -197,6 +198,7 @@ impl<'a> Reader<'a> {
         pattern: &'a str,
         extensions: &[&str],
     ) -> Result<Option<PathBuf>, ImagesError> {
+        // Label files mirror the image's subfolders. List each such folder only once.
         let folder = folder.join(parent(image)).components().collect::<PathBuf>();
         let key = (folder, pattern);
         if !self.folders.contains_key(&key) {
@@ -208,11 +210,13 @@ impl<'a> Reader<'a> {
         let (image_stem, has_explicit_layout) = (stem(image), self.request.has_explicit_layout());
         let image_pattern = self.request.spec.labels.image_name.as_deref();
         let shared = image_pattern.and_then(|pattern| shared_name(pattern, &image_stem));
+        // Look up both `a` and `a.jpg`, since the label file may be `a.txt` or `a.jpg.txt`.
         let names = [shared.unwrap_or(&image_stem), &file_name(image)].map(fold_name);
         let candidates = names
             .iter()
             .filter_map(|name| self.folders[&key].get(name))
             .flatten();
+        // The smallest tuple wins: exact matches first, then the earlier extension.
         let ranked = candidates.filter_map(|file| {
             let extension_rank = extensions
                 .iter()
@@ -231,6 +235,8 @@ impl<'a> Reader<'a> {
         columns: &[Vec<Option<PathBuf>>],
     ) -> Result<(), ImagesError> {
         let task = self.request.task;
+        // A field is in YOLO's format if its first file is a `.txt` or, without any file, if the
+        // layout says so.
         let is_yolo = |column: &Vec<Option<PathBuf>>| match column.iter().flatten().next() {
             Some(first) => has_extension(first, &["txt"]),
             None => self.request.spec.layout == Some(DataLayout::Yolo),
@@ -249,6 +255,7 @@ impl<'a> Reader<'a> {
                             .to_cell(&self.request.files.audit, kind, &image)
                             .map_err(|reason| unusable(&image, reason))?
                     }
+                    // A missing text input is an empty text.
                     (None, FieldKind::Text { .. }) if is_input => Cell::Values {
                         values: Vec::new(),
                         padding: 0.0,
@@ -278,6 +285,8 @@ impl<'a> Reader<'a> {
 
     fn read_field(&mut self, file: &Path, kind: &FieldKind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
+        // Annotation files and masks go to `read_label_file`. What remains below is a `.txt` file
+        // that holds the value itself, such as a caption or a class.
         if !has_extension(file, &["txt"]) || self.txt_lists_objects(kind) {
             if has_extension(file, &["txt"]) && self.request.files.audit.is_active() {
                 self.yolo_folders.insert(parent(file).to_path_buf());
@@ -322,6 +331,7 @@ pub(crate) fn read_label_file(
         return Ok(Cell::File(name));
     }
     let text = sheet::read_text(files, path)?;
+    // Set the file that warnings name, and restore it afterwards.
     let previous_file = std::mem::replace(&mut label_interner.file, path.to_path_buf());
     let annotation = match path {
         _ if has_extension(path, &["xml"]) => voc::parse(&files.audit, &text, label_interner),
@@ -355,6 +365,7 @@ fn index_by_shared_name(
     Ok(by_name)
 }
 
+/// Whether the first of `extensions` is that of an image. Also true for an empty list.
 fn are_image_extensions(extensions: &[&str]) -> bool {
     extensions
         .first()

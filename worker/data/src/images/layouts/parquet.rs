@@ -98,6 +98,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         let path = if is_partitioned { &base } else { first };
         return table::read_all(&SplitRequest { path, ..*request }, sheets);
     }
+    // The images are embedded. Their cells hold paths into the archives, relative to `base`.
     let embedded_request = SplitRequest {
         images: Some(&base),
         labels: Some(&base),
@@ -155,6 +156,7 @@ fn with_offsets(
             .map(|entry| (&*entry.name, entry.location))
             .collect();
         let prefix = archive.strip_prefix(base).unwrap_or(archive);
+        // The names are in the order of the archives, so take those of this one from the front.
         while let Some(name) = names.next_if(|name| name.starts_with(prefix)) {
             let name = Path::new(name.file_name().unwrap_or_default());
             let missing_error = || {
@@ -328,7 +330,8 @@ impl Table {
         Ok(archive.finish()?)
     }
 
-    /// Calls `visit` with each row's index and image, or `None` if the image is null.
+    /// Calls `visit` with each row's index and image, or `None` if the image is null. With
+    /// `skips_groups_without_nulls`, row groups that are known to have no nulls are not read.
     fn for_each_image(
         &self,
         column: usize,

@@ -82,6 +82,7 @@ impl SplitRequest<'_> {
         self.check_found(found, images, name)
     }
 
+    /// Passes `found` through. A missing image is an error, or only reported with `skip_missing`.
     fn check_found(
         &self,
         found: Option<PathBuf>,
@@ -134,6 +135,7 @@ impl SplitRequest<'_> {
     pub(crate) fn image_column(&self, sheet: &Sheet) -> Result<String, ImagesError> {
         let targets = Vec::from_iter(self.spec.labels.columns.values().flatten().cloned());
         let configured = self.spec.labels.image_column.as_ref();
+        // In a table with embedded images, only a column of such images can be used.
         let is_usable = |name: &&String| {
             !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
         };

@@ -59,6 +59,7 @@ pub(crate) fn read_all(
         unused: UnusedColumns::default(),
         unlabelled_rows: 0,
     };
+    // Files that cells name, such as masks, are relative to the label folder.
     reader.list.folder.clone_from(&reader.label_files.folder);
     for sheet in sheets {
         reader.add_table(sheet?)?;
@@ -114,7 +115,8 @@ struct TableReader<'a> {
     images: FileLookup,
     /// Finds the files that cells refer to, such as masks.
     label_files: FileLookup,
-    /// Index into `list.cells`, used to merge several rows for the same image.
+    /// For each image, the index of its sample's first cell in `list.cells`. It is used to merge
+    /// several rows for the same image.
     first_cell_by_image: HashMap<PathBuf, usize>,
     unused: UnusedColumns,
     unlabelled_rows: usize,
@@ -207,15 +209,18 @@ impl TableReader<'_> {
                 // A task without images names each sample after its row.
                 None => Some(format!("{}:{line}", file_name(path)).into()),
             };
+            // The image is missing, and the spec says to skip such rows.
             let Some(image) = image else {
                 return Ok(());
             };
+            // Remember the line, so that warnings about this row's labels can name it.
             self.list.labels.line = audit.is_active().then_some(line);
             let cells = self.parse_cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;
                 let reason = format!("of {:?} skipped (no label)", file_name(path));
                 audit.count("row", &reason, || format!("line {line}"));
+                // Don't also report the skipped image as an unused file.
                 audit.mark_used(&self.images.folder.join(image));
             } else {
                 self.add_sample(image, cells, merges_rows);
@@ -256,6 +261,8 @@ impl TableReader<'_> {
         cells.collect()
     }
 
+    /// Adds a sample or, with `merges_rows`, merges `cells` into an earlier sample of the same
+    /// image.
     fn add_sample(&mut self, image: PathBuf, cells: Vec<Cell>, merges_rows: bool) {
         if merges_rows {
             match self.first_cell_by_image.entry(image.clone()) {

@@ -85,6 +85,7 @@ pub(super) fn read_shards(
     if images.is_empty() {
         return Err(ImagesError::NoImages { key, path: first() });
     }
+    // Without `data.layout`, drop the labels from files with extra dots in their names.
     for image in images
         .iter_mut()
         .filter(|image| image.has_extra_dots && !request.has_explicit_layout())
@@ -97,6 +98,8 @@ pub(super) fn read_shards(
         files.audit.reject_if_strict(unusable(&first(), reason))?;
         image.label = None;
     }
+    // No image has a label file, so use the folders as classes. If there are none either, see
+    // whether the cause is one archive per class.
     if images.iter().all(|image| image.label.is_none()) {
         label_by_folder(key, &first(), &mut images).map_err(|error| {
             let reason = archive_per_class(archives)
@@ -154,6 +157,7 @@ fn push_images(
     archives: &[PathBuf],
     task: &Task,
 ) -> Result<(), ImagesError> {
+    // Register every possible label of the counted shards, since any may turn up in training.
     let deferred = images.iter().map(|image| image.deferred_classes).max();
     list.deferred_labels = (0..deferred.unwrap_or(0))
         .map(|label| list.labels.add(&label.to_string()))
@@ -244,6 +248,8 @@ pub fn scan(
     images: &mut Vec<ArchivedImage>,
 ) -> Result<Option<Vec<String>>, ImagesError> {
     let local_path = files.locate(path).map_err(ImagesError::io(path))?;
+    // Index a local archive now. A streamed one has a stored index; if that has only counts, the
+    // images are placeholders.
     let (tar, deferred_classes) = match files
         .streamed
         .as_ref()
@@ -344,6 +350,7 @@ pub fn label_by_folder(
         let reason = "the archive holds several splits; unpack it and use the folder of one split";
         return Err(unusable(path, reason));
     }
+    // `depth` is the level of the class folders.
     for (image, mut names) in images.iter_mut().zip(folders) {
         image.label = Some(names.swap_remove(depth));
     }

@@ -62,6 +62,7 @@ pub(crate) fn parse(
             .take(max_numbers)
             .map(coordinate)
             .collect::<Option<_>>()?;
+        // Exactly four numbers are a box. Otherwise they must be three or more points.
         if let Ok(numbers) = coordinates[..].try_into() {
             return Some(AnnotatedObject::from_box(
                 label_interner.add(label),
@@ -180,6 +181,8 @@ impl YoloConfig {
         // Never drop the folder that names the split: `train/images` must not become `images`.
         let suffixes = suffixes
             .take_while(|suffix| SplitRole::from_path(suffix) == SplitRole::from_path(&raw_path));
+        // Each suffix, longest first, is tried in the config's folder and then below its `path`
+        // key.
         let bases = self
             .values("path")
             .map(|base| folder.join(base))
@@ -231,6 +234,7 @@ pub fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesErr
                 SplitRequest { path, ..*request }.listed_images(parent(request.path))?,
             ),
         };
+        // Consecutive images of the same folder form one set.
         for file in files.iter().map(|file| folder.join(file)) {
             let (images, name) = (
                 parent(&file),

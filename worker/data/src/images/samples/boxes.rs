@@ -55,6 +55,7 @@ impl CoordinateUnit {
 }
 
 impl BoundingBox {
+    /// The row of a box target, with the given edges in place of the box's own.
     pub(crate) fn to_row(&self, [left, top, right, bottom]: [f64; 4]) -> [f64; BOX_VALUES] {
         [
             left,
@@ -77,6 +78,7 @@ pub(in crate::images) fn target_values(
     let sides = [placement.source.0, placement.source.1].map(f64::from);
     let to_row = |bounding_box: &BoundingBox| {
         let scales = bounding_box.unit.scales(sides)?;
+        // Even edges are x coordinates, and odd ones y.
         let visible_edges = placement.transform_box(std::array::from_fn(|edge| {
             bounding_box.edges[edge] * scales[edge % 2]
         }));

@@ -65,6 +65,7 @@ pub fn assign(
             ),
         )),
     };
+    // `indexes` maps each label's index in `list.labels` to its class index.
     let indexes = list.labels.entries.iter().zip(used).map(class);
     let indexes = indexes.collect::<Result<Vec<u32>, _>>()?;
     for_each_label(list, task, &mut |label| *label = indexes[*label as usize]);
@@ -74,6 +75,8 @@ pub fn assign(
         .map(|label| indexes[*label as usize]);
     list.images.deferred_classes = (deferred.len() > 0).then(|| deferred.collect());
     let has_mask_files = !has_background && task.fields().any(|field| is_mask(&field.kind));
+    // A mask file has no label strings, so its class names come from the class list alone, which
+    // may lack the background.
     Ok(
         match has_mask_files && indexes.is_empty() && known_classes.is_none() {
             true => add_missing_background(
@@ -154,6 +157,8 @@ impl ClassMap {
     ) -> Self {
         let index_offset = u32::from(has_background);
 
+        // First settle `dataset_names`, the list that numeric labels index. Then choose `names`,
+        // the network's classes.
         let has_classes = task.fields().any(has_class_labels);
         let labels = list.labels.texts().filter(|_| has_classes);
         let number = |label: &str| label.parse::<u32>().ok();
@@ -190,6 +195,7 @@ impl ClassMap {
             None if dataset_names.is_empty() => infer_names(labels),
             None => dataset_names.clone(),
         };
+        // Move the background to index 0, or add it there.
         if has_background && known_classes.is_none() {
             let background_index = names.iter().position(|name| is_background(name));
             let background =
@@ -223,6 +229,7 @@ impl ClassMap {
         let name = listed_name
             .filter(|_| self.numbers_are_indexes)
             .map_or(label, String::as_str);
+        // `index`, `background` and `found` are the results of rules 3, 2 and 1 above.
         let index = number.filter(|_| self.allows_raw_indexes && name == label);
         let index = index.and_then(|index| index.checked_add(self.index_offset));
         let index = index.filter(|index| (*index as usize) < self.names.len());

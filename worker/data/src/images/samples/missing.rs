@@ -133,6 +133,7 @@ fn present_labels(cell: &Cell) -> BTreeSet<u32> {
 
 /// Warns about each marker that becomes a class.
 pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Task) {
+    // An empty list in the spec says that all labels are real classes.
     if spec.missing_values.as_ref().is_some_and(Vec::is_empty) {
         return;
     }
@@ -143,6 +144,7 @@ pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Ta
     let suspects = (0..)
         .zip(list.labels.texts())
         .filter(|(_, label)| is_suspect(label));
+    // For each suspect label, the samples that have it.
     let mut samples: BTreeMap<u32, Vec<usize>> =
         suspects.map(|(label, _)| (label, Vec::new())).collect();
     if samples.is_empty() {

@@ -49,6 +49,8 @@ impl ObjectList {
 
     /// Each object's value for the first of `keys` that is present.
     pub fn list(&self, keys: &[&str]) -> Option<Vec<&Value>> {
+        // An array is a list of objects, whose first one shows which keys exist. Anything else is
+        // an object of parallel lists.
         keys.iter().find_map(|key| match self.0.as_array() {
             Some(objects) => objects
                 .first()?

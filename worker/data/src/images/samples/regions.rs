@@ -79,6 +79,7 @@ impl Runs {
     /// bottom.
     fn for_each_span(&self, window: [u32; 4], visit: &mut dyn FnMut([u64; 4])) {
         let [left, top, width, height] = window.map(u64::from);
+        // A *line* is a row or a column, depending on the order of the runs. `side` is its length.
         let side = if self.is_row_major { width } else { height };
         for [start, length] in self.runs.iter().map(|run| run.map(u64::from)) {
             let (mut position, end) = (start, (start + length).min(width * height));
@@ -251,6 +252,7 @@ impl Regions {
             |region: &&Region| region.class.is_none() || (are_instances && region.is_crowd);
         let ignored = self.regions.iter().filter(is_ignored);
         let labelled = (1_u32..).zip(self.regions.iter().filter(|region| !is_ignored(region)));
+        // Each region is drawn with its class or, in an instance mask, its number from 1.
         let labelled = labelled.map(|(number, region)| {
             let class = region.class.filter(|_| !are_instances);
             (region, class.unwrap_or(number) as f32)

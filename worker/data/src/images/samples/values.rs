@@ -295,6 +295,7 @@ pub fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Value>, Str
     let items = text
         .split_terminator(|ch| Some(ch) == separator)
         .map(|item| item.trim().trim_matches(['"', '\'']));
+    // Repeated spaces are one separator. With other separators, an empty item is a null.
     let items = items.filter(|item| !item.is_empty() || separator != Some(' '));
     Ok(items
         .map(|item| Some(item).filter(|item| !item.is_empty()).into())

@@ -33,6 +33,7 @@ impl Delimited {
         };
         // Skip Excel's `sep=` line; the separator is detected from the next line anyway.
         let has_separator_line = table.text.starts_with("sep=") && table.text.contains('\n');
+        // Even when it skips no line, this call detects the separator.
         table.skip_lines(usize::from(has_separator_line));
         // Skip the comments at the top of an image list.
         let is_comment = |line: &&str| is_plain_text && line.starts_with('#');
@@ -168,6 +169,8 @@ impl DelimitedReader<'_> {
     /// Detects a cell that has swallowed later rows through a stray quote, and surplus cells.
     fn check_record(&self, record: &csv::StringRecord) -> Result<(), String> {
         let (separator, columns) = (char::from(self.separator), self.columns.len());
+        // A later line inside a cell is probably a swallowed row if it has enough cells and names
+        // an image.
         let is_row = |line: &str| {
             let mut cells = line.split(separator);
             cells.clone().count() >= columns && cells.any(|cell| is_image(Path::new(cell.trim())))

@@ -59,6 +59,7 @@ fn has_column<S: AsRef<str>>(cells: &[String], names: &[S]) -> bool {
 /// names is preferred. Otherwise it is the last non-empty line before that image, provided that it
 /// has several cells while the title has only one.
 fn header_below_title(lines: &[Vec<String>], is_file: impl Fn(&String) -> bool) -> Option<usize> {
+    // Line indexes: `title` is the first non-empty line, and `header` the last one before the data.
     let first_row = lines.iter().position(|cells| cells.iter().any(&is_file))?;
     let title = lines.iter().position(|cells| !cells.is_empty())?;
     let header = lines[..first_row]

@@ -92,6 +92,7 @@ impl TaskDataset {
         purpose: DecodePurpose,
     ) -> Result<Arc<DecodedImage>, ImagesError> {
         self.cache
+            // The whole image is decoded, whether or not the cache has space for it.
             .get(index, purpose, |_| self.decode(index, purpose))
     }
 
@@ -104,6 +105,7 @@ impl TaskDataset {
 
     fn decode(&self, index: usize, purpose: DecodePurpose) -> Result<DecodedImage, ImagesError> {
         match self.task.without_image {
+            // A task without images gets a one-pixel placeholder.
             true => Ok(RgbImage::new(1, 1).into()),
             false => decode_file(&self.file(index), self.read(index), |bytes| {
                 self.view.decode(bytes, purpose)
@@ -182,6 +184,7 @@ impl TaskDataset {
             rendered.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))
         };
         let (pixels, placement) = render()?;
+        // With `data.lazy_index`, the stored cell is a placeholder, and `class` replaces it.
         let deferred = self.deferred_class(index)?;
         let class = deferred.map(Cell::Class);
         let row = self.samples.row(index)?;

@@ -43,6 +43,7 @@ pub(super) fn decode_values(
 ) -> Result<Vec<f32>, Defect> {
     let file = MaskFile::decode(bytes).map_err(Defect::Mask)?;
     let default_spec = MasksSpec::default();
+    // Instance numbers have no upper limit, and are read without the spec's settings.
     let (ignore, classes, spec) = if let FieldKind::Mask { ignore } = kind {
         (*ignore, task.classes, spec)
     } else if let FieldKind::Instances { ignore } = kind {
@@ -105,12 +106,14 @@ fn pixel_numbers(file: &MaskFile, use_alpha: bool) -> Result<Vec<u16>, Defect> {
     })
 }
 
+/// Uses each number as its class index. With two classes, white also means class 1.
 fn map_indexes(
     numbers: &[u16],
     ignore: Option<u16>,
     classes: u32,
     task: &Task,
 ) -> Result<Vec<f32>, Defect> {
+    // The largest number that is neither a class nor ignored.
     let mut unknown = None;
     let value = |&number: &u16| match number {
         _ if Some(number) == ignore => MISSING,
@@ -268,6 +271,7 @@ pub(super) fn check(
             );
             return Err(unusable(&samples.folder, reason));
         }
+        // Only masks whose values are used as class indexes need to be sampled.
         if spec_classes > 0 {
             continue;
         }

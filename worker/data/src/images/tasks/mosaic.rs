@@ -67,6 +67,7 @@ impl TaskDataset {
                 | FieldKind::View => None,
             });
         }
+        // If any field could not be merged, there is no mosaic.
         let fields: Option<_> = fields.into_iter().collect();
         Ok(fields.map(|fields| Sample {
             pixels,

@@ -83,6 +83,7 @@ impl Samples {
             }
         }
         let samples = Self {
+            // Label each image with its row number, so that it still finds its cells after a split.
             images: list.images.with_labels(0..),
             folder: list.folder,
             cells: list.cells.into(),
@@ -151,6 +152,7 @@ impl Samples {
         let mut images = ImageHasher::new(hasher);
         let mut index = 0_u32;
         samples.for_each(|sample| {
+            // In a full list, an image's label would be its class or its own row number.
             let label = if self.labels_are_classes {
                 self.images.label(sample.row)
             } else {
@@ -188,6 +190,7 @@ impl Samples {
         let is_selected = shards_in_shares(self.images.archives(), shares);
         let rest = samples.filtered(|shard| !is_selected[shard]);
         let selected = samples.filtered(|shard| is_selected[shard]);
+        // Both sides keep all of `images`, which holds only the examples of the labels.
         (
             with(self.images.clone(), Some(rest.into())),
             with(self.images.clone(), Some(selected.into())),
@@ -227,6 +230,7 @@ impl Samples {
             .enumerate()
             .filter(|(_, field)| field.kind != FieldKind::View)
         {
+            // Each entry is a number of samples and their problem. Zero counts are dropped below.
             notes.push((
                 count(field, Cell::has_missing_values),
                 format!("have missing values in {name:?}: metrics ignore these values, and {loss}"),

@@ -40,6 +40,7 @@ impl TaskDataset {
         let shuffle_mb = spec.shuffle_mb.or(default_mb);
         let blocks = match &self.samples.by_shard {
             Some(samples) => {
+                // The iterator can't return an error, so it stores it in `failure` and ends early.
                 let failure = OnceCell::new();
                 let blocks = self.group(samples.runs(&failure), shuffle_mb)?;
                 failure.into_inner().map_or(Ok(blocks), Err)?
@@ -211,6 +212,7 @@ impl TaskDataset {
             (None, Some(stream)) => self.samples.images.address(stream, index),
             (None, None) => None,
         };
+        // Widen the address to the whole block that contains the sample.
         if let (Some(address), Some(blocks)) = (&mut address, &self.blocks) {
             address.block.bytes = blocks.range_with(index);
         }

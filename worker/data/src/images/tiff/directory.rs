@@ -67,6 +67,8 @@ impl<'b> Directory<'b> {
                 _ => return None,
             };
             let count = usize::try_from(self.read_uint(entry + 4, self.word_bytes)?).ok()?;
+            // Values that fit into the entry's last word are stored there. Otherwise it is an
+            // offset.
             let inline = entry + 4 + self.word_bytes;
             let start = match count.checked_mul(width)? <= self.word_bytes {
                 true => inline,
@@ -113,6 +115,7 @@ impl<'b> Directory<'b> {
         } else {
             (2, 12)
         };
+        // The file header has the directory's offset at byte 4, or at byte 8 in BigTIFF.
         let start = self.read_uint(self.word_bytes, self.word_bytes);
         let start = start.and_then(|start| usize::try_from(start).ok());
         let table = start.and_then(|start| Some((start, self.read_uint(start, header_bytes)?)));

@@ -95,6 +95,8 @@ impl Decoder for RowWriter<'_> {
     fn push_row(&mut self, changes: &[u32]) {
         let row = self.0.next().unwrap_or_default();
         row.fill(0);
+        // `changes` has the columns where the colour changes, starting from white. So each pair
+        // bounds a black run, and an unpaired one runs to the end of the row.
         for black_run in changes.chunks(2) {
             let end = black_run.get(1).map_or(usize::MAX, |end| *end as usize);
             for x in black_run[0] as usize..end.min(8 * row.len()) {

@@ -38,6 +38,7 @@ impl CropRect {
     /// the resized dimensions and the crop offset are whole pixels.
     pub(super) fn centre(width: f64, height: f64, size: f64, resize: f64) -> Self {
         let shorter = width.min(height);
+        // The crop's start and length along one axis, converted back to source pixels.
         let crop_axis = |side: f64| {
             let scaled = (resize * side / shorter).floor().max(1.0);
             let margin = ((scaled - size) / 2.0).round_ties_even();
@@ -67,6 +68,8 @@ impl CropRect {
     /// `size`, and the crop relative to that region. Rounding never moves the crop outside the
     /// region.
     pub(super) fn source_region(self, source: (u32, u32), size: (u32, u32)) -> (Region, Self) {
+        // Returns the region's `(first pixel, count)` and the crop's `(start, length)` within it.
+        // `side` is the image's length along this axis, and `scaled` the output's.
         let per_axis = |start: f64, length: f64, side: u32, scaled: u32| {
             let radius = FILTER_RADIUS * (length / f64::from(scaled)).max(1.0) + 1.0;
             // Casts saturate.

@@ -123,6 +123,7 @@ impl View {
         rng: Option<&SampleRng>,
     ) -> Result<DecodedImage, String> {
         self.decode_region(bytes, DecodePurpose::new(rng), |geometry| {
+            // Use a copy of the generator, so that rendering later draws the same crop.
             let crop = self.choose_crop(geometry.original, rng.cloned().as_mut());
             geometry.locate(crop, self.size).0
         })
@@ -162,6 +163,7 @@ impl View {
     /// The largest reduction that keeps [`MIN_OVERSAMPLING`] and at which no augmentation has to
     /// upscale. It does not depend on random numbers, so one decoded image serves every epoch.
     fn choose_reduction(&self, source: (u32, u32), purpose: DecodePurpose) -> Reduction {
+        // A zoom is the number of output pixels per source pixel. `base_zoom` has no augmentation.
         let tile = self.tile(source, None);
         let (out_width, out_height) = (f64::from(tile.window.width), f64::from(tile.window.height));
         let base_zoom = (out_width / tile.crop.width).max(out_height / tile.crop.height);
@@ -178,6 +180,7 @@ impl View {
         };
         let zoom = max_zoom.max(MIN_OVERSAMPLING * base_zoom);
         let fits = |reduction: &Reduction| f64::from(*reduction as u32) * zoom <= 1.0;
+        // `Reduction::ALL` starts with the largest.
         Reduction::ALL
             .into_iter()
             .find(fits)

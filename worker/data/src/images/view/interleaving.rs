@@ -15,6 +15,8 @@ pub(super) fn deinterleave(pixels: &[u8]) -> Vec<u8> {
             u32::from_le_bytes(group[1]),
             u32::from_le_bytes(group[2]),
         );
+        // Takes byte 0 of `first`, byte 1 of `second`, and so on. The shifts below move each wanted
+        // byte to that position.
         let word = |first: u32, second: u32, third: u32, fourth: u32| {
             (first & 0xff | second & 0xff00 | third & 0xff_0000 | fourth & 0xff00_0000)
                 .to_le_bytes()
@@ -23,6 +25,7 @@ pub(super) fn deinterleave(pixels: &[u8]) -> Vec<u8> {
         *green = word(a >> 8, b << 8, b >> 8, c << 8);
         *blue = word(a >> 16, b, c << 16, c);
     }
+    // Copy the last one to three pixels, if any are left, byte by byte.
     for (index, value) in pixels.iter().enumerate().skip(12 * groups.len()) {
         planes[index % 3 * count + index / 3] = *value;
     }

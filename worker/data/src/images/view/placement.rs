@@ -89,6 +89,8 @@ impl View {
             ..placement.tile
         };
         let RenderedTiles { mut canvas, floats } = self.render_tiles(&[(image, tile)], None)?;
+        // Replay the first image's geometric augmentations. `finish` does that for floats; 8-bit
+        // pixels are transformed here.
         if floats.is_some() {
             return Ok(self.finish(&placement.canvas, floats));
         }
@@ -135,6 +137,8 @@ impl Placement {
             window,
             min_visible,
         } = self.tile;
+        // For x and then y: the image's side, the crop's start and length, and the window's offset
+        // and length.
         let axes = [
             (
                 self.source.0,

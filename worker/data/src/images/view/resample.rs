@@ -24,6 +24,7 @@ pub(super) fn crop_and_resize(
     let rows = taps([crop.top, crop.height], src_height, height, interpolation);
     let (mut values, mut line) = (Vec::new(), vec![0.0; src_width]);
     for plane in planes.values.chunks_exact(src_width * src_height) {
+        // For each output row, first blend the source rows into `line`, then blend along `line`.
         for Taps { first, weights } in &rows {
             line.fill(0.0);
             for (row, weight) in plane[first * src_width..]
@@ -47,6 +48,7 @@ pub(super) fn crop_and_resize(
 /// an axis of `side` pixels.
 fn taps([start, length]: [f64; 2], side: usize, count: u32, filter: Interpolation) -> Vec<Taps> {
     let step = length / f64::from(count);
+    // When shrinking, the filter is widened, so that every source pixel contributes.
     let filter_scale = step.max(1.0);
     let radius = match filter {
         Interpolation::Bilinear => filter_scale,

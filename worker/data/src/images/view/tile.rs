@@ -53,6 +53,7 @@ impl View {
                 Tile::filling(self.choose_crop(source, Some(rng)), self.size)
             }
             Some(_) | None => {
+                // Centre the window. It is smaller than the input only with letterboxing.
                 let (width, height) = self.fitted_size(source, 1.0);
                 let (left, top) = ((whole.width - width) / 2, (whole.height - height) / 2);
                 Tile {
@@ -70,6 +71,7 @@ impl View {
 
     /// The tiles for four images around a random centre. The first image gets a random quadrant.
     pub(super) fn mosaic_tiles(&self, sources: [(u32, u32); 4], rng: &mut SampleRng) -> [Tile; 4] {
+        // For each axis, the `(start, length)` of the spans before and after the centre.
         let [columns, rows] = [self.size.0, self.size.1].map(|side| {
             let centre = f64::from(side) * rng.between(MOSAIC_CENTRE[0], MOSAIC_CENTRE[1]);
             let centre = centre as u32;

@@ -293,6 +293,7 @@ impl<'de> Visitor<'de> for Segmentation {
             None => serde_json::from_value(counts).ok(),
         };
         let lengths = lengths.ok_or_else(|| A::Error::custom("`counts` is not valid RLE"))?;
+        // The runs cover the whole image. `false` means that they go down the columns.
         let runs = Runs::from_alternating(lengths, [0, 0, width, height], false);
         Ok(Self(vec![runs.map_err(A::Error::custom)?]))
     }
@@ -315,6 +316,8 @@ impl TryFrom<Value> for LooseSegmentation {
     type Error = String;
 
     fn try_from(mut value: Value) -> Result<Self, String> {
+        // Normalise the value into a form that `Segmentation` accepts. A list of only numbers or
+        // points is a single polygon, an object is an RLE mask, and an empty string is no shape.
         if let Some(items) = value.as_array() {
             // Two numbers are a point, since they can't be a polygon.
             let is_point = |item: &Value| item.as_array().is_some_and(|pair| pair.len() == 2);
@@ -369,6 +372,7 @@ fn decode_rle_string(text: &str) -> Option<Vec<u32>> {
             .filter(|digit| *digit < 64 && shift < 40)?;
         number |= i64::from(digit & 0x1f) << shift;
         shift += 5;
+        // Bit 5 means that the number continues. In its last character, bit 4 is the sign.
         if digit & 0x20 != 0 {
             continue;
         }

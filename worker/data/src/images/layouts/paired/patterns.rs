@@ -23,8 +23,10 @@ pub fn label_stem(pattern: &str, file: &Path) -> Option<String> {
 
 /// Removes the mask files that match `pattern` from a list of images.
 pub(crate) fn remove_masks(pattern: &str, images: &mut Vec<PathBuf>) {
+    // First remove the files whose name matches without its extension.
     images.retain(|file| !is_label_file(pattern, file));
-    // If a pattern like `*.png` matches every image, it refers to label files such as `a.png.txt`.
+    // Then remove those that match with their extension, unless no image would be left. If a
+    // pattern like `*.png` matches every image, it refers to label files such as `a.png.txt`.
     let is_input_image = |file: &PathBuf| label_stem(pattern, file).is_none();
     if images.iter().any(is_input_image) {
         images.retain(is_input_image);

@@ -81,6 +81,7 @@ pub(crate) fn find_image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet
         files,
         labels: labels.clone(),
     };
+    // The cases follow the order of the list at the top of this file.
     if yolo::is_config(path) {
         return yolo::image_sets(request);
     }
@@ -116,6 +117,8 @@ pub(crate) fn find_image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet
             |(capture, images): (String, _)| folder_set(request, images, labels_for(&capture));
         return folders.into_iter().map(to_set).collect();
     }
+    // A folder: use its `images` subfolder, unless the spec names a label folder or the layout is
+    // LabelMe.
     let may_descend = labels.is_none() && request.spec.layout != Some(DataLayout::Labelme);
     let inner = if may_descend {
         image_subfolder(request.files, path)?
@@ -185,6 +188,7 @@ fn matching_folders(files: &Files, pattern: &Path) -> Result<Vec<(String, PathBu
     let Some(starred) = pattern.ancestors().find(has_star) else {
         return Err(unusable(pattern, "it is not a folder"));
     };
+    // For `cities/*/images`, `folder` is `cities`, `name` is `*` and `rest` is `images`.
     let (folder, rest) = (
         parent(starred),
         pattern.strip_prefix(starred).unwrap_or(pattern),

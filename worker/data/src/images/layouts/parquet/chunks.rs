@@ -183,6 +183,8 @@ impl ChunkFormat {
         read_chunk(reader, self.non_null_level, self.rows)
     }
 
+    /// Builds a reader for a chunk's bytes. The file's schema is not available here, so this makes
+    /// up a single column with the chunk's type and no repetition.
     fn reader(self, bytes: Bytes, value_type: Type) -> Result<ColumnReader, ParquetError> {
         let leaf = Schema::primitive_type_builder("values", value_type).build()?;
         let column = Arc::new(ColumnDescriptor::new(

@@ -66,6 +66,7 @@ impl Table {
             return None;
         };
         let columns = self.columns(label_column)?;
+        // A *leaf* is a physical column. Repetition level 0 means that it is not inside a list.
         let label_leaf = self.schema().columns().iter().position(|leaf| {
             leaf.max_rep_level() == 0 && column_name(&leaf.path().string()) == columns.label
         })?;
@@ -94,6 +95,7 @@ impl Table {
             groups.push(byte_range(images), ChunkFormat::new(images)?, labels);
         }
         let named_classes = columns.class_names.len();
+        // The file names some classes, but fewer than its labels need.
         let has_unnamed_label = (1..groups.classes as usize).contains(&named_classes);
         (groups.is_consistent() && !has_unnamed_label).then_some(FooterIndex {
             columns,

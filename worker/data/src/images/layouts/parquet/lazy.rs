@@ -68,6 +68,7 @@ fn common_columns(
         match stream.read_index(table)? {
             ShardIndex::Footer(index) => {
                 has_class_indexes |= index.has_class_indexes();
+                // The first file sets the columns that all others must have.
                 if *common.get_or_insert_with(|| index.columns.clone()) != index.columns {
                     return Err(mixed_files_error(table));
                 }

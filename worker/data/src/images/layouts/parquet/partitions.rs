@@ -55,6 +55,7 @@ pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesE
             let levels = MAX_LEVELS;
             return Err(ImagesError::TooDeep { path, levels });
         }
+        // Level 0 is `root`. Each top-level partition is searched for images once, recursively.
         if level == 1 && !images_within(files, &path)?.is_empty() {
             return Ok(Vec::new());
         }

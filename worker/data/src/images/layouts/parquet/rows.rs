@@ -31,6 +31,7 @@ impl Table {
         let (types, count) = (self.types(), self.row_count());
         self.check_counts()?;
         let (mut header, mut rows) = (Vec::new(), Vec::new());
+        // Appends one column: its name to `header`, and one cell to each row.
         let mut add = |raw_name: String, cells: Vec<Value>| {
             if cells.len() != count {
                 return Err(self.error(format!(
@@ -67,6 +68,8 @@ impl Table {
                 )?;
             }
         }
+        // `nested` has the leaves inside lists. Those of one root are adjacent, and are read
+        // together.
         let root = |index: &usize| self.schema().get_column_root_idx(*index);
         for leaves in nested
             .chunk_by(|a, b| root(a) == root(b))
@@ -156,6 +159,7 @@ impl Table {
         let mut nulls =
             groups.filter_map(|group| group.column(column).statistics()?.null_count_opt());
         if nulls.any(|count| count > 0) {
+            // `true` skips the row groups that have no nulls.
             self.for_each_image(column, true, &mut |row, image| {
                 if image.is_none() {
                     cells[row] = Value::Null;
@@ -188,6 +192,7 @@ pub(super) fn read_chunk(
     non_null_level: i16,
     max_rows: usize,
 ) -> Result<Vec<Option<String>>, ParquetError> {
+    // A macro, because each value type has its own reader type. `$text` formats one value.
     macro_rules! texts {
         ($reader:ident, $text:expr) => {{
             let mut texts = Vec::new();
@@ -198,6 +203,8 @@ pub(super) fn read_chunk(
                 if read.0 == 0 || texts.len() > max_rows {
                     break Ok(texts);
                 }
+                // `read.0` is the number of rows read. A required column has no levels, and null
+                // rows have no entry in `values`.
                 levels.resize(read.0, non_null_level);
                 let mut values = values.iter().map($text);
                 texts.extend(

@@ -74,6 +74,7 @@ pub(super) fn image_columns(reader: &impl FileReader) -> Vec<usize> {
 }
 
 fn begins_with_image(reader: &impl FileReader, column: usize) -> Option<bool> {
+    // A file without row groups has no first value.
     reader.metadata().row_groups().first()?;
     let group = reader.get_row_group(0).ok()?;
     let ColumnReader::ByteArrayColumnReader(mut reader) = group.get_column_reader(column).ok()?

@@ -129,6 +129,7 @@ impl FieldColumns {
         }
         let may_be_runs = is_mask(kind) && count <= 2;
         if may_be_runs && let Some(order) = labels_spec.run_lengths {
+            // The last column has the runs. One before it is the class.
             let (runs, class) = (names.pop()?, names.pop());
             return Some(Self::Runs { class, runs, order });
         }
@@ -226,6 +227,8 @@ impl FieldColumns {
                     return reader.parse_object_list(&object_list, kind);
                 }
                 let edges = box_edges(row, edges, reader.spec)?;
+                // `object` builds the row's object, if it has one, once `object_cell` knows its
+                // label.
                 let object =
                     edges.map(|edges| move |label| AnnotatedObject::from_box(label, edges));
                 object_cell(row, class.as_deref(), object, kind, reader)?
@@ -345,6 +348,7 @@ fn object_cell(
     }
     let unit = match reader.spec.normalized_boxes && !is_mask(kind) {
         true => CoordinateUnit::Normalized,
+        // Zeros mean that the image's size at annotation time is unknown.
         false => CoordinateUnit::Pixels([0.0; 2]),
     };
     Annotation::new(unit, objects).to_cell(&reader.files.audit, kind, &reader.labels.file)

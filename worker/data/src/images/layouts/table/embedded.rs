@@ -47,6 +47,7 @@ pub(super) fn prepare_shard(
             format_names(&unused)
         ));
     }
+    // Unless the labels are names already, they may be indexes into this shard's own class list.
     if !list.labels_are_names {
         let names = used
             .iter()

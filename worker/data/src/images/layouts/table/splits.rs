@@ -45,6 +45,8 @@ impl UnusedColumns {
     pub(super) fn add(&mut self, row: &Value, columns: &[String]) {
         for column in columns {
             let values = self.0.entry(column.clone()).or_default();
+            // Stop at one value over the limit, which is enough for `report` to rule the column
+            // out.
             if values.len() <= MAX_VALUES {
                 // An empty cell counts too: some tables mark only their test rows.
                 values.insert(cell_text(&row[column]).unwrap_or_default());

@@ -62,7 +62,10 @@ pub(crate) fn index(
     path: &Path,
 ) -> Result<TarIndex, ImagesError> {
     let (bytes, mut images) = (checked_length(file.clone(), path)?, Vec::new());
+    // Maps a sample key to the index of its image in `images`.
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
+    // `labels` has `(sample key, label, has extra dots)` for each label file. They are matched
+    // after the scan, because a label file may come before its image.
     let (mut labels, mut classes) = (Vec::new(), None);
     let scanned = for_each_tar_file(files, file, path, &mut |entry| {
         let name = entry.path()?.into_owned();

@@ -66,6 +66,7 @@ pub(super) fn top_level_keys(text: &str, last_key: Option<&str>) -> Result<TopLe
         }
         for [key, value] in map.children.as_chunks().0.iter().rev() {
             let (key, value) = (nodes[*key].text.clone().unwrap_or_default(), &nodes[*value]);
+            // The value's own text if it is a scalar, or else the texts of its scalar children.
             let items = value.children.iter().flat_map(|index| &nodes[*index].text);
             let texts = value.text.iter().chain(items);
             count_bytes(
@@ -136,6 +137,7 @@ fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String
             }
         };
         let is_map = matches!(event, EventData::MappingStart { .. });
+        // The node that this event completes. Events that complete none continue or return.
         let (anchor, node) = match event {
             EventData::StreamStart { .. } | EventData::DocumentStart { .. } => continue,
             EventData::StreamEnd | EventData::DocumentEnd { .. } => return Ok(Default::default()),
@@ -169,6 +171,7 @@ fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String
             ),
             EventData::SequenceEnd | EventData::MappingEnd => stack.pop().unwrap_or_default(),
         };
+        // A completed node without an open parent is the root.
         let Some((_, parent)) = stack.last_mut() else {
             return Ok((nodes, node));
         };

@@ -33,6 +33,8 @@ pub struct MaskHistogram {
 impl MaskHistogram {
     pub fn new(files: impl Iterator<Item = MaskFile>) -> Self {
         let (mut histogram, mut pixels) = (Self::default(), 0);
+        // The palette indexes of each colour: over all files here, and in one file in
+        // `file_indexes`.
         let mut indexes_by_colour = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
         for file in files {
             let mut file_indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
@@ -41,6 +43,7 @@ impl MaskHistogram {
                 .next()
                 .filter(|_| histogram.shades.len() < MAX_SHADES)
             {
+                // Consume the equal pixels that follow, and count them.
                 let run = 1 + std::iter::from_fn(|| remaining.next_if_eq(&pixel)).count();
                 let (number, colour) = (file.number(pixel), file.rgba(pixel));
                 *histogram.shades.entry((number, colour)).or_default() +=
