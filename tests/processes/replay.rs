@@ -52,7 +52,7 @@ fn job_that_lost_a_worker_and_changed_its_size_is_verified_until_its_files_chang
     let report = bench.json("verify tiny-1 --all");
     assert_verified(&report, 0, 300);
     assert_ne!(report["intervals"][0]["nodes"][0], Value::Null);
-    bench.expect("verify tiny-1 --step 301", 2, "cover steps 1 to 300");
+    bench.expect("verify tiny-1 --step 301", 2, "cover only steps 1 to 300");
 
     let folder = newest_checkpoint(&bench, "tiny-1")["folder"].take();
     let folder = bench.folder.path().join(folder.as_str().unwrap());

@@ -187,7 +187,9 @@ fn long_rotation_waits_for_absent_hosts_survives_restarts_and_sends_no_key_in_pl
     );
     let join = format!("{} --name gpu-5", team.run(1, "convoy cluster token node"));
     let refused = team.try_run(5, &join).unwrap_err();
-    assert!(refused.contains(".credentials removed"), "{refused}");
+    let (_, to_remove) = refused.split_once("remove just ").expect(&refused);
+    let to_remove = to_remove.lines().next().unwrap_or_default();
+    assert!(to_remove.ends_with(".credentials"), "{refused}");
     fs::remove_dir_all(path(&team, 5, "state/convoy/node/.credentials")).unwrap();
     team.start(5, &join);
     await_members(&team, 1, 3, 2);
