@@ -55,7 +55,11 @@ def loss(model, batch, progress):
     let Some(job) = ScriptJob::tiny(code) else {
         return;
     };
-    let warnings = ["more than 32 names", "with 2 dimensions", "1 to 64"];
+    let warnings = [
+        "more than 32 different metrics",
+        "with 2 dimensions",
+        "1 to 64",
+    ];
     job.expect("run train.toml --workers 2", 0, &warnings);
     let rows = rows(&job, "train-1");
     let names = rows.iter().flat_map(|row| row.as_object().unwrap().keys());

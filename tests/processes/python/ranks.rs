@@ -201,8 +201,8 @@ def setup(device):
 def factor(state, batch, progress):
     return 1 + args.rank";
     for (code, phrase) in [
-        (shared_rank, "ranks share train.args.rank"),
-        (shared_global, "ranks share train.own_mean"),
+        (shared_rank, "ranks on one worker share train.args.rank"),
+        (shared_global, "ranks on one worker share train.own_mean"),
         (unequal_weights, "ranks 0 and 1 differ in 0.bias"),
     ] {
         if let Some(job) = ScriptJob::linear(code) {

@@ -146,7 +146,11 @@ def evaluate(state, batch, progress, sets_gain=False):
         factor(state, batch, progress)
     return {'loss': getattr(state['model'].module, 'gain', 1), 'time': time.time()}";
     if let Some(job) = ScriptJob::linear(code) {
-        let phrases = ["results of evaluate() differ", "in loss.", "model.gain"];
+        let phrases = [
+            "results of evaluate() differ",
+            "The affected metrics are loss.",
+            "model.gain",
+        ];
         job.expect("run train.toml --workers 1", 1, &phrases);
         let summary = job.train("--workers 1 --set python.parameters.sets_gain=true");
         assert_eq!(summary["test_loss"], 2.0);
