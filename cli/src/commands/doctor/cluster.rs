@@ -85,9 +85,9 @@ async fn check_lost_checkpoints(report: &mut DoctorReport, jobs: &JobsClient) {
     for job in all_jobs.iter().filter(|job| job.has_lost_checkpoints) {
         let (id, loss) = (&job.job_id, job.warnings.first().map_or("", String::as_str));
         let hint = format!(
-            "restore the node's disk. If that is impossible, restart the job with `convoy resume \
-             {id} --from-start`; if the job has already ended, remove it with `convoy rm {id} \
-             --models`"
+            "restore the node's disk. If that is impossible and the job is waiting, restart it \
+             with `convoy resume {id} --from-start`; if the job has already ended, remove it with \
+             `convoy rm {id} --models`"
         );
         report.problem("job", &format!("{id}: {}", one_line(loss)), &hint);
     }

@@ -51,7 +51,10 @@ pub(super) fn remove(
                 .iter()
                 .find(|job| folders.iter().all(|folder| folder.job != **job))
             {
-                bail!("the work folder {path} has no job {job}, so nothing was removed");
+                bail!(
+                    "the work folder {path} has no job {job} that was started with `convoy run`, \
+                     so nothing was removed"
+                );
             }
             // Check all named runs before removing any. `remove_run` takes each lock again.
             for folder in &folders {
