@@ -104,7 +104,7 @@ pub enum Rejection {
     TooManyAnnotations { job: JobId, annotations: usize },
 
     #[error(
-        "this feature needs cluster version {needed} (current version: {committed}); upgrade all coordinators first"
+        "this feature needs cluster version {needed} (current version: {committed}); upgrade any coordinator that runs an older release"
     )]
     ClusterVersionNeeded {
         needed: ClusterVersion,

@@ -47,7 +47,7 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         | None => String::new(),
     };
     Some(format!(
-        "{crash_count} crashes in a row soon after step {} on {}, while computing data shards \
+        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards \
          {}{}. The data may be the cause, so Convoy stopped retrying{last_exit}",
         crashes.start,
         format_workers(&workers),
