@@ -220,7 +220,7 @@ impl ScriptJob {
             .iter()
             .filter(|file| file.extension() == Some("spare".as_ref()));
         assert_eq!(spares.count(), count, "{logs}");
-        for phrase in ["another result", "differ", "evicted"] {
+        for phrase in ["computed different results", "differ", "evicted"] {
             assert!(!logs.contains(phrase), "{phrase:?} is in:\n{logs}");
         }
     }

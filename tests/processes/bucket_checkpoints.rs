@@ -84,7 +84,7 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     let third = machine();
     expect(&third, RUN, 0, "tiny-2 has already finished");
     expect(&third, "describe s3://b/runs/tiny-2", 0, "finished");
-    let successor = "this training is in s3://b/runs/tiny-2.";
+    let successor = "this training is in another job, s3://b/runs/tiny-2.";
     expect(&third, "describe s3://b/runs/tiny-1", 0, successor);
     expect(&third, "checkpoint ls s3://b/runs/tiny-2", 0, "-final");
     expect(&third, "metrics s3://b/runs/tiny-2 -f", 0, "test/accuracy");

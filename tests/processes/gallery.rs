@@ -45,7 +45,7 @@ fn run_example(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -
         .split_once(&format!(" {metric} "))
         .unwrap()
         .1
-        .split([',', ' '])
+        .split([',', ' ', '%'])
         .next()
         .unwrap();
     assert!(range.contains(&value.parse().unwrap()), "{output}");
