@@ -123,7 +123,8 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
     let copy = async {
         let mut last_copied = COPY_LOCK.lock().await;
         if is_confined && in_bucket.is_some() {
-            // Starting a worker checks this too, but it is possible that none has started here yet.
+            // The download uses this node's credentials, so check that this non-admin user's job
+            // may use the bucket. Starting a worker does the same, but none may have started here.
             let job = parse_job_id(job_id)?;
             let owner = parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json);
             context.confinement.check_outputs(

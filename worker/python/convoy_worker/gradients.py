@@ -26,7 +26,8 @@ class GradientSums(BucketSums):
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
         self.names = list(parameters)
         self.parameters = list(parameters.values())
-        # On a GPU, frozen parameters get buckets of their own, which need no reduction.
+        # Only parameters with the same group id share a bucket. On a GPU, frozen parameters form
+        # group 0, whose buckets need no reduction. On a CPU, all parameters are in one group.
         groups = [int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters]
         super().__init__(self.parameters, groups, device, is_bitwise)
         # Keep each parameter's AccumulateGrad node alive. Autograd runs the hook on the CUDA stream
@@ -35,8 +36,10 @@ class GradientSums(BucketSums):
         self.accumulators: list[Any] = []
         for index, parameter in enumerate(self.parameters):
             add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
+            # A frozen parameter has no such node, so unfreeze it for a moment.
             requires_grad = parameter.requires_grad
-            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter.requires_grad_()).node)
+            parameter.requires_grad_(True)
+            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter).node)
             parameter.requires_grad_(requires_grad)
         # Set during a backward pass whose gradients are summed.
         self.link: Any = None

@@ -213,15 +213,15 @@ class Sampler:
             self.script.notes.append("sampler() has no length, so each epoch is limited to len(dataset) samples")
             length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
         if not is_batched:
-            self.keep_batches_whole(sampler)
+            self.warn_if_batches_are_split(sampler)
         of_pass = itertools.islice(draws, length)
         batches = self.take_batches(of_pass) if is_batched else self.cut_into_batches(of_pass)
         self.is_cut_off = length_of(sampler) is None and next(draws, None) is not None
         return batches
 
-    def keep_batches_whole(self, sampler: Any) -> None:
-        """Only warns and suggests a batch size; it changes no batch. A sampler of single indexes
-        may order them for a batch size other than a shard's, so that its batches are cut apart.
+    def warn_if_batches_are_split(self, sampler: Any) -> None:
+        """A sampler of single indexes may order them for a batch size other than a shard's, so that
+        its batches are cut apart.
         """
         # A range and torch's own samplers assume no batch size.
         if isinstance(sampler, range) or type(sampler).__module__.startswith("torch."):

@@ -167,13 +167,14 @@ impl View {
     /// augmented as a grey image, with the same random numbers.
     pub(super) fn render_planes(&self, planes: &[u8], rng: &SampleRng) -> Vec<u8> {
         let (width, height) = self.size;
-        let augmented = |planes: &[u8]| {
-            let plane = planes.len() / self.channels;
+        // `image` is all three planes of an RGB image, or else a single plane.
+        let augmented = |image: &[u8]| {
+            let plane_len = image.len() / self.channels;
             // The offsets of the red, green and blue planes. A grey image uses one plane for all.
-            let starts = [0, 1, 2].map(|colour| colour % self.channels * plane);
+            let starts = [0, 1, 2].map(|colour| colour % self.channels * plane_len);
             let pixel = |x: u32, y: u32| {
                 starts
-                    .map(|start| planes[start + (y * width + x) as usize])
+                    .map(|start| image[start + (y * width + x) as usize])
                     .into()
             };
             self.render_rgb(&RgbImage::from_fn(width, height, pixel), Some(rng.clone()))
