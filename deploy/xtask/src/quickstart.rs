@@ -67,11 +67,10 @@ fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
 /// Builds only the programs and the Python extension: a workspace build would enable test-only
 /// features in them.
 pub(crate) fn build_command(workspace: &Workspace, profile: &str) -> Command {
-    cargo_for_programs(workspace, &["build", "--locked", "--profile", profile])
+    select_programs(workspace.cargo_build(profile))
 }
 
-fn cargo_for_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
-    let mut command = workspace.cargo(arguments);
+fn select_programs(mut command: Command) -> Command {
     for program in PROGRAMS.iter().chain(&[EXTENSION_PACKAGE]) {
         command.args(["--package", program]);
     }
@@ -148,7 +147,7 @@ mod tests {
     fn programs_are_built_without_the_simulation_feature() {
         let workspace = Workspace::locate().unwrap();
         let features = ["tree", "--locked", "--edges", "normal,build,features"];
-        let mut tree = cargo_for_programs(&workspace, &features);
+        let mut tree = select_programs(workspace.cargo(&features));
         let output = commands::capture(&mut tree, "the features of the programs").unwrap();
         assert!(
             output.contains("convoy-journal feature \"default\""),

@@ -20,6 +20,12 @@ pub(crate) const PROGRAMS: [&str; 5] = [
     "convoy-worker",
 ];
 
+/// Makes the allocators of rustc and of the C++ compiler use huge pages, which speeds them up.
+const HUGE_PAGES: [(&str, &str); 2] = [
+    ("MALLOC_CONF", "thp:always,metadata_thp:always"),
+    ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1"),
+];
+
 /// The package that builds the worker for Python scripts, which is a shared library.
 pub(crate) const EXTENSION_PACKAGE: &str = "convoy-python";
 
@@ -151,6 +157,13 @@ impl Workspace {
                 command.env_remove(&name);
             }
         }
+        command
+    }
+
+    /// Returns the command `cargo build` for `profile`, without a selection of packages.
+    pub(crate) fn cargo_build(&self, profile: &str) -> Command {
+        let mut command = self.cargo(&["build", "--locked", "--profile", profile]);
+        command.envs(HUGE_PAGES);
         command
     }
 

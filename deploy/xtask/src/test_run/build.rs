@@ -25,12 +25,6 @@ const UNIFY_FEATURES: [&str; 3] = [
     "resolver.feature-unification='workspace'",
 ];
 
-/// Makes the allocators of rustc and of the C++ compiler use huge pages, which speeds them up.
-const HUGE_PAGES: [(&str, &str); 2] = [
-    ("MALLOC_CONF", "thp:always,metadata_thp:always"),
-    ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1"),
-];
-
 /// An executable with tests.
 #[derive(Debug, PartialEq)]
 pub(super) struct TestProgram {
@@ -150,10 +144,9 @@ fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
 }
 
 fn build_command(workspace: &Workspace) -> Command {
-    let mut cargo = workspace.cargo(&["build", "--locked", "--profile", TEST_PROFILE]);
+    let mut cargo = workspace.cargo_build(TEST_PROFILE);
     let wrapper = workspace.root.join(COMPILER_WRAPPER);
     cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
-    cargo.envs(HUGE_PAGES);
     cargo
 }
 
