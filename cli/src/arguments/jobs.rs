@@ -94,7 +94,11 @@ pub(crate) struct DrainArguments {
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
     /// Reason to show in the node's status.
-    #[arg(long, value_name = "TEXT", default_value = "as `convoy drain` asked")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "requested with `convoy drain`"
+    )]
     pub(crate) reason: String,
     /// Let the node accept workers again.
     #[arg(long, conflicts_with = "reason")]
@@ -141,7 +145,11 @@ pub(crate) struct CancelArguments {
     #[arg(long, value_name = "USER", conflicts_with_all = ["jobs", "work_dir"], value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
     /// Reason to show in the job's status.
-    #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "requested with `convoy cancel`"
+    )]
     pub(crate) reason: String,
     #[command(flatten)]
     pub(crate) control: JobControl,
@@ -153,7 +161,11 @@ pub(crate) struct PauseArguments {
     #[arg(value_name = "JOB", required = true, value_parser = job_id)]
     pub(crate) jobs: Vec<JobId>,
     /// Reason to show in the job's status.
-    #[arg(long, value_name = "TEXT", default_value = "as `convoy pause` asked")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "requested with `convoy pause`"
+    )]
     pub(crate) reason: String,
     #[command(flatten)]
     pub(crate) control: JobControl,

@@ -369,8 +369,9 @@ fn starting_weights_of_another_network_are_rejected() {
     let output = dir.convoy(&["validate", "job.toml"]);
     assert_eq!(output.code, Some(1));
     for part in [
-        "w.safetensors does not fit model.name resnet18 with 10 classes: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
-        "; the weights match model.name = \"small_cnn\" without model.stem",
+        "w.safetensors does not fit model.name resnet18 with 10 classes: these are small_cnn weights",
+        "Differences: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
+        "so set model.name = \"small_cnn\" and leave model.stem unset",
     ] {
         assert!(output.stderr.contains(part), "{}", output.stderr);
     }

@@ -32,8 +32,8 @@ pub enum NotOwner {
     OtherUser { owner: u32, peer: u32 },
     #[error(
         "this run admits only root and the Unix user who started it, but cannot tell which user \
-         you are: {0}. Start the run with --cluster-key FILE, or with --insecure to admit all \
-         users"
+         you are: {0}. If this persists, start the run with --cluster-key FILE, or with \
+         --insecure to admit all users"
     )]
     Unknown(String),
 }

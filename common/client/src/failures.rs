@@ -76,8 +76,8 @@ impl fmt::Display for EndpointFailures {
         for (index, (text, count)) in self.failures.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
             match count {
-                1 => write!(f, "{comma}{text} (once)")?,
-                count => write!(f, "{comma}{text} ({count} times)")?,
+                1 => write!(f, "{comma}{text} (happened once)")?,
+                count => write!(f, "{comma}{text} (happened {count} times)")?,
             }
         }
         Ok(())
@@ -107,9 +107,9 @@ mod tests {
         assert_eq!(
             render(failures),
             [
-                "http://a:7700: connection refused (2 times), it shuts down (once)",
+                "http://a:7700: connection refused (happened 2 times), it shuts down (happened once)",
                 "http://b:7700: not tried before the timeout",
-                "http://c:7700: no answer in time (once)",
+                "http://c:7700: no answer in time (happened once)",
             ]
         );
     }
@@ -126,7 +126,7 @@ mod tests {
         let lines = render(failures);
         assert_eq!(
             lines[0],
-            "http://a:7700: error 0 (once), error 1 (once), error 2 (once), other errors (7 times)"
+            "http://a:7700: error 0 (happened once), error 1 (happened once), error 2 (happened once), other errors (happened 7 times)"
         );
         assert_eq!(lines.len(), MAX_ENDPOINTS);
     }

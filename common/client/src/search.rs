@@ -347,9 +347,9 @@ mod tests {
         assert_eq!(
             failures,
             [
-                "http://a:7700: connection refused (2 times)",
-                "http://b:7700: it is a follower with no known leader (2 times)",
-                "http://c:7700: no answer in time (2 times)",
+                "http://a:7700: connection refused (happened 2 times)",
+                "http://b:7700: it is a follower with no known leader (happened 2 times)",
+                "http://c:7700: no answer in time (happened 2 times)",
             ]
         );
     }

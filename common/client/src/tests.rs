@@ -199,7 +199,9 @@ async fn coordinator_that_accepts_but_never_responds_times_out() {
         .unwrap_err();
     assert!(matches!(error, ClientError::Unreachable(_)), "{error}");
     assert!(
-        error.to_string().ends_with("no answer in time (once)"),
+        error
+            .to_string()
+            .ends_with("no answer in time (happened once)"),
         "{error}"
     );
 }

@@ -179,12 +179,13 @@ pub enum ProposalError {
     Transferring { to: ReplicaId },
     /// The read was not confirmed in time.
     #[error(
-        "the read timed out: a majority of the coordinators did not respond within {ticks} Raft ticks"
+        "the read timed out: a majority of the coordinators did not respond in time (the limit \
+         is {ticks} x timings.raft_tick_ms, which defaults to 50 ms)"
     )]
     TimedOut { ticks: u64 },
     /// A new leader can't change the membership yet: a change by its predecessor may still be
     /// unapplied.
-    #[error("the newly elected leader is not ready yet; try again")]
+    #[error("the newly elected leader is not ready yet")]
     LeaderNotReady,
     /// Another membership change is in progress.
     #[error("another membership change is in progress among the coordinators")]

@@ -261,7 +261,13 @@ impl Copies {
         let Some(agent) = sessions.agent(node) else {
             return;
         };
-        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "asking a node to create or delete a copy of a checkpoint");
+        let (job, step) = (&target.job, &target.key.step);
+        if matches!(directive, AgentDirective::DeleteCopy(_)) {
+            tracing::info!(%job, %step, %node, "asking a node to delete its copy of a checkpoint");
+        } else {
+            let from = Vec::from_iter(sources.iter().map(NodeId::as_str)).join(",");
+            tracing::info!(%job, %step, %node, %from, "asking a node to store a copy of a checkpoint");
+        }
         // A failed send needs no handling here: the session detects a slow or disconnected agent.
         if agent.outbound.send(directive).is_ok() {
             let subject = (target.job.clone(), target.key.step);

@@ -93,7 +93,7 @@ pub(crate) enum LeaderError {
     NotLeader { leader: Option<CoordinatorAddress> },
     #[error("{}; the request may still take effect", not_leader_message(leader.as_ref()))]
     OutcomeUnknown { leader: Option<CoordinatorAddress> },
-    #[error("{0}; try again")]
+    #[error("{0}; this may be temporary")]
     RetryLater(String),
     #[error("the cluster's state can't be changed right now: {reason}")]
     DiskFull { reason: String },

@@ -201,7 +201,8 @@ impl LiveJob {
         if cx.job.phase.is_over() {
             return;
         }
-        tracing::warn!(job = %cx.job.id, ?cause, "a job ran into a problem that may cause it to fail");
+        let fault = cause.describe(cx.job);
+        tracing::warn!(job = %cx.job.id, fault = fault.as_str(), "recorded a fault; the job will fail unless it recovers or is retried on other nodes");
         self.evidence.record(cause, cx.now);
         cx.request_round();
     }

@@ -43,7 +43,7 @@ def control(job, events):
         job.scale((1, 3))
     job.cancel()
     seen += events
-    with raises(convoy.JobFailed, "cancelled: as `convoy cancel` asked"):
+    with raises(convoy.JobFailed, "cancelled: requested with `convoy cancel`"):
         job.wait()
     job.cancel()
     return seen

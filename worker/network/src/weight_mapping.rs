@@ -73,7 +73,7 @@ pub enum NewLayers {
 
 /// The weights file belongs to a different network.
 #[derive(Debug, thiserror::Error)]
-#[error("{} does not fit {network}: {}; {hint}", file.display(), TruncatedList(differences, "difference"))]
+#[error("{} does not fit {network}: {hint}. Differences: {}", file.display(), TruncatedList(differences, "difference"))]
 pub struct WeightsMismatch {
     file: PathBuf,
     /// The network as the job spec names it.

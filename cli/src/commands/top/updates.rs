@@ -99,7 +99,7 @@ impl Updater {
             return;
         };
         self.tasks.spawn(async move {
-            let message = match jobs.cancel(&job, "as `convoy top` asked").await {
+            let message = match jobs.cancel(&job, "requested with `convoy top`").await {
                 Ok(()) => format!("job {job} is cancelled"),
                 Err(error) => format!("job {job} was not cancelled: {error}"),
             };

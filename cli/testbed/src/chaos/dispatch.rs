@@ -2,6 +2,7 @@
 //! so that a kill is never repeated.
 
 use convoy_client::{ChaosClient, ClientError, JobsClient};
+use convoy_proto::v1::node_fault::Fault as NodeFault;
 use tonic::Code;
 
 use super::targeting::FaultCommand;
@@ -54,6 +55,11 @@ pub(super) async fn send_command(
         | FaultCommand::ReplaceDisk(_)
         | FaultCommand::UrgentJob { .. } => {
             return None;
+        }
+        FaultCommand::Node(node, fault @ NodeFault::Links(_)) => {
+            // The agent's description does not name its node.
+            let injected = chaos.inject_node_fault(node, fault.clone()).await;
+            injected.map(|description| format!("{node}: {description}"))
         }
         FaultCommand::Node(node, fault) => chaos.inject_node_fault(node, fault.clone()).await,
         FaultCommand::Coordinator(address, fault) => {

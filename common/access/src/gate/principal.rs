@@ -135,7 +135,10 @@ impl Claims {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unrestricted => write!(f, "a caller without a certificate or token"),
+            Self::Unrestricted => f.write_str(
+                "a caller admitted with no token check (by the cluster key, or because the \
+                 cluster requires no credentials)",
+            ),
             Self::Coordinator => write!(f, "a coordinator"),
             Self::Node { node, .. } => write!(f, "node {node}"),
             Self::Worker { job, .. } => write!(f, "a worker of job {job}"),

@@ -56,7 +56,9 @@ impl SocketEntry {
     /// connection that is gone.
     pub(super) fn owner(&self) -> io::Result<u32> {
         if self.inode == 0 || !CONNECTED_STATES.contains(&self.state) {
-            return Err(io::Error::other("the client's socket is closed"));
+            return Err(io::Error::other(
+                "the connection closed during the check, so a retry may succeed",
+            ));
         }
         Ok(self.uid)
     }
@@ -148,5 +150,5 @@ fn decode_reply(reply: &[u8]) -> Option<SocketEntry> {
 }
 
 fn not_found() -> io::Error {
-    io::Error::other("the kernel does not list the client's socket")
+    io::Error::other("the kernel does not list the connection")
 }

@@ -267,9 +267,9 @@ async fn timeout_error_warns_if_the_command_may_have_run() {
     let fake = FakeCoordinator::start(Behavior::ApplyThenHang, None).await;
     let error = submit_until_timeout(&fake, Duration::from_millis(100)).await;
     assert!(
-        error
-            .to_string()
-            .ends_with("no answer in time (once). The request may still have taken effect"),
+        error.to_string().ends_with(
+            "no answer in time (happened once). The request may still have taken effect"
+        ),
         "{error}"
     );
     fake.set_behavior(Behavior::Follower(None));

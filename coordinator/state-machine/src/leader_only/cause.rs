@@ -271,7 +271,8 @@ impl Evidence {
 
 impl Cause {
     /// One sentence, which a traceback or the last lines of the worker's log may follow.
-    fn describe(&self, job: &Job) -> String {
+    #[must_use]
+    pub fn describe(&self, job: &Job) -> String {
         let log = |id| log_suffix(job.workers.get(id).map_or("", |worker| worker.log_path()));
         match self {
             Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),

@@ -157,20 +157,21 @@ impl<'a> HardwareSearch<'a> {
         let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
         let hint = if self.job.spec.needs_same_hardware() {
-            "elastic.same_hardware does not let the job move there".to_owned()
+            "The setting elastic.same_hardware does not let the job move there".to_owned()
         } else if self.is_move_requested() {
-            "the job will move there unless another node turns out to match".to_owned()
+            "The job will move there unless another node turns out to match".to_owned()
         } else if self.leaves_gpus(other_kind) {
-            format!("the job will move from GPUs to CPUs only if you run `convoy resume {id}`")
+            format!("The job will move from GPUs to CPUs only if you run `convoy resume {id}`")
         } else {
             format!(
-                "the job will move there if no matching node joins, or immediately with `convoy resume {id}`"
+                "The job will move there if no matching node joins in time (10 minutes by \
+                 default: timings.other_hardware_ms), or immediately with `convoy resume {id}`"
             )
         };
         Some(format!(
-            "waiting for a node with matching hardware. Node {node} gives different results, and \
-             {hint}. The job ran on {}",
-            self.own_kind.contrast("the node has", other_kind)
+            "waiting for a node with matching hardware. Node {node} has a different setup, so its \
+             results would not be bit-identical. {hint}. The job ran on {}",
+            self.own_kind.contrast("but the node has", other_kind)
         ))
     }
 

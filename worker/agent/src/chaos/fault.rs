@@ -50,17 +50,17 @@ pub(super) struct LinkFault {
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let peers = match (self.workers, self.coordinators) {
-            (true, false) => "workers of other nodes",
+            (true, false) => "workers on other nodes",
             (false, _) => "coordinators",
-            (true, true) => "workers of other nodes and coordinators",
+            (true, true) => "workers on other nodes and coordinators",
         };
         let duration = self.duration;
         let Some(Slowdown { delay, bytes_per_s }) = self.slow else {
-            return write!(f, "cut the node off from {peers} for {duration:?}");
+            return write!(f, "the node was cut off from {peers} for {duration:?}");
         };
         write!(
             f,
-            "slowed down the connections to {peers} for {duration:?}: {delay:?} of added latency each way"
+            "the node's connections to {peers} were slowed down for {duration:?}: {delay:?} of added latency each way"
         )?;
         match bytes_per_s {
             Some(rate) => write!(f, ", limited to {rate} bytes per second"),

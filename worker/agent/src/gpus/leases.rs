@@ -59,6 +59,7 @@ impl Gpus {
                     1 => "1 GPU".to_owned(),
                     _ => format!("{count} GPUs"),
                 },
+                free: free.len(),
                 gpus: self.all.len(),
                 faults,
             });
@@ -104,10 +105,11 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GpuLeaseError {
     #[error(
-        "not enough free, healthy GPUs: the worker needs {how_many}, and this node has {gpus} in total{faults}"
+        "not enough free, healthy GPUs: the worker needs {how_many}, but this node has {free} available out of {gpus}{faults}"
     )]
     TooFew {
         how_many: String,
+        free: usize,
         gpus: usize,
         /// Why GPUs are unusable, in parentheses. Empty if all are healthy.
         faults: String,

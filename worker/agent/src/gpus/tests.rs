@@ -122,7 +122,7 @@ fn two_gpus_are_leased_atomically_and_both_become_suspects() {
     assert_eq!(both.environment()[0].1, "GPU-bb22,GPU-aa11");
     let error = gpus.lease(SlotIndex(2), 2).unwrap_err().to_string();
     assert!(
-        error.contains("needs 2 GPUs, and this node has 3"),
+        error.contains("needs 2 GPUs, but this node has 1 available out of 3"),
         "{error}"
     );
     both.mark_suspect();

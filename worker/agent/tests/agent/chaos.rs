@@ -140,7 +140,7 @@ async fn agent_that_is_cut_off_from_its_coordinators_comes_back() {
         condition: Some(Condition::Cut(v1::Cut {})),
     };
     let message = inject(&mut session, Fault::Links(cut)).await;
-    assert_eq!(message, "cut the node off from coordinators for 5s");
+    assert_eq!(message, "the node was cut off from coordinators for 5s");
     // The agent notices the silence and reconnects as soon as it can.
     let mut next = coordinator.session().await;
     assert_eq!(next.hello.incarnation, session.hello.incarnation);

@@ -86,7 +86,7 @@ impl fmt::Display for ClassMatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let matched = "the last layer is matched by class name";
         match self {
-            Self::Unnamed => f.write_str("the last layer is loaded unchanged, since the file has no class names"),
+            Self::Unnamed => f.write_str("the last layer is loaded unchanged; the file has no class names, so check that it was trained with the same class order"),
             Self::NoLastLayer => f.write_str(
                 "warning: the weights were trained on different classes, but no classifier layer was found to reset, so the model initially predicts the old classes",
             ),

@@ -36,10 +36,10 @@ pub(super) fn mismatch_hint(spec: &ModelSpec, images: [usize; 3], file: &Weights
     match matching.next() {
         Some((name, candidate)) => {
             let stem = match candidate.stem {
-                Stem::Imagenet => "without model.stem",
-                Stem::Cifar => "with model.stem = \"cifar\"",
+                Stem::Imagenet => "leave model.stem unset",
+                Stem::Cifar => "model.stem = \"cifar\"",
             };
-            format!("the weights match model.name = \"{name}\" {stem}")
+            format!("these are {name} weights, so set model.name = \"{name}\" and {stem}")
         }
         None => "set model.name and model.stem to the file's architecture, use images with the same number of channels, or remove model.init"
             .to_owned(),

@@ -188,19 +188,22 @@ fn other_network_is_rejected_and_identified_if_built_in() {
     let job = |name| ModelSpec::new(name, 4);
     let (small, large) = (job(ModelName::Resnet18), job(ModelName::Resnet34));
     let error = describe_mapping(&small, GREY, &state_dict(&large, GREY)).unwrap_err();
-    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias (F32 [64]) is only in the file; ";
+    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: these are resnet34 weights, so set model.name = \"resnet34\" and leave model.stem unset. Differences: layer1.2.bn1.bias (F32 [64]) is only in the file; ";
     assert!(error.starts_with(start), "{error}");
-    let end = "; the weights match model.name = \"resnet34\" without model.stem";
-    assert!(error.ends_with(end), "{error}");
     let error = describe_mapping(&large, GREY, &state_dict(&small, GREY)).unwrap_err();
-    assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight (F32 [64, 64, 3, 3]) is missing from the file; "), "{error}");
+    assert!(
+        error.contains(
+            "Differences: layer1.2.conv1.weight (F32 [64, 64, 3, 3]) is missing from the file; "
+        ),
+        "{error}"
+    );
     let cifar = ModelSpec {
         stem: Stem::Cifar,
         ..small.clone()
     };
     let error = describe_mapping(&small, GREY, &state_dict(&cifar, GREY)).unwrap_err();
-    let end = "; the weights match model.name = \"resnet18\" with model.stem = \"cifar\"";
-    assert!(error.ends_with(end), "{error}");
+    let hint = "so set model.name = \"resnet18\" and model.stem = \"cifar\". ";
+    assert!(error.contains(hint), "{error}");
 }
 
 #[test]
@@ -220,12 +223,12 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
     assert_eq!(
         describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err(),
         "w.safetensors does not fit model.name small_cnn with 4 classes: \
+         set model.name and model.stem to the file's architecture, use images with the same \
+         number of channels, or remove model.init. Differences: \
          bn1.weight (F32 [32]) is missing from the file; \
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
-         norm.weight (F32 [32]) is only in the file; \
-         set model.name and model.stem to the file's architecture, use images with the same number of channels, or remove \
-         model.init"
+         norm.weight (F32 [32]) is only in the file"
     );
 }
 
@@ -298,7 +301,7 @@ fn summary_reports_how_classes_were_matched() {
             &["e", "f", "g", "h"],
             "newly initialised, as the file has different classes",
         ),
-        (&[], "since the file has no class names"),
+        (&[], "trained with the same class order"),
     ] {
         let text = match_classes(&spec, file_classes).to_string();
         assert!(text.ends_with(expected), "{text}");

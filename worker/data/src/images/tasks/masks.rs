@@ -166,8 +166,8 @@ fn map_levels(
                 "the mask has values that are not in data.masks.levels: {}",
                 format_list(unknown.iter())
             ),
-            "add them to that list, or set data.masks.nearest = true if they come from blurred \
-             edges",
+            "add the unlisted values to data.masks.levels, or set data.masks.nearest = true if \
+             the masks have blurred edges",
         )
     })
 }
@@ -184,8 +184,8 @@ fn map_colours(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
         unknown_class(
             0,
             format!("the mask has colours that are not in data.masks.palette: {unknown}"),
-            "add them to the palette or to data.masks.ignore, or set data.masks.nearest = true \
-             if they come from blurred edges",
+            "add the unlisted colours to data.masks.palette or data.masks.ignore, or set \
+             data.masks.nearest = true if the masks have blurred edges",
         )
     })
 }
