@@ -1,5 +1,5 @@
-# One Convoy job on three pods, without a cluster of its own; see docs/how-to/run-on-kubernetes.md.
-# It needs the Secret train-key, and a claim train-files with job.toml and its data.
+# Runs one Convoy job on three pods, without a Convoy cluster; see docs/how-to/run-on-kubernetes.md.
+# Requires the Secret train-key, and a PersistentVolumeClaim train-files with job.toml and its data.
 apiVersion: v1
 kind: Service
 metadata:
@@ -48,7 +48,7 @@ spec:
             - --resume-or-start
             - --gpus
           resources:
-            # The minimum for each GPU. Pods without requests are evicted first.
+            # The minimum per GPU. Pods without requests are evicted first.
             requests: {cpu: 2, memory: 8Gi}
             limits:
               nvidia.com/gpu: 1

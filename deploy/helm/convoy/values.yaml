@@ -1,14 +1,14 @@
 image:
-  # Where you have pushed the image; it is in no public registry.
+  # The repository you pushed the image to. The image is not in any public registry.
   repository: convoy
-  # By default the chart's appVersion with -cuda, or with -cpu if agents.gpus is 0.
+  # Defaults to the chart's appVersion plus -cuda, or plus -cpu if agents.gpus is 0.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
 clusterDomain: cluster.local
 
-# For all pods. The image's user is 65532; change these where a shared disk needs another.
+# Applies to all pods. The image runs as user 65532; change these if a shared disk needs another id.
 podSecurityContext:
   runAsNonRoot: true
   fsGroup: 65532
@@ -17,13 +17,13 @@ podSecurityContext:
     type: RuntimeDefault
 
 coordinators:
-  # Three tolerate the loss of one.
+  # Three coordinators tolerate the loss of one.
   replicas: 3
   # Wait for a backup instead of creating an empty cluster. No effect once the cluster exists.
   recover: false
   storage:
     size: 10Gi
-    # Empty takes the default class. Choose one with a fast fsync.
+    # Leave empty for the default storage class. Choose a class with fast fsync.
     className: ""
   resources:
     requests:
@@ -31,40 +31,40 @@ coordinators:
       memory: 256Mi
   nodeSelector: {}
   tolerations: []
-  # By default they prefer different nodes.
+  # By default, coordinators prefer to run on different nodes.
   affinity: {}
-  # A Secret with the addresses and keys of webhooks. Its entries are files in /etc/convoy-webhooks.
+  # A Secret with webhook URLs and keys. Its entries are mounted as files in /etc/convoy-webhooks.
   webhookSecret: ""
-  # Such as https_proxy for webhooks.
+  # Environment variables, such as https_proxy for webhooks.
   env: []
-  # More lines of coordinator.toml, such as [timings] or [[webhooks]].
+  # Extra lines for coordinator.toml, such as [timings] or [[webhooks]].
   config: ""
 
 agents:
   replicas: 2
-  # nvidia.com/gpu of each agent, with a worker for each; 0 trains on CPUs.
+  # GPUs (nvidia.com/gpu) per agent, with one worker per GPU. Set to 0 to train on CPUs.
   gpus: 1
-  # Workers of each agent on CPUs.
+  # Workers per agent when training on CPUs.
   slots: 1
-  # How long an agent that is evicted waits for its jobs to go on without it.
+  # How long an evicted agent waits for its jobs to continue without it.
   drainSeconds: 60
-  # Of /dev/shm, which NCCL uses within a node. It counts toward the pod's memory.
+  # Size of /dev/shm, which NCCL uses within a node. It counts toward the pod's memory.
   shmSize: 2Gi
-  # Use the node's network, with at most one agent on each node. Needs the Pod Security level
+  # Use the host network, with at most one agent per node. Requires the Pod Security level
   # `privileged`.
   hostNetwork: false
-  # The interface over which workers reach each other; by default that of the pod's address.
+  # The interface that workers use to reach each other. Defaults to the one with the pod's address.
   interface: ""
   rdma:
-    # The resource of your RDMA device plugin, such as rdma/hca_shared_devices_a.
+    # The resource name of your RDMA device plugin, such as rdma/hca_shared_devices_a.
     resource: ""
     count: 1
   # For checkpoints, logs and uploaded data.
   storage:
     size: 100Gi
     className: ""
-  # Each GPU requests 2 CPUs and 8Gi of memory. A request or limit here replaces that resource's
-  # default. Decoding photos needs more CPUs.
+  # The default request is 2 CPUs and 8Gi of memory per GPU. A request or limit here replaces that
+  # resource's default. Decoding photos needs more CPUs.
   resources: {}
   runtimeClassName: ""
   nodeSelector: {}
@@ -72,27 +72,27 @@ agents:
     - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
   affinity: {}
   podAnnotations: {}
-  # Workers inherit these, as with NCCL_IB_HCA or AWS_ACCESS_KEY_ID.
+  # Environment variables that workers inherit, such as NCCL_IB_HCA or AWS_ACCESS_KEY_ID.
   env: []
-  # Such as a shared disk with datasets.
+  # Extra volumes, such as a shared disk with datasets.
   volumes: []
   volumeMounts: []
-  # More lines of agent.toml, such as member_folders or [labels].
+  # Extra lines for agent.toml, such as member_folders or [labels].
   config: ""
 
 tls:
-  # Convoy's programs always use the cluster's own certificate authority. Browsers get the
-  # certificate in this Secret of type kubernetes.io/tls instead, if one is named.
+  # Convoy's programs always use the cluster's own certificate authority. If you name a Secret of
+  # type kubernetes.io/tls here, browsers are served its certificate instead.
   siteSecret: ""
 
-# For the dashboard and the command line. The annotations that name the backend's protocols are
-# those of ingress-nginx, which is retired; docs/how-to/run-on-kubernetes.md describes TLS
-# passthrough instead.
+# For the dashboard and the CLI. The annotations that set the backend protocols are specific to
+# ingress-nginx, which is retired. As an alternative, docs/how-to/run-on-kubernetes.md describes
+# TLS passthrough.
 ingress:
   enabled: false
   host: ""
   className: ""
-  # A Secret of type kubernetes.io/tls for the host; empty takes the controller's default.
+  # A Secret of type kubernetes.io/tls for the host. Leave empty for the controller's default.
   tlsSecret: ""
   annotations: {}
 

@@ -15,12 +15,12 @@ image: {{ printf "%s:%s" .Values.image.repository $tag | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
-{{/* What follows the name of a coordinator's pod in its address. */}}
+{{/* The part of a coordinator's address that follows its pod name. */}}
 {{- define "convoy.coordinatorSuffix" -}}
 .{{ include "convoy.name" . }}-coordinator.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7700
 {{- end }}
 
-{{/* Separated by commas. */}}
+{{/* The addresses of all coordinators, separated by commas. */}}
 {{- define "convoy.coordinators" -}}
 {{- range $index := until (int .Values.coordinators.replicas) -}}
 {{ if $index }},{{ end }}http://{{ include "convoy.name" $ }}-coordinator-{{ $index }}{{ include "convoy.coordinatorSuffix" $ }}
@@ -55,7 +55,7 @@ interface = {{ quote . }}
 {{ .Values.agents.config }}
 {{- end }}
 
-{{/* Takes the root and the values of the coordinators or the agents. */}}
+{{/* Takes a list: the root context, and either .Values.coordinators or .Values.agents. */}}
 {{- define "convoy.podSettings" -}}
 {{- $root := index . 0 }}{{ $own := index . 1 -}}
 enableServiceLinks: false
@@ -65,7 +65,7 @@ nodeSelector: {{ toJson $own.nodeSelector }}
 tolerations: {{ toJson $own.tolerations }}
 {{- end }}
 
-{{/* Takes the name of the port. Nothing listens while a pod waits to join, which may take long. */}}
+{{/* Takes the port name. Nothing listens while a pod waits to join, which can take a long time. */}}
 {{- define "convoy.probes" -}}
 startupProbe:
   httpGet: {path: /livez, port: {{ . }}, scheme: HTTPS}
@@ -81,7 +81,7 @@ readinessProbe:
   timeoutSeconds: 2
 {{- end }}
 
-{{/* Takes a `storage` of the values. */}}
+{{/* Takes a `storage` section of the values. */}}
 {{- define "convoy.volumeClaim" -}}
 volumeClaimTemplates:
   - metadata:

@@ -31,7 +31,7 @@ spec:
   serviceName: {{ $name }}-agent
   replicas: {{ $own.replicas }}
   podManagementPolicy: Parallel
-  # Gives its workers time to join their jobs before the next agent is upgraded.
+  # Gives an agent's workers time to join their jobs before the next agent is upgraded.
   minReadySeconds: 10
   selector:
     matchLabels: {{- $labels | nindent 6 }}
@@ -46,7 +46,7 @@ spec:
       {{- include "convoy.podSettings" (list . $own) | nindent 6 }}
       affinity: {{ toJson $own.affinity }}
       automountServiceAccountToken: false
-      # At SIGTERM the agent drains its node, and then ends the workers that are left.
+      # On SIGTERM, the agent drains its node and then terminates any remaining workers.
       terminationGracePeriodSeconds: {{ add $own.drainSeconds 15 }}
       {{- with $own.runtimeClassName }}
       runtimeClassName: {{ quote . }}
@@ -85,7 +85,7 @@ spec:
             capabilities:
               drop: [ALL]
               {{- if and $own.rdma.resource (eq (toString (.Values.podSecurityContext).runAsUser) "0") }}
-              # Only root gains added capabilities.
+              # Added capabilities take effect only for root.
               add: [IPC_LOCK]
               {{- end }}
           volumeMounts:
@@ -99,7 +99,7 @@ spec:
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
-        # Only the token: agents never see the authority's key.
+        # Mount only the token: agents never see the certificate authority's key.
         - name: token
           secret:
             secretName: {{ $name }}-credentials

@@ -1,7 +1,7 @@
 {{- $name := include "convoy.name" . -}}
 {{- $own := .Values.coordinators -}}
 {{- $labels := printf "%s\napp.kubernetes.io/component: coordinator" (include "convoy.labels" .) -}}
-# For people: any coordinator that is ready passes their calls on to the leader.
+# For clients: any ready coordinator forwards requests to the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +12,7 @@ spec:
   ports:
     - {name: https, port: 7700, appProtocol: https}
 ---
-# For each other and the agents: they have to be found before they can be ready.
+# For coordinators and agents: coordinator addresses must resolve before the pods can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,9 +43,9 @@ metadata:
 spec:
   serviceName: {{ $name }}-coordinator
   replicas: {{ $own.replicas }}
-  # None is ready without a majority.
+  # No coordinator is ready until a majority is running.
   podManagementPolicy: Parallel
-  # The others must have found a pod at its new address before the next one goes.
+  # Gives the other coordinators time to find a pod at its new address before the next pod restarts.
   minReadySeconds: 5
   selector:
     matchLabels: {{- $labels | nindent 6 }}

@@ -1,6 +1,6 @@
 {{- $name := include "convoy.name" . -}}
-# The first coordinator fills it when it creates the cluster. It outlives the release, as the
-# volumes do.
+# The first coordinator fills in this Secret when it creates the cluster. Like the volumes, it is
+# kept when the release is uninstalled.
 apiVersion: v1
 kind: Secret
 metadata:
