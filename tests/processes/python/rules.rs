@@ -32,7 +32,13 @@ fn assert_refused(code: &str, phrases: &[&str]) {
 pub(super) fn assert_script_is_blamed(job: &ScriptJob, flags: &str, phrases: &[&str]) {
     let text = job.expect(&format!("run train.toml {flags}"), 1, phrases);
     assert!(text.contains("the job's state"), "{text}");
-    assert!(!text.contains("excluded"), "{text}");
+    let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '-');
+    let id = words.find(|word| word.starts_with("train-")).unwrap();
+    job.expect(
+        &format!("describe {id} -o json"),
+        0,
+        &[r#""barred_nodes": []"#],
+    );
 }
 
 #[test]
