@@ -117,12 +117,7 @@ impl ChaosRun {
         let driver = self.driver.insert(connect(scenario, arguments).await?);
         driver.wait_for_nodes(scenario).await?;
         driver.clear_faults().await?;
-        let folder = current_dir().context("the current directory was deleted; cd elsewhere")?;
-        let style = OutputStyle {
-            plain: arguments.plain,
-            verbose: true,
-        };
-        let mut screen = Screen::new(style, folder, started);
+        let mut screen = verbose_screen(arguments.plain, started)?;
         let is_short = arguments.short && scenario.short.is_some();
         let mut fault_queue = FaultQueue::new(schedule::schedule(scenario), is_short);
         let job = match &arguments.job {
@@ -333,4 +328,13 @@ impl ChaosRun {
             driver.clean_up().await;
         }
     }
+}
+
+fn verbose_screen(plain: bool, started: Instant) -> anyhow::Result<Screen> {
+    let folder = current_dir().context("the current directory was deleted; cd elsewhere")?;
+    let style = OutputStyle {
+        plain,
+        verbose: true,
+    };
+    Ok(Screen::new(style, folder, started))
 }
