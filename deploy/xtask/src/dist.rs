@@ -130,6 +130,9 @@ pub(crate) fn run(
             &tool,
             &packed,
         )?;
+        if !arguments.is_for_pip() {
+            wheel::recompress(workspace, &packed)?;
+        }
         if !arguments.wheel_only {
             deb::pack(workspace, &programs, &staging.subfolder("deb")?, &packed)?;
         }

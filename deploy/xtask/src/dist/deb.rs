@@ -47,8 +47,9 @@ pub(super) fn pack(workspace: &Workspace, programs: &Path, tree: &Path, out: &Pa
     );
     write(&control.join("control"), &fields)?;
     let mut build = Command::new("dpkg-deb");
+    // At level 1, xz is both faster and smaller than gzip at dpkg's default level.
     build
-        .args(["--root-owner-group", "-Zgzip", "--build"])
+        .args(["--root-owner-group", "-Zxz", "-z1", "--build"])
         .args([tree, out]);
     commands::capture(&mut build, "packing the .deb")
         .map(drop)
