@@ -120,7 +120,7 @@ pub fn describe_outcome(job: &Job) -> String {
             let (trained, planned) = (job.epochs(), job.spec.epochs());
             let epochs = match trained < planned {
                 true => {
-                    format!("{trained} of {planned} epochs (stopped early: no further improvement)")
+                    format!("{trained} of {planned} epochs (no further improvement)")
                 }
                 false => pluralize(trained, "epoch"),
             };

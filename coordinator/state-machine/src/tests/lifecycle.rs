@@ -223,7 +223,7 @@ fn early_stopped_job_reports_how_many_epochs_it_trained() {
     let mut scenario = Scenario::training();
     finish_after(&mut scenario, 2);
     let message = describe_outcome(scenario.job());
-    let expected = "trained 2 of 3 epochs (stopped early: no further improvement) in 30 steps; ";
+    let expected = "trained 2 of 3 epochs (no further improvement) in 30 steps; ";
     assert!(message.starts_with(expected), "{message}");
 }
 
