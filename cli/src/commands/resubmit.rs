@@ -161,7 +161,10 @@ mod tests {
     fn job_of_another_user_is_resubmitted_only_if_nothing_was_masked() {
         check("s3://bucket/photos", &json!({})).unwrap();
         let error = check("photos", &json!({"HF_TOKEN": "secret"})).unwrap_err();
-        assert!(error.to_string().contains("[env] (HF_TOKEN)"), "{error}");
+        assert!(
+            error.to_string().contains("[env] variables (HF_TOKEN)"),
+            "{error}"
+        );
         let error = check("https://example.com/a.tar?sig=1", &json!({})).unwrap_err();
         assert!(error.to_string().contains("`convoy submit`"), "{error}");
     }

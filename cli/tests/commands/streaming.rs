@@ -191,7 +191,7 @@ fn validate_warns_of_small_windows_and_caches_until_its_cures_are_applied() {
     let warnings = [
         "set data.shuffle_mb = 2,",
         "set data.cache_mb = 4,",
-        "of data.test_share",
+        "held out by data.test_share",
     ];
     for (file, shuffle_mb, cache_mb, warns) in [
         ("sorted", 1, 1, true),

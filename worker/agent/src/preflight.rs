@@ -292,7 +292,7 @@ mod tests {
     fn version_mismatch_names_the_missing_symbol() {
         let expected = |symbol: &str| {
             format!(
-                "/bin/convoy-worker was built for libtorch 2.11.0 but the installed libraries lack {symbol}: \
+                "/bin/convoy-worker was built for libtorch 2.11.0, but the installed libraries lack {symbol}; \
                  run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch 2.11.0"
             )
         };

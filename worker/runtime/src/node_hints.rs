@@ -45,7 +45,7 @@ mod tests {
         assert_eq!(add_hint(reason.to_owned(), |_| None), reason);
         let explained = add_hint(reason.to_owned(), |_| Some("1".to_owned()));
         assert!(
-            explained.ends_with("member_folders)\nTraceback"),
+            explained.ends_with("member_folders setting)\nTraceback"),
             "{explained}"
         );
     }

@@ -145,7 +145,10 @@ fn python_version_is_detected() {
     }
     assert_contains(
         &open_error(&spec, CLASSES),
-        &["the Python version", "fetch cifar-10-binary.tar.gz"],
+        &[
+            "the Python version",
+            "download and unpack cifar-10-binary.tar.gz",
+        ],
     );
 }
 

@@ -136,7 +136,7 @@ fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
     let expected = "102 tensors; the RGB input kernels are summed, as the images are greyscale";
     assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
     let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
-    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; set model.name";
+    let expected_part = "use images with the same number of channels, or remove model.init. Differences: conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model";
     assert!(error.contains(expected_part), "{error}");
 }
 
