@@ -225,8 +225,11 @@ fn pack_image(
 fn build_command(workspace: &Workspace, profile: &str) -> Command {
     let mut build = quickstart::build_command(workspace, profile);
     if profile == PROFILE {
-        // Cargo accepts only one wrapper, so our script calls the user's, such as sccache.
-        let user_wrapper = env::var_os("RUSTC_WRAPPER").unwrap_or_default();
+        // Cargo accepts only one wrapper, so our script calls the user's, such as sccache. A
+        // wrapper that is named only in cargo's configuration files is not found.
+        let user_wrapper = env::var_os("RUSTC_WRAPPER")
+            .or_else(|| env::var_os("CARGO_BUILD_RUSTC_WRAPPER"))
+            .unwrap_or_default();
         build.env("CONVOY_USER_RUSTC_WRAPPER", user_wrapper);
         build.env(
             "RUSTC_WRAPPER",
