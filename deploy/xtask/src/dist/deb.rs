@@ -47,7 +47,7 @@ pub(super) fn pack(workspace: &Workspace, programs: &Path, tree: &Path, out: &Pa
     );
     write(&control.join("control"), &fields)?;
     let mut build = Command::new("dpkg-deb");
-    // At level 1, xz is both faster and smaller than gzip at dpkg's default level.
+    // At level 1, xz takes about as long as gzip, and the package is a fifth smaller.
     build
         .args(["--root-owner-group", "-Zxz", "-z1", "--build"])
         .args([tree, out]);
