@@ -146,7 +146,8 @@ fn long_job_on_separate_nodes_gives_the_undisturbed_list_after_a_return_to_a_che
     assert_clean_exit(leaving);
     let (partial, warnings) = list();
     assert!(partial["recorded_share"].as_f64() < Some(1.0));
-    assert!(warnings.contains("node n1 is offline"), "{warnings}");
+    let expected = "node n1 is offline, so losses stored only on that node are missing";
+    assert!(warnings.contains(expected), "{warnings}");
 }
 
 #[test]
