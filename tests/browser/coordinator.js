@@ -10,6 +10,7 @@ import { execSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
 
 import { SIZES, launch, openPage } from './browser.js';
+import { click } from './click.js';
 import { startProxy } from './fixture/proxy.js';
 import { stepMoves } from './steps.js';
 
@@ -65,7 +66,7 @@ test('the steps of a job move, also after what disturbs the coordinators', async
   await stepMoves(page);
   await page.locator('.chart canvas').first().waitFor();
   await page.locator('#events li').first().waitFor();
-  await page.getByRole('button', { name: /^Log of worker/ }).first().click();
+  await click(page.getByRole('button', { name: /^Log of worker/ }).first());
   await page.waitForFunction(() => document.querySelector('pre.log')?.textContent.length > 0);
   assert.deepEqual(troubles, []);
   if (!disturb) return;
