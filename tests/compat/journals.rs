@@ -7,7 +7,12 @@ use harness::coordinators::Coordinators;
 use serde_json::{Value, json};
 
 use crate::programs::{CURRENT, has_cluster_version_of};
-use crate::release::{RELEASES, Release, assert_same_values, convoy_in, convoy_json};
+use crate::release::{
+    RELEASES, Release, assert_same_values, convoy_in, convoy_json, releases_since,
+};
+
+/// The first two are prose, and only a running agent reports which inputs it has.
+const VARYING_FIELDS: [&str; 3] = ["reason", "warnings", "inputs.nodes"];
 
 /// Fields of an unfinished job that come from its workers' latest reports, not from the journal.
 const LIVE_FIELDS: [&str; 6] = [
@@ -29,20 +34,26 @@ fn add_missing_copies(description: &mut Value) {
     }
 }
 
-fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
+fn query(cluster: &Coordinators, command: &str) -> Value {
+    let arguments = format!("{command} --coordinator {}", cluster.endpoint(1));
+    convoy_json(cluster.folder(), &arguments)
+}
+
+fn wait_until_migrated(release: Release, cluster: &Coordinators) {
     harness::eventually("the coordinator leads", || {
         let log = cluster.log(1);
         assert!(!log.contains("error: "), "{release:?}: {log}");
         log.contains("Leader")
     });
-    let flag = format!("--coordinator {}", cluster.endpoint(1));
-    let query = |command: &str| convoy_json(cluster.folder(), &format!("{command} {flag}"));
     // Raising the cluster version migrates the state, for example the holders of checkpoints.
     harness::eventually("today's cluster version", || {
-        has_cluster_version_of(&query("cluster status"), &CURRENT)
+        has_cluster_version_of(&query(cluster, "cluster status"), &CURRENT)
     });
-    // The first two are prose, and only a running agent reports which inputs it has.
-    let mut exempt = vec!["reason", "warnings", "inputs.nodes"];
+}
+
+fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
+    wait_until_migrated(release, cluster);
+    let mut exempt = VARYING_FIELDS.to_vec();
     if release == Release("45c628c") {
         // It reported the index of a finished job's last epoch; later releases report the count.
         exempt.extend(["jobs.epoch", "progress.epoch"]);
@@ -55,13 +66,14 @@ fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
     assert_same_values(
         &path,
         &description,
-        &query(&format!("describe {job}")),
+        &query(cluster, &format!("describe {job}")),
         &exempt,
     );
+    let flag = format!("--coordinator {}", cluster.endpoint(1));
     let audit = convoy_in(cluster.folder(), &format!("audit {job} {flag}"));
     assert!(audit.contains("exactly once"), "{release:?}: {audit}");
 
-    let (released, current) = (release.json("ps.json"), query("ps --all"));
+    let (released, current) = (release.json("ps.json"), query(cluster, "ps --all"));
     assert_same_values("ps", &released, &current, &["jobs"]);
     let path = format!("{} ps.jobs", release.0);
     for (index, job) in released["jobs"].as_array().unwrap().iter().enumerate() {
@@ -90,6 +102,13 @@ fn start_coordinator(stored: &Path) -> Coordinators {
     cluster
 }
 
+/// Starts a coordinator on the release's backup.
+fn recover_coordinator(release: Release) -> Coordinators {
+    let mut cluster = Coordinators::prepare_single();
+    cluster.recover(1, &release.unpack().path().join("cluster.backup"));
+    cluster
+}
+
 #[test]
 fn released_journals_replay_to_the_same_jobs() {
     for release in RELEASES {
@@ -99,10 +118,8 @@ fn released_journals_replay_to_the_same_jobs() {
 
 #[test]
 fn released_backups_restore_the_same_jobs() {
-    for release in [Release("37a259b"), Release("f4179da")] {
-        let mut cluster = Coordinators::prepare_single();
-        cluster.recover(1, &release.unpack().path().join("cluster.backup"));
-        assert_reports_released_jobs(release, &cluster);
+    for release in releases_since("37a259b") {
+        assert_reports_released_jobs(release, &recover_coordinator(release));
     }
 }
 
@@ -111,4 +128,22 @@ fn released_snapshot_loads_the_same_jobs() {
     let release = Release("37a259b");
     let cluster = start_coordinator(&release.unpack().path().join("recovered"));
     assert_reports_released_jobs(release, &cluster);
+}
+
+/// Both are new in cluster version 7.
+#[test]
+fn released_journal_and_backup_keep_the_usage_and_the_finished_command() {
+    let release = Release("ef832ff");
+    let replayed = start_coordinator(release.unpack().path());
+    for cluster in [replayed, recover_coordinator(release)] {
+        wait_until_migrated(release, &cluster);
+        // The period must include the day of the release, whenever this test runs.
+        let usage = query(&cluster, "usage --since 36500d");
+        let released = release.json("usage.json");
+        assert_same_values("usage", &released, &usage, &["since_unix_ms"]);
+
+        let command = query(&cluster, "describe note-5");
+        let released = release.json("command.json");
+        assert_same_values("describe", &released, &command, &VARYING_FIELDS);
+    }
 }

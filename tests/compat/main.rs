@@ -8,6 +8,7 @@ mod programs;
 mod python;
 mod release;
 mod schemas;
+mod scripts;
 mod stored_files;
 mod upgrade;
 mod weights;

@@ -11,11 +11,12 @@ use tempfile::TempDir;
 /// Fixtures stay in the git history for good, so they must be small.
 const MAX_FIXTURE_BYTES: u64 = 1_000_000;
 
-pub(crate) const RELEASES: [Release; 4] = [
+pub(crate) const RELEASES: [Release; 5] = [
     Release("45c628c"),
     Release("35a23b3"),
     Release("37a259b"),
     Release("f4179da"),
+    Release("ef832ff"),
 ];
 
 /// A released commit, by its short hash.
@@ -58,6 +59,12 @@ impl Release {
             self.0
         );
     }
+}
+
+/// The release `first` and all later ones.
+pub(crate) fn releases_since(first: &str) -> impl Iterator<Item = Release> {
+    let index = RELEASES.iter().position(|release| release.0 == first);
+    RELEASES.into_iter().skip(index.unwrap())
 }
 
 pub(crate) fn repository() -> &'static Path {

@@ -1,13 +1,15 @@
-//! Specs, checkpoints, file lists, models, loss files and local runs of released commits still
-//! open.
+//! Specs, checkpoints, file lists, input bundles, models, loss files and local runs of released
+//! commits still open.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 
+use convoy_inputs::{Progress, Store};
 use serde_json::Value;
 
 use crate::release::{
     RELEASES, Release, assert_same_values, convoy_in, convoy_json, metric_rows, read_json,
+    releases_since,
 };
 
 /// Checks each stored file whose relative path matches, in all releases.
@@ -66,6 +68,28 @@ fn released_file_lists_parse_and_keep_their_ids() {
 }
 
 #[test]
+fn released_input_bundle_unpacks_to_the_script() {
+    let stored = Release("ef832ff").unpack();
+    let files = harness::files_below(stored.path());
+    let mut names = files.iter().map(|file| file.to_str().unwrap());
+    let name = names.find(|name| name.contains("/input-")).unwrap();
+    let id = name.rsplit('-').next().unwrap().parse().unwrap();
+
+    let store = Store::new(stored.path().join("store"), None);
+    let claim = store.claim(id).unwrap();
+    let mut bundle = File::open(stored.path().join(name)).unwrap();
+    claim
+        .import_bundle(Path::new(name), &mut bundle, &Progress::default())
+        .unwrap();
+    let list = store.list(&id).unwrap().unwrap();
+    let script = list.find(Path::new("train.py")).unwrap().content().unwrap();
+    assert_eq!(
+        fs::read(store.object_path(&script.digest)).unwrap(),
+        fs::read(stored.path().join("sync-batch-norm/train.py")).unwrap()
+    );
+}
+
+#[test]
 fn released_network_file_opens() {
     check_files(
         |path| path.ends_with(".graph"),
@@ -77,16 +101,27 @@ fn released_network_file_opens() {
 }
 
 #[test]
-fn released_checkpoint_exports_the_same_weights() {
-    let stored = Release("45c628c").unpack();
-    let checkpoint = "work/checkpoints/baseline-1/step-00000048";
-    let manifest = read_json(&stored.path().join(checkpoint).join("manifest.json"));
-    let export = format!("checkpoint export {checkpoint} --out model.safetensors");
-    let output = convoy_in(stored.path(), &export);
-    assert!(
-        output.contains(manifest["weights_sha256"].as_str().unwrap()),
-        "{output}"
-    );
+fn released_checkpoints_export_the_same_weights() {
+    // The second has the state of a script with ranks.
+    for (release, checkpoint) in [
+        (
+            Release("45c628c"),
+            "work/checkpoints/baseline-1/step-00000048",
+        ),
+        (
+            Release("ef832ff"),
+            "ranks/checkpoints/ranks-1/step-00000048",
+        ),
+    ] {
+        let stored = release.unpack();
+        let manifest = read_json(&stored.path().join(checkpoint).join("manifest.json"));
+        let export = format!("checkpoint export {checkpoint} --out model.safetensors");
+        let output = convoy_in(stored.path(), &export);
+        assert!(
+            output.contains(manifest["weights_sha256"].as_str().unwrap()),
+            "{output}"
+        );
+    }
 }
 
 #[test]
@@ -125,7 +160,7 @@ fn released_model_of_a_network_file_has_the_same_metrics() {
 
 #[test]
 fn released_local_runs_are_listed_and_described() {
-    for release in [Release("37a259b"), Release("f4179da")] {
+    for release in releases_since("37a259b") {
         let stored = release.unpack();
         let project = stored.path().join("laptop");
         let summary = &read_json(&project.join(".convoy/local-1/finished.json"))["summary"];
@@ -142,12 +177,23 @@ fn released_local_runs_are_listed_and_described() {
 }
 
 #[test]
-fn released_loss_file_gives_the_same_curves_and_samples() {
+fn released_loss_files_give_the_same_curves() {
+    // The second file has version 2, with the values that a script logged.
+    for (release, folder, job) in [
+        (Release("f4179da"), "laptop", "local-1"),
+        (Release("ef832ff"), "lightning", "lightning-1"),
+    ] {
+        let stored = release.unpack();
+        let rows = Value::from(metric_rows(&stored.path().join(folder), job));
+        assert_same_values("metrics", &release.json("metrics.json"), &rows, &[]);
+    }
+}
+
+#[test]
+fn released_loss_file_gives_the_same_samples() {
     let release = Release("f4179da");
     let stored = release.unpack();
     let project = stored.path().join("laptop");
-    let rows = Value::from(metric_rows(&project, "local-1"));
-    assert_same_values("metrics", &release.json("metrics.json"), &rows, &[]);
     let samples = convoy_json(&project, "samples local-1 --work-dir .convoy");
     assert_same_values("samples", &release.json("samples.json"), &samples, &[]);
 }
