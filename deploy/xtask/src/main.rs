@@ -8,6 +8,7 @@ mod browser;
 mod conda;
 mod dist;
 mod fuzz;
+mod git;
 mod gpu_bundle;
 mod launchers;
 mod libtorch;
@@ -48,9 +49,9 @@ enum Command {
     Setup(CommonOptions),
     /// Set up, build, and train the example job on two workers.
     Quickstart(CommonOptions),
-    /// Build all programs into target/release, optimised for clusters and benchmarks too.
+    /// Build all programs into target/release, fully optimised, for clusters and benchmarks.
     Build(CommonOptions),
-    /// Set up and run every check and test, or the named ones.
+    /// Set up and run every check and test, the named ones, or those that a change affects.
     Test {
         #[command(flatten)]
         wanted: test_run::TestOptions,

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use convoy_setup::commands;
+
+use crate::git;
 
 /// The list of exempt files, with one path per line. `#` begins a comment.
 pub(super) const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
@@ -111,7 +112,7 @@ fn former_paths(root: &Path, path: &str) -> BTreeSet<String> {
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Option<String> {
-    commands::capture(Command::new("git").args(arguments).current_dir(root), "git").ok()
+    commands::capture(git::command(root).args(arguments), "git").ok()
 }
 
 /// Recursively adds the scripts in the folder `prefix`, which is empty or ends with a slash.

@@ -4,6 +4,7 @@ use tempfile::TempDir;
 
 use super::files::EXEMPT_LIST;
 use super::*;
+use crate::git;
 
 const UNUSED_IMPORT: &str = "import os\n";
 const UNTYPED_PYTHON: &str = "def double(number):\n    return 2 * number\n";
@@ -146,14 +147,7 @@ fn installed_packages_and_build_output_are_not_linted() {
 #[test]
 fn list_of_exempt_files_may_only_shrink() {
     let tree = tree(&[("a/new.py", "")]);
-    let git = |arguments: &str| {
-        let mut git = Command::new("git");
-        git.args(["-c", "user.name=test", "-c", "user.email=test@example.com"])
-            .args(arguments.split(' '))
-            .env("GIT_CONFIG_GLOBAL", "/dev/null")
-            .current_dir(tree.path());
-        commands::capture(&mut git, "git").unwrap();
-    };
+    let git = |arguments| git::run_in_test(tree.path(), arguments);
     if !commands::succeeds("git", &["--version"]) {
         return convoy_skip::report_skipped("needs git");
     }
