@@ -26,4 +26,5 @@ runs:
       shell: bash
       env:
         ARGUMENTS: ${{ inputs.arguments }}
+        CARGO_INCREMENTAL: "0" # A runner builds only once.
       run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask $ARGUMENTS

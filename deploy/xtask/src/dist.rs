@@ -28,8 +28,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Fault-tolerant distributed training for PyTorch";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// The size limit of the wheel and the .deb, so that they download and install within seconds.
-const MAX_PACKAGE_BYTES: u64 = 55_000_000;
+/// The size limit of the wheel and the .deb. It is PyPI's default limit for a file.
+const MAX_PACKAGE_BYTES: u64 = 100_000_000;
 /// Convoy's licences, in the repository's root.
 const LICENCE_FILES: [&str; 2] = ["LICENSE-MIT", "LICENSE-APACHE"];
 
@@ -62,7 +62,7 @@ pub(crate) struct DistArguments {
     )]
     images: Vec<Variant>,
     /// Use the libtorch that Convoy would find in this Python's environment, if the source tree has
-    /// none yet, and the profile `release`, which builds faster. pip passes this.
+    /// none yet, and the profile `release`. pip passes this.
     #[arg(long, value_name = "FILE")]
     for_python: Option<PathBuf>,
 }
@@ -73,8 +73,7 @@ impl DistArguments {
         Self::parse_from(["dist"])
     }
 
-    /// pip installs its wheel on the machine that built it, so the build time matters and the size
-    /// does not.
+    /// pip installs its wheel on the machine that built it, so the size does not matter.
     fn is_for_pip(&self) -> bool {
         self.for_python.is_some()
     }
@@ -130,9 +129,6 @@ pub(crate) fn run(
             &tool,
             &packed,
         )?;
-        if !arguments.is_for_pip() {
-            wheel::recompress(workspace, &packed)?;
-        }
         if !arguments.wheel_only {
             deb::pack(workspace, &programs, &staging.subfolder("deb")?, &packed)?;
         }
@@ -312,35 +308,16 @@ fn write(path: &Path, text: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// The crates in which training, data loading and coordinators spend their time.
-    const HOT_CRATES: [&str; 14] = [
-        "convoy_checkpoint",
-        "convoy_collective",
-        "convoy_consensus",
-        "convoy_coordinator",
-        "convoy_data",
-        "convoy_jpeg",
-        "convoy_journal",
-        "convoy_state_machine",
-        "convoy_step",
-        "convoy_torch",
-        "convoy_training",
-        "fast_image_resize",
-        "mozjpeg_sys",
-        "raft",
-    ];
-
-    /// Uses cargo's unit graph, so nothing is compiled.
-    #[test]
-    fn packages_optimise_hot_crates_for_speed_and_the_others_at_least_for_size() {
-        let mut plan = build_command(&Workspace::locate().unwrap(), PROFILE);
+    /// The units that end up in the programs of `profile`, from cargo's plan of the build.
+    fn shipped_units(profile: &str) -> Vec<serde_json::Value> {
+        let mut plan = build_command(&Workspace::locate().unwrap(), profile);
         plan.args(["-Zunstable-options", "--unit-graph"])
             .env("RUSTC_BOOTSTRAP", "1");
         let plan = commands::capture(&mut plan, "the plan of the build").unwrap();
         let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
         let mut pending: Vec<_> = plan["roots"].as_array().unwrap().iter().collect();
         let mut seen = std::collections::BTreeSet::new();
-        let mut fast_crates = Vec::new();
+        let mut units = Vec::new();
         while let Some(index) = pending.pop() {
             let index = index.as_u64().unwrap();
             let unit = &plan["units"][usize::try_from(index).unwrap()];
@@ -351,18 +328,22 @@ mod tests {
             if is_tool || !seen.insert(index) {
                 continue;
             }
-            let level = unit["profile"]["opt_level"].as_str().unwrap();
-            assert!(["2", "3", "s", "z"].contains(&level), "{}", unit["pkg_id"]);
-            if ["2", "3"].contains(&level) {
-                fast_crates.push(unit["target"]["name"].as_str().unwrap());
-            }
-            assert_eq!(unit["profile"]["debug_assertions"], false);
+            units.push(unit.clone());
             let dependencies = unit["dependencies"].as_array().unwrap();
             pending.extend(dependencies.iter().map(|dependency| &dependency["index"]));
         }
-        assert!(seen.len() > 100, "{} units", seen.len());
-        for name in HOT_CRATES {
-            assert!(fast_crates.contains(&name), "{name}");
+        units
+    }
+
+    #[test]
+    fn every_crate_that_reaches_a_cluster_is_fully_optimised() {
+        for profile in ["release", PROFILE] {
+            let units = shipped_units(profile);
+            assert!(units.len() > 100, "{} units", units.len());
+            for unit in units {
+                assert_eq!(unit["profile"]["opt_level"], "3", "{}", unit["pkg_id"]);
+                assert_eq!(unit["profile"]["debug_assertions"], false);
+            }
         }
     }
 

@@ -132,7 +132,7 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
 }
 
 fn build_command(workspace: &Workspace) -> Command {
-    let mut build = workspace.cargo(&["build", "--locked", "--profile", TEST_PROFILE]);
+    let mut build = workspace.cargo_build(TEST_PROFILE);
     build
         .args(["--package", PACKAGE, "--features", "libfuzzer"])
         .args([

@@ -30,7 +30,7 @@ pub(crate) fn run(
     steps: &mut Steps,
 ) -> Result<()> {
     setup::install_build_dependencies(workspace, custom_libtorch, steps)?;
-    let mut build = workspace.cargo(&["build", "--locked", "--profile", profile]);
+    let mut build = workspace.cargo_build(profile);
     // Build the whole workspace, as the test run does.
     build.args(["--workspace", "--lib", "--bins", "--test", "gpu"]);
     steps.run(

@@ -50,7 +50,7 @@ pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<(
 
 /// Runs clippy with the tests' profile, so that the libtorch bindings are built only once.
 fn clippy(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let mut clippy = workspace.cargo(&["clippy", "--locked", "--profile", TEST_PROFILE]);
+    let mut clippy = workspace.cargo_with_profile("clippy", TEST_PROFILE);
     clippy.args(["--workspace", "--all-targets", "--", "--deny", "warnings"]);
     steps.run("clippy", "checking the workspace for warnings", || {
         commands::run(&mut clippy, "clippy").map(|()| StepOutcome::Done)

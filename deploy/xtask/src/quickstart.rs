@@ -14,13 +14,14 @@ use signal_hook::iterator::Signals;
 
 use crate::setup;
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{EXTENSION_PACKAGE, PROGRAMS, Workspace};
+use crate::workspace::{BUILD_SHORTCUTS, EXTENSION_PACKAGE, PROGRAMS, Workspace};
 
 /// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
 
-/// Cargo settings that shorten the build by optimising only what training and loading need.
-const PROFILE_OVERRIDES: &str = "deploy/xtask/quickstart.toml";
+/// Cargo settings that optimise only what training and loading need. They override
+/// [`BUILD_SHORTCUTS`].
+const QUICKSTART_SHORTCUTS: &str = "deploy/xtask/quickstart.toml";
 
 /// Runs the quickstart. The training's exit code becomes this process's exit code.
 pub(crate) fn run(
@@ -30,7 +31,8 @@ pub(crate) fn run(
 ) -> Result<()> {
     setup::install_all(workspace, custom_libtorch, steps)?;
     let mut build = build_command(workspace, "release");
-    build.args(["--config", PROFILE_OVERRIDES]);
+    build.args(["--config", BUILD_SHORTCUTS]);
+    build.args(["--config", QUICKSTART_SHORTCUTS]);
     run_build(&mut build, steps)?;
     let mut convoy = Command::new(workspace.target.join("release/convoy"));
     convoy
@@ -59,7 +61,7 @@ pub(crate) fn build_all(
 fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
     steps.run(
         "build",
-        "compiling into target/release; takes a few minutes the first time",
+        "compiling into target/release; the first time, this can take half an hour",
         || commands::run(build, "the build").map(|()| StepOutcome::Done),
     )
 }

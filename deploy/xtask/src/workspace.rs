@@ -10,6 +10,8 @@ use std::thread;
 use anyhow::{Context, Result};
 use convoy_setup::commands;
 
+use crate::git;
+
 /// The shipped executables, each built by the package of the same name. They expect to be installed
 /// in the same folder.
 pub(crate) const PROGRAMS: [&str; 5] = [
@@ -41,6 +43,10 @@ pub(crate) fn cores() -> usize {
 
 /// The Cargo profile of everything that `cargo xtask test` runs.
 pub(crate) const TEST_PROFILE: &str = "ci";
+
+/// Cargo settings that shorten the builds of the tests and of the quick start. Nothing that is
+/// meant for a cluster may be built with them.
+pub(crate) const BUILD_SHORTCUTS: &str = "deploy/xtask/shortcuts.toml";
 
 /// The checkout this run works on.
 pub(crate) struct Workspace {
@@ -118,9 +124,7 @@ impl Workspace {
 
     /// The paths that a git command prints, relative to the root. `arguments` must include `-z`.
     pub(crate) fn git_paths(&self, arguments: &[&str]) -> Result<Vec<String>> {
-        let mut git = Command::new("git");
-        git.args(arguments).current_dir(&self.root);
-        let output = commands::capture(&mut git, "git")?;
+        let output = commands::capture(git::command(&self.root).args(arguments), "git")?;
         Ok(output.split_terminator('\0').map(str::to_owned).collect())
     }
 
@@ -162,8 +166,16 @@ impl Workspace {
 
     /// Returns the command `cargo build` for `profile`, without a selection of packages.
     pub(crate) fn cargo_build(&self, profile: &str) -> Command {
-        let mut command = self.cargo(&["build", "--locked", "--profile", profile]);
+        self.cargo_with_profile("build", profile)
+    }
+
+    /// Returns a cargo command that compiles, such as `clippy`, with all settings of `profile`.
+    pub(crate) fn cargo_with_profile(&self, subcommand: &str, profile: &str) -> Command {
+        let mut command = self.cargo(&[subcommand, "--locked", "--profile", profile]);
         command.envs(HUGE_PAGES);
+        if profile == TEST_PROFILE {
+            command.args(["--config", BUILD_SHORTCUTS]);
+        }
         command
     }
 

@@ -42,13 +42,6 @@ pub(super) fn pack(
     pack_with_package(workspace, tree, glibc, tool, out)
 }
 
-/// Makes the wheel in the folder `out` about half a percent smaller.
-pub(super) fn recompress(workspace: &Workspace, out: &Path) -> Result<()> {
-    let mut python = Command::new("python3");
-    python.arg(workspace.root.join("deploy/xtask/recompress_wheel.py"));
-    commands::capture(python.arg(out), "compressing the wheel").map(drop)
-}
-
 fn folder_name(suffix: &str) -> String {
     format!("{}-{VERSION}.{suffix}", NAME.replace('-', "_"))
 }
@@ -110,9 +103,6 @@ mod tests {
         let (tree, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         pack_with_package(&workspace, tree.path(), 28, &tool, out.path()).unwrap();
         let wheel = out.path().read_dir().unwrap().next().unwrap().unwrap();
-        let packed_bytes = wheel.metadata().unwrap().len();
-        recompress(&workspace, out.path()).unwrap();
-        assert!(wheel.metadata().unwrap().len() < packed_bytes);
         let mut list = Command::new("python3");
         list.args(["-m", "zipfile", "--list"]).arg(wheel.path());
         let listing = commands::capture(&mut list, "listing the wheel").unwrap();
