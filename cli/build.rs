@@ -1,5 +1,6 @@
-//! Embeds the Git commit for `convoy --version`.
+//! Embeds the Git commit for `convoy --version`, except in builds for tests and debugging.
 
+use std::env;
 use std::path::Path;
 use std::process::Command;
 
@@ -13,6 +14,12 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
+    // With the commit in it, the program would be compiled again after every commit.
+    if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
+        println!("cargo::rerun-if-changed=build.rs");
+        println!("cargo::rustc-env=CONVOY_COMMIT=unknown (debug build)");
+        return;
+    }
     // Git appends to the reflog whenever HEAD moves, so watching it reruns this script on each
     // commit.
     let reflog =
