@@ -17,11 +17,27 @@ mod shard_warnings;
 mod spares;
 mod trainers;
 
-use std::fs;
+use std::os::unix::fs::symlink;
+use std::{env, fs};
 
 use harness::Site;
 use harness::python::ScriptJob;
 use serde_json::Value;
+
+/// Runs Python `code` that imports `convoy_worker` from the source tree, without a job.
+fn run_with_worker_package(code: &str) {
+    let Some(job) = ScriptJob::new("") else {
+        return;
+    };
+    let package = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../worker/python/convoy_worker"
+    );
+    symlink(package, job.path("convoy_worker")).unwrap();
+    let extension = harness::binary("libconvoy_python.so");
+    symlink(extension, job.path("convoy_native.so")).unwrap();
+    job.run_python(code);
+}
 
 #[test]
 fn script_ends_with_the_same_weights_and_curves_after_kills_and_a_pause() {
@@ -324,4 +340,25 @@ fn long_batch_that_is_lost_while_it_is_read_ahead_is_not_replaced_by_the_next() 
     let summary = job.train("--workers 2");
     assert!(job.logs().contains("too many open files"));
     assert_eq!(summary["weights_sha256"], expected["weights_sha256"]);
+}
+
+#[test]
+#[ignore = "starts PyTorch three times"]
+fn long_script_is_validated_and_trained_by_a_python_without_memfd_create() {
+    let Some(mut job) = ScriptJob::tiny("import os\nassert not hasattr(os, 'memfd_create')") else {
+        return;
+    };
+    fs::create_dir_all(job.path("data")).unwrap();
+    job.write(
+        "data/sitecustomize.py",
+        "import os\nfor name in ['memfd_create', 'MFD_CLOEXEC']: vars(os).pop(name, None)\n",
+    );
+    let inherited = env::var_os("PYTHONPATH");
+    let folders = [job.path("data")]
+        .into_iter()
+        .chain(inherited.iter().flat_map(env::split_paths));
+    let path = env::join_paths(folders).unwrap();
+    job.variables.insert("PYTHONPATH".to_owned(), path);
+    job.expect("validate train.toml", 0, &[]);
+    job.train("--workers 1 --set training.data_threads=2");
 }

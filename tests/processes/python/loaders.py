@@ -7,9 +7,8 @@ importing torch costs more than any of them.
 import collections
 import copy
 import ctypes
+import errno
 import functools
-import importlib.machinery
-import importlib.util
 import io
 import itertools
 import multiprocessing
@@ -18,7 +17,6 @@ import random
 import select
 import signal
 import subprocess
-import sys
 import tarfile
 import tempfile
 import threading
@@ -31,17 +29,17 @@ import numpy as np
 import torch
 from PIL import Image
 
-extension = importlib.machinery.ExtensionFileLoader("convoy_native", os.environ["EXTENSION"])
-sys.modules["convoy_native"] = importlib.util.module_from_spec(importlib.util.spec_from_loader("convoy_native", extension))
-extension.exec_module(sys.modules["convoy_native"])
-sys.path.insert(0, os.environ["PACKAGE_FOLDER"])
+# All cases run as in a Python that was built against an old glibc, such as conda's.
+for missing in ["memfd_create", "MFD_CLOEXEC"]:
+    vars(os).pop(missing, None)
 
-from convoy_worker import contents, mutations, open_files, sample_check  # noqa: E402
+from convoy_worker import contents, mutations, open_files, pins, sample_check  # noqa: E402
 from convoy_worker.attributes import Attributes  # noqa: E402
 from convoy_worker.datasets import Datasets  # noqa: E402
 from convoy_worker.errors import NodeError, ScriptError  # noqa: E402
 from convoy_worker.fork_hazards import fork_warnings  # noqa: E402
 from convoy_worker.loading import Loader, Request  # noqa: E402
+from convoy_worker.memfd import memfd_create  # noqa: E402
 from convoy_worker.seeding import Seeder  # noqa: E402
 
 # Longer than the part of a list that `Attributes` looks at.
@@ -349,6 +347,23 @@ def pool_of_a_loader_ends_with_it():
     assert select.select([exit_of_child], [], [], 120)[0]
 
 
+def only_memory_files_of_pinned_code_are_inherited():
+    assert not os.get_inheritable(memfd_create("batch"))
+    table = pins.memory_file("table", b"content")
+    assert os.get_inheritable(table) and os.pread(table, 100, 0) == b"content"
+
+
+def failure_to_create_a_memory_file_has_its_cause():
+    try:
+        memfd_create("a name that is too long" * 20)
+    except OSError as error:
+        assert error.errno == errno.EINVAL, error
+    else:
+        raise AssertionError("the failure was not noticed")
+
+
+only_memory_files_of_pinned_code_are_inherited()
+failure_to_create_a_memory_file_has_its_cause()
 loaders_have_their_own_offsets()
 pool_of_a_loader_ends_with_it()
 crash_of_a_loader_names_its_samples_and_line()

@@ -2,6 +2,8 @@
 
 use harness::python::ScriptJob;
 
+use super::run_with_worker_package;
+
 const ARCHIVE: &str = "
 import tempfile
 file = tempfile.TemporaryFile()
@@ -20,16 +22,7 @@ def loss(model, batch, progress):
 
 #[test]
 fn loaders_share_no_offset_keep_caches_and_refuse_changes_in_place() {
-    let Some(mut job) = ScriptJob::new("") else {
-        return;
-    };
-    let extension = harness::binary("libconvoy_python.so");
-    let package_folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../worker/python");
-    job.variables.extend([
-        ("EXTENSION".to_owned(), extension.into()),
-        ("PACKAGE_FOLDER".to_owned(), package_folder.into()),
-    ]);
-    job.run_python(include_str!("loaders.py"));
+    run_with_worker_package(include_str!("loaders.py"));
 }
 
 #[test]
