@@ -80,3 +80,24 @@ fn long_programs_with_ranks_are_unchanged_by_a_kill_between_two_updates() {
                  --set training.epochs=1";
     job.assert_kill_changes_nothing(2, 9, flags);
 }
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_sampler_that_is_seeded_from_its_rank_draws_for_each_on_the_gpu() {
+    let code = "
+class Draws(torch.utils.data.Sampler):
+    def __len__(self):
+        return 16
+    def __iter__(self):
+        return iter(torch.randint(80, [16], device='cuda').tolist())
+def sampler(dataset):
+    torch.manual_seed(dist.get_rank())
+    return Draws()";
+    if let Some((job, _gpus)) = on_stand_in(ScriptJob::linear(code)) {
+        let run = "run train.toml --gpus --workers 1 --set python.sampler=true";
+        let text = job.expect(run, 0, &["each of 256 planned draws"]);
+        for warning in ["the same samples", "repeats the same"] {
+            assert!(!text.contains(warning), "{text}");
+        }
+    }
+}

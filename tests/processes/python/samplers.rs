@@ -2,7 +2,15 @@
 
 use harness::python::ScriptJob;
 
+use super::run_with_worker_package;
+
 const SAMPLER: &str = "--set python.sampler=true";
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_sampler_that_is_seeded_from_the_clock_draws_the_same_whenever_that_advances() {
+    run_with_worker_package(include_str!("sampler_seeds.py"));
+}
 
 #[test]
 #[ignore = "starts PyTorch eight times"]
