@@ -158,6 +158,62 @@ def evaluate(state, batch, progress, sets_gain=False):
 }
 
 #[test]
+#[ignore = "starts PyTorch"]
+fn long_check_of_a_new_rank_evaluates_in_the_epoch_of_the_latest_step() {
+    let code = "
+class Epochs(torch.utils.data.Dataset):
+    epoch = 0
+    def set_epoch(self, epoch):
+        self.epoch = epoch
+    def __len__(self):
+        return 80
+    def __getitem__(self, index):
+        return torch.ones(8), 0, self.epoch
+shared = Epochs()
+dataset = lambda: shared
+validation_dataset = lambda: torch.utils.data.Subset(shared, range(4))
+def factor(state, batch, progress):
+    # An attribute without an effect, which makes the next checkpoint check a new rank.
+    if progress.epoch == 2:
+        state['model'].module.latest_step = progress.step
+    return 1
+def evaluate(state, batch, progress):
+    if not hasattr(state['model'].module, 'latest_step'):
+        print(f'a rank without it evaluates epoch {batch[2][0]} after step {progress.step}', flush=True)
+    return {'loss': 1.0}";
+    if let Some(job) = ScriptJob::linear(code) {
+        job.train("--workers 1");
+        // Step 14 is the last of epoch 2. By then, only the check has a rank without the attribute.
+        let logs = job.logs();
+        assert!(logs.contains("evaluates epoch 2 after step 14"), "{logs}");
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_evaluation_does_not_hide_an_attribute_that_steps_lose() {
+    let code = "
+def factor(state, batch, progress):
+    if progress.step == 2 * progress.steps_per_epoch:
+        state['model'].module.gain = 0.5
+    return getattr(state['model'].module, 'gain', 1)
+def evaluate(state, batch, progress, sets_gain=False):
+    if sets_gain and progress.epoch >= 2:
+        state['model'].module.gain = 0.5
+    return {'loss': getattr(state['model'].module, 'gain', 1)}";
+    let Some(job) = ScriptJob::linear(code) else {
+        return;
+    };
+    // Without `sets_gain` the evaluation differs too, but a wrong step is the graver fault. With
+    // it, the evaluation gives a new rank the attribute, which a takeover in mid-epoch would lack.
+    for sets_gain in [false, true] {
+        let run =
+            format!("run train.toml --workers 1 --set python.parameters.sets_gain={sets_gain}");
+        job.expect(&run, 1, &["the results of a step differ", "model.gain"]);
+    }
+}
+
+#[test]
 #[ignore = "needs more packages"]
 fn long_list_that_lightning_fills_in_training_does_not_count_as_a_metric() {
     let code = "
