@@ -1,0 +1,8 @@
+#!/bin/sh
+# Stands in for uv while packages are resolved. It logs its folder and arguments, and prints what
+# the test has written. It fails, as `cat` does, if there is no such file.
+echo "$(basename "$PWD"): $*" >> "$UV_TEST_FOLDER/calls"
+case "$*" in
+*"python find"*) exec cat "$UV_TEST_FOLDER/python-version" ;;
+*) exec cat "$UV_TEST_FOLDER/resolved" ;;
+esac
