@@ -4,17 +4,21 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
 use harness::coordinators::Coordinators;
 use harness::python::ScriptJob;
-use harness::{Daemon, TestBench, binary, convoy, eventually};
+use harness::{Daemon, TestBench, binary, convoy, eventually, report_forbidden};
 use serde_json::Value;
 
 use crate::gpus::skip_on_real_gpus;
 use crate::python::on_stand_in;
+
+/// `convoy events` alone shows only the latest, and a job adds two in each epoch.
+const ALL_EVENTS: &str = "events --since-event 0";
 
 /// A cluster with the node `a`.
 struct GpuCluster {
@@ -57,9 +61,13 @@ impl GpuCluster {
     }
 
     fn restart_agent_with(&mut self, variables: BTreeMap<String, OsString>) {
+        self.restart_agent_as(Command::new(binary("convoy-agent")), variables);
+    }
+
+    /// `agent` is the program, or a wrapper whose last argument is the program.
+    fn restart_agent_as(&mut self, mut agent: Command, variables: BTreeMap<String, OsString>) {
         self.agent = None;
         let folder = self.bench.folder.path();
-        let mut agent = Command::new(binary("convoy-agent"));
         agent.args(["--config", "agent.toml"]).current_dir(folder);
         agent.envs(variables);
         agent.env_remove("CUDA_VISIBLE_DEVICES");
@@ -112,6 +120,25 @@ impl GpuCluster {
         job["checkpoints"].as_array().unwrap().last().unwrap()["weights_sha256"].clone()
     }
 
+    /// Waits until the job has trained beyond its present step, and returns its description.
+    fn wait_for_progress(&self, job: &str) -> Value {
+        let step = |job: &Value| job["progress"]["step"].as_u64();
+        let before = step(&self.wait_for_job(job, "a step", has_stepped));
+        self.wait_for_job(job, "a further step", |job| step(job) > before)
+    }
+
+    /// Sets the only port of a device, for an agent [`with_fake_infiniband`].
+    fn set_port(&self, device: &str, link_layer: &str, state: &str) {
+        let port = format!("infiniband/{device}/ports/1");
+        let port = self.bench.folder.path().join(port);
+        fs::create_dir_all(&port).unwrap();
+        for (name, value) in [("link_layer", link_layer), ("state", state)] {
+            // The agent must never read a file that is half written.
+            fs::write(port.join("staged"), format!("{value}\n")).unwrap();
+            fs::rename(port.join("staged"), port.join(name)).unwrap();
+        }
+    }
+
     /// The page of the leader, which alone has the metrics of jobs.
     fn metrics(&self) -> String {
         let leader = self.json("cluster status")["leader"].as_u64().unwrap();
@@ -137,6 +164,21 @@ fn has_stepped(job: &Value) -> bool {
     job["progress"]["step"]
         .as_u64()
         .is_some_and(|step| step > 0)
+}
+
+/// Whether a worker of a job's description is running, and sees the GPU of this index.
+fn has_gpu(worker: &Value, index: u32) -> bool {
+    let environment = fs::read(format!("/proc/{}/environ", worker["pid"])).unwrap_or_default();
+    String::from_utf8_lossy(&environment).contains(&format!("-{index:012}\0"))
+}
+
+/// Runs `program` where `/sys/class/infiniband` is the folder `infiniband` of its working folder.
+fn with_fake_infiniband(program: &Path) -> Command {
+    const SCRIPT: &str = r#"set -e; mount -t tmpfs none /sys/class
+ln -s "$PWD/infiniband" /sys/class; exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["-rm", "sh", "-c", SCRIPT, "sh"]).arg(program);
+    command
 }
 
 #[test]
@@ -203,6 +245,93 @@ fn long_faults_outlast_the_agent_until_an_admin_returns_the_node() {
 }
 
 #[test]
+#[ignore = "waits until a GPU has been too hot for a minute"]
+fn long_worker_leaves_an_overheated_gpu_between_two_steps() {
+    // Bits of NVML's `nvmlClocksThrottleReason`.
+    const SOFTWARE_POWER_CAP: u64 = 0x4;
+    const SOFTWARE_THERMAL_SLOWDOWN: u64 = 0x20;
+    const HARDWARE_THERMAL_SLOWDOWN: u64 = 0x40;
+    const FAULT: &str = "GPU 0: thermal throttling for a minute";
+    let Some(cluster) = GpuCluster::start(2, "") else {
+        return;
+    };
+    // These are usual under load. They begin first, so they would also become a fault first.
+    let usual = SOFTWARE_POWER_CAP | SOFTWARE_THERMAL_SLOWDOWN;
+    cluster.stand_in.set_throttle_reasons(1, usual);
+    let job = cluster.submit(100_000, 1);
+    let before = cluster.wait_for_progress(&job);
+    assert!(has_gpu(&before["workers"][0], 0));
+
+    cluster
+        .stand_in
+        .set_throttle_reasons(0, usual | HARDWARE_THERMAL_SLOWDOWN);
+    cluster.wait_for_node(&format!("1 slot can't be used: {FAULT}"));
+    cluster.wait_for_job(&job, "a worker on the other GPU", |job| {
+        job["generation"] != before["generation"] && has_gpu(&job["workers"][0], 1)
+    });
+    cluster.wait_for_progress(&job);
+    let events = cluster.run(ALL_EVENTS);
+    assert!(
+        events.contains(&format!("it is restarted: {FAULT}")),
+        "{events}"
+    );
+    let step_after = |phrase: &str| events.rsplit_once(phrase)?.1.split_whitespace().next();
+    let last_step = step_after("all workers left after step ");
+    assert!(last_step.is_some(), "{events}");
+    assert_eq!(step_after("started training from step "), last_step);
+
+    cluster.run(&format!("cancel {job}"));
+    cluster.stand_in.set_throttle_reasons(0, 0);
+    cluster.run("drain a --undo");
+    cluster.wait_for_node("2 of 2 slots free");
+}
+
+#[test]
+#[ignore = "waits for several polls of the ports"]
+fn long_node_with_a_lost_infiniband_port_keeps_its_workers_and_gets_no_new_ones() {
+    const ACTIVE: &str = "4: ACTIVE";
+    const DOWN: &str = "1: DOWN";
+    const FAULT: &str = "InfiniBand is down on mlx5_2:1";
+    let Some(mut cluster) = GpuCluster::start(2, "") else {
+        return;
+    };
+    let trial = with_fake_infiniband(Path::new("true")).status();
+    if !trial.is_ok_and(|status| status.success()) {
+        return report_forbidden("needs `unshare -rm`, which this machine forbids");
+    }
+    cluster.set_port("mlx5_0", "InfiniBand", DOWN);
+    cluster.set_port("mlx5_1", "Ethernet", ACTIVE);
+    cluster.set_port("mlx5_2", "InfiniBand", ACTIVE);
+    let mut variables = cluster.stand_in.environment();
+    variables.insert("NCCL_IB_DISABLE".to_owned(), "0".into());
+    cluster.restart_agent_as(with_fake_infiniband(&binary("convoy-agent")), variables);
+    let running = cluster.submit(100_000, 1);
+    let before = cluster.wait_for_progress(&running);
+
+    // The fault lists its ports by name, so either of the other two would come first.
+    cluster.set_port("mlx5_1", "Ethernet", DOWN);
+    cluster.set_port("mlx5_2", "InfiniBand", DOWN);
+    cluster.wait_for_node(FAULT);
+    let event = format!("node a has a fault: {FAULT}");
+    eventually("the event", || cluster.run(ALL_EVENTS).contains(&event));
+    let waiting = cluster.submit(1, 1);
+    let after = cluster.wait_for_progress(&running);
+    assert_eq!(after["generation"], before["generation"]);
+    let queued = cluster.json(&format!("describe {waiting}"));
+    assert_eq!(queued["state"], "waiting", "{queued:#}");
+
+    cluster.set_port("mlx5_2", "InfiniBand", ACTIVE);
+    cluster.wait_for_job(&waiting, "the end", |job| job["state"] == "finished");
+    cluster.run(&format!("cancel {running}"));
+
+    // An admin may declare that a port stays without its cable.
+    cluster.set_port("mlx5_2", "InfiniBand", DOWN);
+    cluster.wait_for_node(FAULT);
+    cluster.run("drain a --undo");
+    cluster.wait_for_node("2 of 2 slots free");
+}
+
+#[test]
 #[ignore = "waits until a GPU has been free for ten seconds"]
 fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_own_use() {
     let Some(cluster) = GpuCluster::start(2, "") else {
@@ -216,8 +345,7 @@ fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_o
 
     let job = cluster.submit(100_000, 1);
     let running = cluster.wait_for_job(&job, "its use of GPUs", |job| job["gpus"].is_object());
-    let environment = fs::read(format!("/proc/{}/environ", running["workers"][0]["pid"]));
-    assert!(String::from_utf8_lossy(&environment.unwrap()).contains("-000000000001\0"));
+    assert!(has_gpu(&running["workers"][0], 1));
     assert_eq!(running["gpus"]["utilization"], 0.75);
     assert_eq!(running["gpus"]["peak_memory_bytes"], 4_u64 << 30);
     assert!(cluster.run(&format!("describe {job}")).contains("75% busy"));

@@ -173,6 +173,10 @@ Result nvmlDeviceGetTotalEccErrors(Handle device, int /*kind*/, int /*counter*/,
   return answer(count, number("ecc", device));
 }
 
+Result nvmlDeviceGetCurrentClocksThrottleReasons(Handle device, uint64_t* reasons) {
+  return answer(reasons, number("throttling", device));
+}
+
 // The agent asks only whether row remapping has failed.
 Result nvmlDeviceGetFieldValues(Handle device, int /*count*/, FieldValue* field) {
   return answer(field, FieldValue{field->id, 0, 0, 0, UNSIGNED_VALUE, SUCCESS, number("remapping", device)});

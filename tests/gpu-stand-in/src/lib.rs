@@ -231,6 +231,11 @@ impl StandIn {
         self.publish(&format!("remapping-{index}"), "1");
     }
 
+    /// Sets why a GPU's clocks are lowered, as a mask of NVML's `nvmlClocksThrottleReason` bits.
+    pub fn set_throttle_reasons(&self, index: u32, reasons: u64) {
+        self.publish(&format!("throttling-{index}"), &reasons.to_string());
+    }
+
     /// Sets the compute processes that NVML lists for a GPU: each pid with its memory in MiB.
     pub fn set_processes(&self, index: u32, processes: &[(u32, u64)]) {
         let line = |(pid, memory_mib): &(u32, u64)| format!("{pid} {}", memory_mib << 20);
