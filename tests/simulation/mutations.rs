@@ -199,3 +199,12 @@ fn hang_of_all_workers_that_nothing_ends_is_found() {
         Plan::with_hanging_step(plan.seed)
     });
 }
+
+#[test]
+fn worker_that_saves_by_its_own_clock_is_found() {
+    assert_job_bug_found_with(
+        Mutation::WorkersSaveByTheirOwnClocks,
+        0xd8f0_b6ef_eba2_1e06,
+        |plan| Plan::with_timed_checkpoints(plan.seed),
+    );
+}

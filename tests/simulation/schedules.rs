@@ -268,6 +268,25 @@ const SEVERAL_REDUCTIONS: Suite<Plan> = Suite {
     shrink_candidates: Plan::shrink_candidates,
 };
 
+const TIMED_CHECKPOINTS: Suite<Plan> = Suite {
+    name: "a job that saves by time",
+    test_filter: "checkpoints_by_time",
+    base_seed: 0x7469_6d65,
+    default_runs: 75,
+    long_runs: 20_000,
+    required_coverage: &[
+        "checkpoints by time at the end of an epoch",
+        "checkpoints by time read",
+        "checkpoints by time that waited for a writer",
+        "checkpoints by time within an epoch",
+        "checkpoints of epochs that waited for one by time",
+        "votes for a checkpoint that others overruled",
+    ],
+    generate: Plan::with_timed_checkpoints,
+    run,
+    shrink_candidates: Plan::shrink_candidates,
+};
+
 const SLOW_WORKERS: Suite<Plan> = Suite {
     name: "a job with slow workers",
     test_filter: "job_with_slow_workers",
@@ -312,6 +331,11 @@ fn job_with_spares_keeps_all_invariants() {
 #[test]
 fn job_with_several_reductions_in_a_step_keeps_all_invariants() {
     run_suite(&SEVERAL_REDUCTIONS);
+}
+
+#[test]
+fn checkpoints_by_time_keep_all_invariants() {
+    run_suite(&TIMED_CHECKPOINTS);
 }
 
 #[test]
@@ -376,6 +400,7 @@ fn long_schedules_keep_all_invariants() {
         TRANSFERS,
         SPARES,
         SEVERAL_REDUCTIONS,
+        TIMED_CHECKPOINTS,
         HARDWARE,
         RESIZES,
         FIVE_COORDINATORS,

@@ -26,8 +26,8 @@ use coordinators::{CoordinatorEvent, Coordinators};
 use plan::{Fault, Mutation, Plan};
 use training::{
     Agent, CommittedCheckpoints, HardwareKinds, InputStores, JobChecker, Maintenance, Outage,
-    Process, ProcessEvent, ReadySessions, Ring, Session, SpareChecker, Storage, ToCoordinator,
-    ToyJob, Worker, WorkerLoss,
+    Process, ProcessEvent, ReadySessions, Ring, Session, SpareChecker, Storage, TimedCheckpoints,
+    ToCoordinator, ToyJob, Worker, WorkerLoss,
 };
 
 /// Time allowed after faults stop for the job to finish and its workers to exit: a few times the
@@ -96,6 +96,7 @@ pub(crate) struct World {
     cut_coordinators: BTreeSet<(u64, u64)>,
     checks: JobChecker,
     committed: CommittedCheckpoints,
+    timed_checkpoints: TimedCheckpoints,
     hardware: HardwareKinds,
     maintenance: Maintenance,
     loss: Option<WorkerLoss>,
@@ -140,6 +141,7 @@ impl World {
             cut_coordinators: BTreeSet::new(),
             checks: JobChecker::new(toy.clone()),
             committed: CommittedCheckpoints::default(),
+            timed_checkpoints: TimedCheckpoints::default(),
             hardware: HardwareKinds::default(),
             maintenance: Maintenance::default(),
             toy,

@@ -143,6 +143,7 @@ pub(crate) struct Plan {
     pub(crate) patience: Option<u32>,
     pub(crate) checkpoint_every_steps: Option<u32>,
     pub(crate) checkpoint_every_epochs: u32,
+    pub(crate) checkpoint_every_us: Option<u64>,
     /// Models float rounding: results depend on attempt and rank, so repeating a step gives a
     /// different state.
     pub(crate) has_rounding: bool,
@@ -220,6 +221,7 @@ impl Plan {
                 random.chance(300).then(|| random.between(1, 2) as u32)
             },
             checkpoint_every_steps: random.chance(600).then_some(random.between(1, 5) as u32),
+            checkpoint_every_us: None,
             has_rounding: random.chance(400),
             step_reductions: 1,
             has_stragglers: random.chance(300),
@@ -345,6 +347,21 @@ impl Plan {
         plan.step_us = 20_000;
         plan.reduce_us = 10_000;
         plan.fault_every_us = random.pick(&[50_000, 300_000]);
+        plan
+    }
+
+    /// The usual faults, sometimes with resizes or spares, for a job that also saves by time.
+    pub(crate) fn with_timed_checkpoints(seed: u64) -> Self {
+        let mut random = Random::new(seed ^ 0x7469_6d65);
+        let generators: [fn(u64) -> Self; 3] =
+            [Self::generate, Self::with_resizes, Self::with_spares];
+        let mut plan = generators[random.below(3) as usize](seed);
+        // From less than a step or a write, to several of them.
+        plan.checkpoint_every_us = Some(random.pick(&[60_000, 240_000, 900_000]));
+        plan.step_us = random.pick(&[150_000, 500_000]);
+        plan.transfer_us = random.pick(&[20_000, 200_000, 600_000]);
+        // Frequent checkpoints by steps would keep the timer from running out.
+        plan.checkpoint_every_steps.take_if(|_| random.chance(700));
         plan
     }
 
@@ -477,7 +494,7 @@ impl Plan {
 
     /// Variants of this plan, each with one simplification.
     pub(crate) fn shrink_candidates(&self) -> Vec<Self> {
-        let changes: [fn(&mut Self); 11] = [
+        let changes: [fn(&mut Self); 12] = [
             |plan| (plan.has_own_disks, plan.replaced_disks) = (false, 0),
             |plan| plan.cancelled_after_us = None,
             |plan| plan.fault_period_us = (plan.fault_period_us / 2).max(MIN_FAULT_PERIOD_US),
@@ -486,6 +503,7 @@ impl Plan {
             |plan| plan.has_rounding = false,
             |plan| plan.checkpoint_every_steps = None,
             |plan| plan.checkpoint_every_epochs = 1,
+            |plan| plan.checkpoint_every_us = None,
             |plan| plan.patience = None,
             |plan| plan.epochs = 1,
             |plan| plan.min_workers = 1,
@@ -533,6 +551,9 @@ impl Plan {
         let mut checkpoints = format!(r#", "every_epochs": {}"#, self.checkpoint_every_epochs);
         if let Some(steps) = self.checkpoint_every_steps {
             checkpoints += &format!(r#", "every_steps": {steps}"#);
+        }
+        if let Some(interval_us) = self.checkpoint_every_us {
+            checkpoints += &format!(r#", "every_minutes": {}"#, interval_us as f64 / 60e6);
         }
         let patience = self
             .patience

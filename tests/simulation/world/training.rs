@@ -21,6 +21,7 @@ mod sessions;
 mod spares;
 mod storage;
 mod stores;
+mod timed_checkpoints;
 mod toy;
 mod transfers;
 mod workers;
@@ -39,6 +40,7 @@ pub(crate) use sessions::{Process, ReadySessions, Session, ToCoordinator};
 pub(crate) use spares::SpareChecker;
 pub(crate) use storage::Storage;
 pub(crate) use stores::InputStores;
+pub(crate) use timed_checkpoints::TimedCheckpoints;
 pub(crate) use toy::ToyJob;
 pub(crate) use workers::Worker;
 

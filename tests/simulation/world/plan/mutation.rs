@@ -47,6 +47,8 @@ pub(crate) enum Mutation {
     PinnedInputsAreEvicted,
     /// The leader acts on a hang only if another worker waits for it.
     HangsNeedAWaitingPeer,
+    /// A worker saves when its own timer has run out, whatever the others have voted.
+    WorkersSaveByTheirOwnClocks,
 }
 
 impl Mutation {

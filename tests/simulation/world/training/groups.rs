@@ -267,6 +267,7 @@ impl World {
             }
         };
         self.cover("checkpoints read");
+        self.record_restore(Generation(checkpoint.generation), step);
         // The mutation makes the epoch appear already evaluated.
         let samples = match self.is_mutated(Mutation::EvaluationIsSkipped) {
             true => 0,

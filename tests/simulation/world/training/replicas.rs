@@ -12,6 +12,7 @@ use convoy_proto::v1;
 use super::groups::PendingGroup;
 use super::plan::Mutation;
 use super::rings::{Contribution, LeaveReason, StateSnapshot};
+use super::timed_checkpoints::CheckpointTimer;
 use super::toy::{PartialStep, Sums, TEST_SAMPLES, ToyJob, ToyState};
 use super::workers::{ReplicaMessage, collective_failed, worker_state};
 use super::{ProcessEvent, World};
@@ -73,6 +74,7 @@ pub(crate) struct Replica {
     /// The committed next generation known at the start of the current step, or 0.
     next_generation: Generation,
     pub(crate) is_writing: bool,
+    pub(crate) timer: CheckpointTimer,
     /// Totals over the completed steps.
     pub(crate) compute_us: u64,
     pub(crate) computed_shards: u64,
@@ -150,6 +152,7 @@ impl Replica {
             is_broken: false,
             next_generation: Generation(0),
             is_writing: false,
+            timer: CheckpointTimer::default(),
             compute_us: 0,
             computed_shards: 0,
         }
@@ -434,6 +437,7 @@ impl World {
             self.notify_session(process, message);
             return Ok(());
         }
+        self.restart_timer(process);
         self.begin_generation(process, generation)
     }
 
@@ -486,14 +490,18 @@ impl World {
                     .next
                     .as_ref()
                     .map_or(Generation(0), PendingGroup::committed_generation);
+                self.vote_on_checkpoint(process)?;
                 self.hang_if_planned(process);
                 self.wait_for(process, Activity::Computing, step_us, WakeCause::Computed);
                 Ok(())
             }
-            WorkerTask::Save(due) => match self.start_save(process, due) {
-                true => self.start_next_task(process),
-                false => Ok(()),
-            },
+            WorkerTask::Save(due) => {
+                self.record_due_checkpoint(process, due)?;
+                match self.start_save(process, due) {
+                    true => self.start_next_task(process),
+                    false => Ok(()),
+                }
+            }
             WorkerTask::Evaluate { .. } => {
                 let wait_id = replica.wait(Activity::Evaluating);
                 let (weights, position) = (replica.state.weights, replica.agenda.position());
@@ -548,6 +556,7 @@ impl World {
         let partial = replica.partial_step;
         let contribution = Sums {
             writers: u64::from(replica.is_writing),
+            recent_checkpoints: u64::from(replica.timer.is_recent()),
             next_generations: replica.next_generation.0,
             ends_step: partial.has_begun() && toy.is_last_reduction(partial),
             ..toy.contribution(partial.applied_to(replica.state), step, shards, contributor)
@@ -578,6 +587,7 @@ impl World {
             ));
         }
         self.checks.check_step(position, state)?;
+        self.count_checkpoint_votes(process, sums);
         self.check_recovery_time(process)?;
         self.count_computed_shards(process);
         self.start_next_task(process)

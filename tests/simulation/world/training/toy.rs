@@ -58,6 +58,8 @@ pub(crate) struct Sums {
     pub(crate) hash_sum: u64,
     /// Number of members that are writing a checkpoint.
     pub(crate) writers: u64,
+    /// Number of members that know of a checkpoint within the job's interval of time.
+    pub(crate) recent_checkpoints: u64,
     /// Sum of the next generation numbers that the members know.
     pub(crate) next_generations: u64,
     /// Correct predictions in an evaluation.
@@ -74,6 +76,7 @@ impl Sums {
             samples: self.samples + other.samples,
             hash_sum: self.hash_sum.wrapping_add(other.hash_sum),
             writers: self.writers + other.writers,
+            recent_checkpoints: self.recent_checkpoints + other.recent_checkpoints,
             next_generations: self.next_generations + other.next_generations,
             correct: self.correct + other.correct,
             ends_step: self.ends_step || other.ends_step,
