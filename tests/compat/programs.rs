@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::release::{repository, stdout};
 
-const LAST_RELEASE: &str = "f4179da521dd769b6c6a462f81d1526270afecaf";
+const LAST_RELEASE: &str = "ef832ffaa2342a0f703a8bb3a2e62d31812a6945";
 
 /// Each is built by the package of the same name.
 const PROGRAMS: [&str; 4] = [

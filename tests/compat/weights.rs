@@ -1,5 +1,7 @@
 //! Jobs end with the same weights on the last release and today.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
@@ -13,9 +15,12 @@ use harness::{Run, TestBench};
 use crate::buckets::{STREAMED_SPEC, upload};
 use crate::programs::{CURRENT, RELEASED, libtorch_variable};
 use crate::release::{Release, read_json, repository, stdout};
+use crate::scripts::{HUGGING_FACE, LIGHTNING, RANKS, SYNC_BATCH_NORM, StoredScript};
+
+type Variables = BTreeMap<String, OsString>;
 
 /// Runs `script`, which ends with a `convoy run`, in a copy of `project`; returns the weights hash.
-fn train(programs: &Path, project: &Path, script: &str) -> String {
+fn train(programs: &Path, project: &Path, script: &str, variables: &Variables) -> String {
     let copy = tempfile::tempdir().unwrap();
     stdout(
         Command::new("cp")
@@ -34,6 +39,7 @@ fn train(programs: &Path, project: &Path, script: &str) -> String {
         )
         .env("HF_HUB_OFFLINE", "1")
         .envs([libtorch_variable()])
+        .envs(variables)
         .current_dir(&copy);
     let outcome = Run::start(shell, copy.path()).wait_long();
     assert_eq!(outcome.code, Some(0), "{script}: {}", outcome.text);
@@ -44,9 +50,13 @@ fn train(programs: &Path, project: &Path, script: &str) -> String {
 }
 
 fn assert_same_weights(name: &str, project: &Path, script: &str) {
+    assert_same_weights_with(name, project, script, &Variables::new());
+}
+
+fn assert_same_weights_with(name: &str, project: &Path, script: &str, variables: &Variables) {
     let [released, current] = std::thread::scope(|scope| {
         [&RELEASED, &CURRENT]
-            .map(|programs| scope.spawn(move || train(programs, project, script)))
+            .map(|programs| scope.spawn(move || train(programs, project, script, variables)))
             .map(|thread| thread.join().unwrap())
     });
     assert_eq!(released, current, "{name}");
@@ -84,9 +94,6 @@ fn long_built_in_tasks_end_with_the_released_weights() {
     ] {
         let project = TestBench::new();
         let spec = project.built_in_spec(task, [16, 24], 2);
-        // Today's `convoy new` writes this key, which the release does not know.
-        let text = fs::read_to_string(&spec).unwrap();
-        fs::write(&spec, text.replace("every_minutes", "# every_minutes")).unwrap();
         let script = format!(
             "convoy run {} --workers 2",
             spec.file_name().unwrap().display()
@@ -168,6 +175,32 @@ fn long_python_script_ends_with_the_released_weights() {
     };
     let script = "convoy run train.toml --workers 2";
     assert_same_weights("Python script", job.bench.folder.path(), script);
+}
+
+/// A continued run can't tell changed numerics from other hardware, and then tolerates other bits.
+/// Here both builds run on one machine, so their bits must be equal on any CPU.
+fn assert_stored_script_ends_with_the_released_weights(script: &StoredScript) {
+    let Some(variables) = script.variables() else {
+        return;
+    };
+    let project = tempfile::tempdir().unwrap();
+    script.copy_sources(script.release.unpack().path(), project.path());
+    let run = "convoy run train.toml --workers 2";
+    assert_same_weights_with(script.name, project.path(), run, &variables);
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_scripts_with_ranks_end_with_the_released_weights() {
+    assert_stored_script_ends_with_the_released_weights(&RANKS);
+    assert_stored_script_ends_with_the_released_weights(&SYNC_BATCH_NORM);
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_trainer_scripts_end_with_the_released_weights() {
+    assert_stored_script_ends_with_the_released_weights(&LIGHTNING);
+    assert_stored_script_ends_with_the_released_weights(&HUGGING_FACE);
 }
 
 /// The commands of an example's README up to its training, with every run shortened to one epoch.
