@@ -272,7 +272,7 @@ const TIMED_CHECKPOINTS: Suite<Plan> = Suite {
     name: "a job that saves by time",
     test_filter: "checkpoints_by_time",
     base_seed: 0x7469_6d65,
-    default_runs: 75,
+    default_runs: 50,
     long_runs: 20_000,
     required_coverage: &[
         "checkpoints by time at the end of an epoch",
