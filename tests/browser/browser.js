@@ -5,6 +5,8 @@ import { delimiter, join } from 'node:path';
 
 import { chromium } from 'playwright-core';
 
+import { capturePointerOnPress } from './click.js';
+
 const NAMES = ['chromium', 'chromium-browser', 'google-chrome', 'google-chrome-stable'];
 
 /** The widths that pages are made for, in CSS pixels. */
@@ -31,6 +33,7 @@ function isProgram(path) {
 export async function openPage(browser, address, options = {}) {
   const context = await browser.newContext({ baseURL: address, viewport: SIZES.wide, ...options });
   const page = await context.newPage();
+  await capturePointerOnPress(page);
   const troubles = [];
   page.on('console', (message) => ['error', 'warning'].includes(message.type()) && troubles.push(message.text()));
   page.on('pageerror', (error) => troubles.push(String(error)));

@@ -1,13 +1,14 @@
-// How tests click on a page whose content is still moving.
+// Keeps real clicks from getting lost on a page whose content is still moving.
 
 /**
- * Checks that the mouse can reach the element, then clicks it in a single event.
+ * Makes the element that receives a press of the mouse also receive its release.
  *
- * Playwright's own click is a press and a release at fixed coordinates. If a response arrives
- * between the two and moves the element, the click is lost without an error. That click is safe
- * only for elements that stay in place, such as the navigation and the buttons of a dialog.
+ * Playwright checks that the press hits the element, and releases at the same coordinates. If a
+ * response moves the element between the two, the click would be lost without an error.
+ * @param {import('playwright-core').Page} page
  */
-export async function click(locator) {
-  await locator.click({ trial: true });
-  await locator.dispatchEvent('click');
+export async function capturePointerOnPress(page) {
+  await page.addInitScript(() => {
+    window.addEventListener('pointerdown', (event) => event.target.setPointerCapture(event.pointerId));
+  });
 }

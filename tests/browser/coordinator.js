@@ -10,7 +10,6 @@ import { execSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
 
 import { SIZES, launch, openPage } from './browser.js';
-import { click } from './click.js';
 import { startProxy } from './fixture/proxy.js';
 import { stepMoves } from './steps.js';
 
@@ -66,7 +65,7 @@ test('the steps of a job move, also after what disturbs the coordinators', async
   await stepMoves(page);
   await page.locator('.chart canvas').first().waitFor();
   await page.locator('#events li').first().waitFor();
-  await click(page.getByRole('button', { name: /^Log of worker/ }).first());
+  await page.getByRole('button', { name: /^Log of worker/ }).first().click();
   await page.waitForFunction(() => document.querySelector('pre.log')?.textContent.length > 0);
   assert.deepEqual(troubles, []);
   if (!disturb) return;

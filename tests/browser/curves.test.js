@@ -5,7 +5,6 @@ import { test } from 'node:test';
 
 import { logRange, logTicks, smoothed } from '../../coordinator/dashboard/view/curve_values.js';
 import { openPage } from './browser.js';
-import { click } from './click.js';
 import { openAll } from './every_page.js';
 
 const ENDED_JOB = 'fashion-mnist-118';
@@ -78,7 +77,7 @@ test('a smoothed curve also shows its raw value, and the setting applies to othe
 test('a logarithmic chart counts the values that it cannot show', async (t) => {
   const { page, troubles } = await openJob(t, [900, 0, -3, 0.002]);
   const checkbox = page.getByRole('checkbox', { name: 'Log scale' });
-  await click(checkbox);
+  await checkbox.check();
   await waitForTexts(page, 'Loss', ['Loss (log scale)', '0.01', '1', '100']);
   const note = page.getByText('2 values ≤ 0 not shown');
   await note.waitFor();
@@ -98,7 +97,7 @@ test('a chart keeps its zoom when the settings change', async (t) => {
   await page.mouse.move(area.x + area.width / 2, area.y + 50, { steps: 2 });
   await page.mouse.up();
   const texts = () => field.locator('canvas').evaluate((canvas) => canvas.texts);
-  await click(page.getByRole('checkbox', { name: 'Log scale' }));
+  await page.getByRole('checkbox', { name: 'Log scale' }).check();
   await waitForTexts(page, 'Loss', ['Loss (log scale)', '4k']);
   assert.ok(!(await texts()).includes('10k'), String(await texts()));
 });

@@ -41,6 +41,16 @@ test('the longest names cover nothing', async (t) => {
   await close();
 });
 
+test('a click reaches an element that moves between the press and the release', async () => {
+  const { page, close } = await openPage(shared.browser, shared.fixture.address);
+  await page.goto('/nowhere');
+  await page.getByText(PAGES['/nowhere']).waitFor();
+  await page.evaluate(() => window.addEventListener('mousedown', () => document.body.style.setProperty('translate', '0 200px')));
+  await page.getByRole('link', { name: 'Jobs', exact: true }).click();
+  assert.equal(new URL(page.url()).pathname, '/jobs');
+  await close();
+});
+
 /** What stands in cells of tables and reaches out of them. */
 function spilling(page) {
   return page.evaluate(() => [...document.querySelectorAll('.table :is(th, td) *')]

@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 
 import { launch, openPage } from './browser.js';
-import { click } from './click.js';
 import { startFixture } from './fixture/server.js';
 import { stepMoves } from './steps.js';
 
@@ -57,10 +56,10 @@ describe('an open page', { concurrency: 3 }, () => {
   test('a job that was over moves again once it is resumed, here or elsewhere', async (t) => {
     const { fixture, page, troubles } = await opened(t, `/jobs/${JOB}`);
     const cancel = page.getByRole('button', { name: 'Cancel job' });
-    const resumeHere = () => click(page.getByRole('button', { name: 'Resume job' }));
+    const resumeHere = () => page.getByRole('button', { name: 'Resume job' }).click();
     const resumeElsewhere = () => fetch(`${fixture.address}/v1/jobs/${JOB}/resume`, { method: 'POST', body: '{}' });
     for (const resume of [resumeHere, resumeElsewhere]) {
-      await click(cancel);
+      await cancel.click();
       await page.getByLabel('Reason').fill('wrong data');
       await page.getByRole('dialog').getByRole('button', { name: 'Cancel job' }).click();
       await page.getByText('cancelled: wrong data').waitFor();
@@ -73,7 +72,7 @@ describe('an open page', { concurrency: 3 }, () => {
 
   test('logs follow', async (t) => {
     const { page } = await opened(t, `/jobs/${JOB}`);
-    await click(page.getByRole('button', { name: 'Log of worker 1' }));
+    await page.getByRole('button', { name: 'Log of worker 1' }).click();
     const before = (await page.locator('pre.log', { hasText: 'worker 1' }).textContent()).length;
     await page.waitForFunction((letters) => document.querySelector('pre.log').textContent.length > letters, before);
     const { distance, lines } = await page.evaluate(() => {
@@ -159,7 +158,7 @@ describe('an open page', { concurrency: 3 }, () => {
     const { fixture, page } = await opened(t, '/jobs', { mode: 'strangers' });
     await page.getByText('convoy dashboard').waitFor();
     fixture.turn('well');
-    await click(page.getByRole('button', { name: 'Try again' }));
+    await page.getByRole('button', { name: 'Try again' }).click();
     await page.getByRole('link', { name: JOB }).waitFor();
   });
 
@@ -171,7 +170,7 @@ describe('an open page', { concurrency: 3 }, () => {
 
   test('an order that falls into an election is carried out once', async (t) => {
     const { fixture, page } = await opened(t, `/jobs/${JOB}`);
-    await click(page.getByRole('button', { name: 'Cancel job' }));
+    await page.getByRole('button', { name: 'Cancel job' }).click();
     const dialog = page.getByRole('dialog');
     await dialog.getByLabel('Reason').fill('wrong data');
     fixture.turn('electing');

@@ -6,7 +6,6 @@ import { test } from 'node:test';
 import axe from 'axe-core';
 
 import { SIZES, openPage } from './browser.js';
-import { click } from './click.js';
 import { JOB, PAGES, openAll, tooWide } from './every_page.js';
 import { happens } from './fixture/cluster.js';
 import { startFixture } from './fixture/server.js';
@@ -99,7 +98,7 @@ test('steps that were not finite are explained, and markup in them stays text', 
   const { page, close } = await openPage(shared.browser, fixture.address);
   await page.goto(`/jobs/${job.id}`);
   await page.getByText(notFinite[0].text).waitFor();
-  await click(page.getByText('1 later step with NaN or infinite values'));
+  await page.getByText('1 later step with NaN or infinite values').click();
   await page.getByText(notFinite[2].text).waitFor();
   assert.equal(await page.locator('.not-finite img').count(), 0);
   await close();
@@ -121,7 +120,7 @@ test('a job of 256 workers shows counts and the odd ones, and all on request', a
   assert.deepEqual((await rows.allTextContents()).map((text) => Number(text.match(/\d+/))), [200, 256, 257, 258, 0, 1]);
   await page.getByLabel('Worker', { exact: true }).selectOption('200');
   await page.locator('#logs').getByLabel('Log of worker 200').waitFor();
-  await click(page.getByText('Show all 259'));
+  await page.getByText('Show all 259').click();
   await rows.nth(258).waitFor();
   assert.deepEqual(troubles, []);
   await close();
@@ -130,7 +129,7 @@ test('a job of 256 workers shows counts and the odd ones, and all on request', a
 test('what comes from jobs stays text', async () => {
   const { page, close } = await openPage(shared.browser, shared.fixture.address);
   await page.goto(`/jobs/${JOB}`);
-  await click(page.getByRole('button', { name: 'Log of worker 1' }));
+  await page.getByRole('button', { name: 'Log of worker 1' }).click();
   await page.getByText('<i>loss</i> is finite').first().waitFor();
   await page.getByText('<b>coat</b>').first().waitFor();
   assert.equal(await page.locator('pre i, .reason b, #classes b').count(), 0);

@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { openPage } from './browser.js';
-import { click } from './click.js';
 import { JOB, PAGES, openAll } from './every_page.js';
 import { startProxy } from './fixture/proxy.js';
 import { stepMoves } from './steps.js';
@@ -51,7 +50,7 @@ test('links, history, streams and actions work below a prefix that looks like a 
   await page.locator('[aria-current=page]', { hasText: 'Jobs' }).waitFor();
   await page.getByRole('searchbox').fill('resnet50');
   await page.getByText(/^2 found in /).waitFor();
-  await click(page.getByRole('link', { name: JOB }));
+  await page.getByRole('link', { name: JOB }).click();
   assert.equal(page.url(), `${root}jobs/${JOB}`);
   await stepMoves(page);
   shared.fixture.happens({ kind: 'evaluated', text: 'sent through the proxy', job: JOB });
@@ -60,11 +59,11 @@ test('links, history, streams and actions work below a prefix that looks like a 
   await page.getByRole('searchbox').waitFor();
   assert.equal(page.url(), `${root}jobs?text=resnet50`);
   await page.goForward();
-  await click(page.getByRole('link', { name: 'Logs', exact: true }));
+  await page.getByRole('link', { name: 'Logs', exact: true }).click();
   assert.equal(page.url(), `${root}jobs/${JOB}#logs`);
   assert.ok(await page.evaluate(() => window.isFirstLoad), 'no link loaded the document again');
   await page.reload();
-  await click(page.getByRole('button', { name: 'Cancel job' }));
+  await page.getByRole('button', { name: 'Cancel job' }).click();
   await page.getByLabel('Reason').fill('wrong data');
   await page.getByRole('dialog').getByRole('button', { name: 'Cancel job' }).click();
   await page.getByText('cancelled: wrong data').waitFor();

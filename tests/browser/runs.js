@@ -5,7 +5,6 @@ import { after, before, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 
 import { launch, openPage } from './browser.js';
-import { click } from './click.js';
 
 const { CONVOY_DASHBOARD_URL: link, CONVOY_REPORT: report, CONVOY_CLASS: markup } = process.env;
 
@@ -18,8 +17,8 @@ after(() => browser?.close());
 test('three runs are chosen and compared by their learning rates', async () => {
   const { page, troubles } = await openPage(browser, new URL(link).origin);
   await page.goto(link);
-  for (const job of ['tiny-1', 'tiny-2', 'tiny-3']) await click(page.getByRole('checkbox', { name: `Compare ${job}` }));
-  await click(page.getByRole('link', { name: 'Compare' }));
+  for (const job of ['tiny-1', 'tiny-2', 'tiny-3']) await page.getByRole('checkbox', { name: `Compare ${job}` }).check();
+  await page.getByRole('link', { name: 'Compare' }).click();
   await page.locator('#specs').getByRole('row', { name: 'optimizer.learning_rate 0.1 0.02 0.003' }).waitFor();
   assert.equal(await page.locator('#specs tbody tr').count(), 1);
   await page.getByRole('group', { name: /^Learning rate/ }).waitFor();

@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { openPage } from './browser.js';
-import { click } from './click.js';
 import { JOB, openAll } from './every_page.js';
 
 const shared = openAll();
@@ -63,7 +62,7 @@ test('a forbidden action shows why, and the page stays', async (t) => {
   ];
   for (const [path, name, asksFor] of actions) {
     await page.goto(path);
-    await click(page.getByRole('button', { name, exact: true }));
+    await page.getByRole('button', { name, exact: true }).click();
     if (asksFor === 'reason') await page.getByLabel('Reason').fill('because');
     if (asksFor) await page.getByRole('dialog').getByRole('button', { name }).click();
     await page.getByRole('alert').getByText(detail).waitFor();
@@ -91,7 +90,7 @@ test('a token that is revoked while a page is open shows why, also on the next p
   const detail = 'the token of <i>bob</i> was revoked';
   await page.goto('/jobs/fashion-mnist-119');
   await refuse(page, 401, detail, isAction);
-  await click(page.getByRole('button', { name: 'Resume job' }));
+  await page.getByRole('button', { name: 'Resume job' }).click();
   await expectSignIn(page, detail);
   await refuse(page, 401, 'the token expired', (request) => request.url().includes('/v1/'));
   await page.getByRole('link', { name: 'Overview' }).click();
