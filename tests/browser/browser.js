@@ -6,6 +6,7 @@ import { delimiter, join } from 'node:path';
 import { chromium } from 'playwright-core';
 
 import { capturePointerOnPress } from './click.js';
+import { recordPage } from './page_log.js';
 
 const NAMES = ['chromium', 'chromium-browser', 'google-chrome', 'google-chrome-stable'];
 
@@ -33,6 +34,7 @@ function isProgram(path) {
 export async function openPage(browser, address, options = {}) {
   const context = await browser.newContext({ baseURL: address, viewport: SIZES.wide, ...options });
   const page = await context.newPage();
+  recordPage(page);
   await capturePointerOnPress(page);
   const troubles = [];
   page.on('console', (message) => ['error', 'warning'].includes(message.type()) && troubles.push(message.text()));
@@ -40,6 +42,6 @@ export async function openPage(browser, address, options = {}) {
   page.on('response', (response) => response.status() >= 400 && troubles.push(`${response.status()} ${response.url()}`));
   page.on('request', (request) => !request.url().startsWith(address) && troubles.push(`asked elsewhere: ${request.url()}`));
   // Who leaves a page ends what it asked for: that is no failure.
-  page.on('requestfailed', (request) => request.failure()?.errorText !== 'net::ERR_ABORTED' && troubles.push(`failed: ${request.url()}`));
+  page.on('requestfailed', (request) => request.failure()?.errorText !== 'net::ERR_ABORTED' && troubles.push(`failed: ${request.url()}: ${request.failure()?.errorText}`));
   return { page, troubles, close: () => context.close() };
 }
