@@ -12,20 +12,17 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 
 use convoy_testbed::coordinator_files::CoordinatorFiles;
-use tempfile::TempDir;
 
-use crate::{binary, eventually, signal};
+use crate::{TestFolder, binary, eventually, signal};
 
 /// Each cluster in a test process takes the next port. Other processes use different IP addresses.
 const FIRST_PORT: u16 = 7_710;
 
 const INITIAL_COUNT: u64 = 3;
 
-const PRINTED_LOG_LINES: usize = 10;
-
-/// A cluster's coordinators, three by default. On drop, they are killed and their folders removed.
+/// A cluster's coordinators, three by default. They are killed on drop.
 pub struct Coordinators {
-    folder: TempDir,
+    folder: TestFolder,
     port: u16,
     running: BTreeMap<u64, Child>,
     initial_count: u64,
@@ -74,7 +71,7 @@ impl Coordinators {
     fn prepare(initial_count: u64, allows_chaos: bool) -> Self {
         static CLUSTERS: AtomicU16 = AtomicU16::new(0);
         let cluster = Self {
-            folder: tempfile::tempdir().unwrap(),
+            folder: TestFolder::new(),
             port: FIRST_PORT + CLUSTERS.fetch_add(1, Ordering::Relaxed),
             running: BTreeMap::new(),
             initial_count,
@@ -157,16 +154,11 @@ impl Coordinators {
         fs::read_to_string(self.files(id).log()).unwrap_or_default()
     }
 
-    /// Prints the end of each log, and the status of coordinators that exited on their own.
-    fn print_logs(&mut self) {
+    /// Prints the status of coordinators that exited on their own.
+    fn print_exits(&mut self) {
         for id in self.running() {
             if let Ok(Some(status)) = self.child(id).try_wait() {
                 eprintln!("coordinator {id} has exited: {status}");
-            }
-            let log = self.log(id);
-            let skipped = log.lines().count().saturating_sub(PRINTED_LOG_LINES);
-            for line in log.lines().skip(skipped) {
-                eprintln!("coordinator {id}: {line}");
             }
         }
     }
@@ -316,7 +308,7 @@ impl Coordinators {
 impl Drop for Coordinators {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.print_logs();
+            self.print_exits();
         }
         for child in self.running.values_mut() {
             // The process may already have exited.

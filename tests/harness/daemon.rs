@@ -4,8 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// How many log lines to show when a test fails.
-const LAST_LINES: usize = 40;
+use crate::test_folder::last_lines;
 
 /// A running process, killed on drop.
 pub struct Daemon {
@@ -45,9 +44,7 @@ impl Daemon {
     /// The tail of the log.
     #[must_use]
     pub fn last_lines(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+        last_lines(&self.log())
     }
 
     /// Whether the process has exited.

@@ -4,16 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::daemon::Daemon;
 use crate::network::{Host, Network};
-use crate::{IMAGES, binary, eventually, spec, write_dataset};
+use crate::{IMAGES, TestFolder, binary, eventually, spec, write_dataset};
 
 /// Hosts with a coordinator.
 pub const COORDINATORS: [u8; 3] = [1, 2, 3];
@@ -35,7 +33,7 @@ pub struct HostedCluster {
     // Drop order matters: processes, then their hosts, then the folder.
     daemons: BTreeMap<String, Daemon>,
     network: Network,
-    folder: TempDir,
+    folder: TestFolder,
 }
 
 impl HostedCluster {
@@ -46,7 +44,7 @@ impl HostedCluster {
     /// If it does not come up.
     #[must_use]
     pub fn start() -> Option<Self> {
-        let folder = tempfile::tempdir().expect("temporary files can be written");
+        let folder = TestFolder::new();
         let network = Network::new(4, folder.path())?;
         let mut cluster = Self {
             daemons: BTreeMap::new(),
@@ -263,18 +261,6 @@ impl HostedCluster {
             files.filter(|file| file.extension().is_some_and(|extension| extension == "log"));
         logs.map(|file| (file.clone(), fs::read(&file).unwrap_or_default()))
             .collect()
-    }
-}
-
-impl Drop for HostedCluster {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        for (name, daemon) in &self.daemons {
-            // Ignore write errors: the test is already failing.
-            let _ = writeln!(std::io::stderr(), "--- {name}\n{}", daemon.last_lines());
-        }
     }
 }
 

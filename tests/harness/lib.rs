@@ -15,6 +15,7 @@ pub mod random;
 mod shared_node;
 mod site;
 mod team;
+mod test_folder;
 mod thread_freezer;
 mod wait;
 
@@ -28,7 +29,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 pub use convoy_skip::{report_forbidden, report_skipped, report_unsupported};
-use tempfile::TempDir;
 
 pub use daemon::Daemon;
 pub use hosted_cluster::{AGENTS, COORDINATORS, HostedCluster};
@@ -36,6 +36,7 @@ pub use network::{Host, Network};
 pub use shared_node::{SharedNode, User};
 pub use site::Site;
 pub use team::Team;
+pub use test_folder::TestFolder;
 pub use thread_freezer::ThreadFreezer;
 pub use wait::{WAIT_TIMEOUT, eventually, eventually_within};
 
@@ -48,14 +49,14 @@ const RUN_MARKER_VARIABLE: &str = "CONVOY_TEST_RUN";
 /// A test fixture: a temporary folder with a small dataset, in which jobs are run.
 pub struct TestBench {
     /// Holds all the test's files.
-    pub folder: TempDir,
+    pub folder: TestFolder,
 }
 
 impl TestBench {
     /// 240 training and 40 test images of 4 classes.
     #[must_use]
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = TestFolder::new();
         write_dataset(&folder.path().join("data"), IMAGES);
         Self { folder }
     }
@@ -183,7 +184,7 @@ pub fn binary(name: &str) -> PathBuf {
     program
 }
 
-/// A running `convoy` command, killed on drop.
+/// A running `convoy` command, killed on drop. A failing test saves its output in its folder.
 pub struct Run {
     child: Child,
     marker: String,
@@ -323,10 +324,24 @@ impl Run {
                 .collect(),
         }
     }
+
+    /// Writes the output so far to a file, and prints its last lines.
+    fn save_output(&mut self) {
+        self.received_lines.extend(self.lines.try_iter());
+        let output = self.received_lines.join("\n");
+        let file = self.folder.join(format!("process-{}.out", self.pid()));
+        // The test is already failing, so a write error is ignored.
+        let _ = fs::write(&file, &output);
+        let tail = test_folder::last_lines(&output);
+        eprintln!("--- {}\n{tail}", file.display());
+    }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.save_output();
+        }
         // Normally the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -339,10 +354,9 @@ pub fn files_below(folder: &Path) -> BTreeSet<PathBuf> {
     let mut files = BTreeSet::new();
     let mut pending = vec![folder.to_owned()];
     while let Some(subfolder) = pending.pop() {
-        // A folder may be deleted during the walk.
-        for entry in fs::read_dir(subfolder).into_iter().flatten() {
-            let entry = entry.unwrap();
-            if entry.file_type().unwrap().is_dir() {
+        // Folders and files may be deleted during the walk.
+        for entry in fs::read_dir(subfolder).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 pending.push(entry.path());
             } else {
                 files.insert(entry.path().strip_prefix(folder).unwrap().to_owned());

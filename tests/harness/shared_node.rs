@@ -187,11 +187,3 @@ impl SharedNode {
         last.unwrap()["weights_sha256"].as_str().unwrap().to_owned()
     }
 }
-
-impl Drop for SharedNode {
-    fn drop(&mut self) {
-        if let Some(agent) = self.agent.as_ref().filter(|_| std::thread::panicking()) {
-            eprintln!("--- agent\n{}", agent.last_lines());
-        }
-    }
-}

@@ -151,11 +151,3 @@ impl Site {
             .sum()
     }
 }
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        for (name, agent) in self.agents.iter().filter(|_| std::thread::panicking()) {
-            eprintln!("--- {name}\n{}", agent.last_lines());
-        }
-    }
-}

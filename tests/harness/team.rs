@@ -6,18 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::daemon::Daemon;
 use crate::network::Network;
-use crate::{binary, eventually, signal};
+use crate::{TestFolder, binary, eventually, signal};
 
 /// Initially empty hosts, each with its own home folder and at most one daemon. Removed on drop.
 pub struct Team {
     // Drop order matters: processes, then their hosts, then the folder.
     daemons: BTreeMap<u8, Daemon>,
     network: Network,
-    folder: TempDir,
+    folder: TestFolder,
     binary_folders: BTreeMap<u8, PathBuf>,
     /// Added to the environment of every command.
     pub variables: Vec<(&'static str, &'static str)>,
@@ -39,7 +38,7 @@ impl Team {
     /// If that can't be written to.
     #[must_use]
     pub fn new_in(hosts: u8, parent: &Path) -> Option<Self> {
-        let folder = tempfile::tempdir_in(parent).expect("temporary files can be written");
+        let folder = TestFolder::new_in(parent);
         let network = Network::new(hosts, folder.path())?;
         Some(Self {
             daemons: BTreeMap::new(),
@@ -161,13 +160,5 @@ impl Team {
             find().is_some()
         });
         find().unwrap_or_default()
-    }
-}
-
-impl Drop for Team {
-    fn drop(&mut self) {
-        for (host, daemon) in self.daemons.iter().filter(|_| std::thread::panicking()) {
-            eprintln!("--- host {host}\n{}", daemon.last_lines());
-        }
     }
 }

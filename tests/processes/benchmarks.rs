@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use harness::python::ScriptJob;
-use harness::{Run, convoy, eventually, signal};
+use harness::{Run, TestFolder, convoy, eventually, signal};
 use serde_json::Value;
 
 /// Runs `convoy bench` without the PyTorch baseline, and returns its JSON report.
@@ -17,7 +17,7 @@ fn run_bench_without_python(arguments: &[&str]) -> Value {
 
 /// Runs `convoy bench` in a temporary folder. Returns its JSON report and stdout.
 fn run_bench(arguments: &[&str]) -> (Value, String) {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let file = folder.path().join("figures.json");
     let output = convoy()
         .arg("bench")
@@ -115,7 +115,7 @@ fn long_benchmarks_compare_tls_with_plaintext() {
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
 fn long_end_to_end_benchmark_trains_on_the_dataset() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let data = folder.path().join("data");
     convoy_data::synthetic::write_idx_dataset(&data, 240, 40, 28, 10, 7).unwrap();
     let report = run_bench_without_python(&[
@@ -308,7 +308,7 @@ fn long_killed_benchmark_leaves_no_network_links() {
     if !can_create_namespaces() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut command = convoy();
     command
         .arg("bench")
@@ -366,7 +366,7 @@ fn long_spares_benchmark_kills_and_slows_workers_and_checks_the_weights() {
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
 fn long_interrupted_coordinator_benchmark_leaves_no_processes_or_data() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut command = convoy();
     command.arg("bench").args(TINY_COORDINATOR);
     command.args(["--rounds", "1000000", "--data-dir"]);
@@ -383,7 +383,7 @@ fn long_interrupted_coordinator_benchmark_leaves_no_processes_or_data() {
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
 fn long_killed_coordinator_benchmark_leaves_no_processes() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut command = convoy();
     command.arg("bench").args(TINY_COORDINATOR);
     command.args(["--rounds", "1000000", "--data-dir"]);
@@ -410,7 +410,7 @@ fn missing_etcd_is_reported_with_an_install_hint() {
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
 fn long_an_interrupted_benchmark_leaves_no_process() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut command = convoy();
     command.args([
         "bench",
@@ -431,7 +431,7 @@ fn long_an_interrupted_benchmark_leaves_no_process() {
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
 fn long_killed_allreduce_benchmark_leaves_no_processes() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut command = convoy();
     command.args([
         "bench",
@@ -488,7 +488,7 @@ fn missing_python_is_reported_before_measuring() {
 
 #[test]
 fn queue_benchmark_replays_a_trace() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let (trace, file) = (
         folder.path().join("trace.csv"),
         folder.path().join("figures.json"),

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use convoy_skip::report_skipped;
-use harness::{Run, TestBench, binary, interruptible};
+use harness::{Run, TestBench, TestFolder, binary, interruptible};
 
 use crate::cluster::Cluster;
 use crate::leaders::start_node;
@@ -57,7 +57,7 @@ fn start_cluster(python: &mut Command, node_folder: &Path) -> (Cluster, Run) {
 #[test]
 fn client_follows_and_controls_a_job_through_a_change_of_leader() {
     let (bench, mut python) = scenario("cluster");
-    let node_folder = tempfile::tempdir().unwrap();
+    let node_folder = TestFolder::new();
     let (mut cluster, _node) = start_cluster(&mut python, node_folder.path());
     let leader = cluster.leader();
     python.env("LEADER_PID", cluster.coordinators.pid(leader).to_string());
@@ -79,13 +79,13 @@ fn long_client_reports_failed_interrupted_and_killed_runs() {
 }
 
 /// A copy of the examples, and a Python with their packages.
-fn examples() -> Option<(tempfile::TempDir, Command)> {
+fn examples() -> Option<(TestFolder, Command)> {
     let packages = source(".tools/notebook");
     if !packages.exists() {
         report_skipped("needs the packages of `cargo xtask test --long process-tests`");
         return None;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     for name in ["make_images.py", "shapes.toml", "study.py", "train.ipynb"] {
         let example = source("deploy/examples/notebook").join(name);
         fs::copy(example, folder.path().join(name)).unwrap();
@@ -100,7 +100,7 @@ fn long_example_notebook_submits_follows_plots_and_predicts() {
     let Some((folder, mut python)) = examples() else {
         return;
     };
-    let node_folder = tempfile::tempdir().unwrap();
+    let node_folder = TestFolder::new();
     let _cluster = start_cluster(&mut python, node_folder.path());
     python.arg(source("tests/processes/client/execute_notebook.py"));
     assert_succeeds(python, folder.path());
@@ -119,7 +119,7 @@ fn long_example_study_finds_a_learning_rate() {
 #[test]
 fn client_executes_a_command_and_downloads_its_files() {
     let (bench, mut python) = scenario("command");
-    let node_folder = tempfile::tempdir().unwrap();
+    let node_folder = TestFolder::new();
     let _cluster = start_cluster(&mut python, node_folder.path());
     assert_succeeds(python, bench.folder.path());
 }

@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use harness::{Run, binary, report_skipped};
-use tempfile::TempDir;
+use harness::{Run, TestFolder, binary, report_skipped};
 
 /// A copy of the gallery, in which an example has run.
 struct Example {
     folder: PathBuf,
     output: String,
-    _gallery: TempDir,
+    _gallery: TestFolder,
 }
 
 /// Runs an example and asserts that its final `metric` is in `range`. Returns `None` and reports a
@@ -24,7 +23,7 @@ fn run_example(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -
         );
         return None;
     }
-    let gallery = tempfile::tempdir().unwrap();
+    let gallery = TestFolder::new();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/tasks");
     shell(
         gallery.path(),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use harness::{binary, convoy, signal};
+use harness::{TestFolder, binary, convoy, signal};
 
 use crate::cluster::Cluster;
 use crate::job_fixture::assert_clean_exit;
@@ -19,7 +19,7 @@ fn code_and_output(command: &mut Command) -> (Option<i32>, String) {
 
 #[test]
 fn doctor_measures_every_link_and_gives_hints_for_a_lost_node_and_wrong_libtorch() {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, folder) = (Cluster::start(), TestFolder::new());
     let agents = ["n1", "n2"].map(|name| {
         fs::create_dir(folder.path().join(name)).unwrap();
         start_node(name, &cluster, &folder.path().join(name), 1)
@@ -62,7 +62,7 @@ fn doctor_measures_every_link_and_gives_hints_for_a_lost_node_and_wrong_libtorch
 
 #[test]
 fn configuration_is_checked_without_starting_anything() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let files = [
         (
             "convoy-coordinator",

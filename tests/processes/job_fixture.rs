@@ -31,9 +31,6 @@ const INITIAL_STEPS: u64 = STEPS_PER_EPOCH + 50;
 /// Longer than any phase of these tiny steps.
 const STEP_TIMEOUT_S: u32 = 5;
 
-/// Lines of each log that are shown when a test fails.
-const LAST_LINES: usize = 150;
-
 /// The parameters that vary between test jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JobShape {
@@ -165,8 +162,6 @@ pub(crate) struct WorkerProcess {
 
 /// A running job, with its coordinators and agents.
 pub(crate) struct TrainingJob {
-    /// Must be dropped first, because the other fields delete the log folders.
-    _logs: PrintLogsOnFailure,
     pub(crate) cluster: Cluster,
     bench: TestBench,
     /// Keyed by node number.
@@ -233,9 +228,7 @@ impl TrainingJob {
         let jobs = cluster.client();
         let submitted = jobs.submit(spec.to_json().unwrap(), shape.workers);
         let job = cluster.block_on(submitted).unwrap();
-        let folders = [cluster.coordinators.folder(), bench.folder.path()];
         let mut training = Self {
-            _logs: PrintLogsOnFailure(folders.map(Path::to_owned)),
             cluster,
             bench,
             agents: BTreeMap::new(),
@@ -484,25 +477,4 @@ pub(crate) fn worker_processes(view: &v1::JobView) -> Vec<WorkerProcess> {
             pid: worker.pid,
         })
         .collect()
-}
-
-/// If the test panics, prints the tail of each log in these folders before they are deleted.
-struct PrintLogsOnFailure([PathBuf; 2]);
-
-impl Drop for PrintLogsOnFailure {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        for folder in &self.0 {
-            for log in harness::files_below(folder) {
-                if log.extension().is_some_and(|extension| extension == "log") {
-                    let text = fs::read_to_string(folder.join(&log)).unwrap_or_default();
-                    let lines: Vec<&str> = text.lines().collect();
-                    let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
-                    println!("---- {}\n{}", log.display(), last.join("\n"));
-                }
-            }
-        }
-    }
 }

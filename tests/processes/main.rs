@@ -17,6 +17,7 @@ mod drains;
 mod elastic;
 mod examples;
 mod exports;
+mod failed_tests;
 mod faults;
 mod forks;
 mod gallery;

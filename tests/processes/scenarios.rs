@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::coordinators::Coordinators;
-use harness::{Run, RunOutcome, convoy, report_forbidden, signal};
+use harness::{Run, RunOutcome, TestFolder, convoy, report_forbidden, signal};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -37,7 +37,7 @@ fn start(name: &str, folder: &Path, extra_args: &[&str]) -> Run {
 
 /// Runs a scenario, asserts that its checks pass, and returns its JSON report.
 fn run_scenario(name: &str, extra_args: &[&str]) -> Value {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let outcome = start(name, folder.path(), extra_args).wait_long();
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     let new_files: Vec<_> = outcome.new_files.iter().collect();
@@ -181,10 +181,7 @@ fn long_scenario_of_replaced_disks_keeps_the_weights_of_finished_paused_and_trai
 #[test]
 fn disks_of_an_existing_cluster_are_never_replaced() {
     let cluster = Cluster::new(Coordinators::start_with_chaos());
-    let (folder, endpoints) = (
-        tempfile::tempdir().unwrap(),
-        cluster.coordinators.endpoints(),
-    );
+    let (folder, endpoints) = (TestFolder::new(), cluster.coordinators.endpoints());
     let arguments = ["--job", "calm-1", "--coordinators", &endpoints];
     let outcome = start("disks-replaced", folder.path(), &arguments).wait();
     assert_eq!(outcome.code, Some(2), "{}", outcome.text);
@@ -197,7 +194,7 @@ fn disks_of_an_existing_cluster_are_never_replaced() {
 
 #[test]
 fn scenario_that_is_interrupted_leaves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut run = start("leader-lost", folder.path(), &[]);
     run.wait_for_line("training: generation 1");
     signal(run.pid(), "INT");
@@ -209,7 +206,7 @@ fn scenario_that_is_interrupted_leaves_nothing() {
 #[test]
 #[ignore = "half a minute"]
 fn long_scenario_in_which_a_coordinator_crashes_fails() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let mut run = start("leader-lost", folder.path(), &["--short"]);
     run.wait_for_line("training: generation 1");
     // A crash that the scenario did not cause.
@@ -225,7 +222,7 @@ fn long_scenario_in_which_a_coordinator_crashes_fails() {
 
 /// Runs a scenario that kills one worker in an existing cluster.
 fn run_kill_scenario(cluster: &Cluster, extra_args: &[&str]) -> RunOutcome {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let file = folder.path().join("kill.toml");
     let text =
         "name = \"kill\"\n[checks]\nreference = false\n[[fault]]\nat_s = 0\naction = \"kill\"\n";
@@ -272,7 +269,7 @@ fn cluster_that_does_not_allow_chaos_is_left_alone() {
 #[test]
 fn node_that_does_not_allow_chaos_is_left_alone_whatever_coordinators_allow() {
     let cluster = Cluster::new(Coordinators::start_with_chaos());
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let command = node_command("n1", &cluster, folder.path(), 1);
     let config = folder.path().join("agent.toml");
     let text = fs::read_to_string(&config).unwrap();

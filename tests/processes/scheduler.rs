@@ -71,7 +71,7 @@ fn long_job_that_is_shrunk_for_a_command_ends_with_the_same_weights() {
         epochs: 16,
         ..JobShape::new(2, 2)
     });
-    let folder = tempfile::tempdir().unwrap();
+    let folder = harness::TestFolder::new();
     let spec = folder.path().join("urgent.toml");
     fs::write(
         &spec,

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::eventually;
+use harness::{TestFolder, eventually};
 
 use crate::leaders::EndlessJob;
 
@@ -90,7 +90,7 @@ fn check_against_openapi(examples: &str) {
     let endless_job = EndlessJob::start();
     let endpoint = endless_job.cluster.coordinators.endpoint(1);
     // Schemathesis leaves a cache in its working directory.
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let openapi = without_wait_parameter(&get(&endpoint, "/openapi.json"));
     fs::write(folder.path().join("openapi.json"), openapi).unwrap();
     let mut schemathesis = Command::new("python3");

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use convoy_checkpoint::{Overwrite, export};
 use convoy_proto::v1;
-use harness::{Run, convoy, signal};
+use harness::{Run, TestFolder, convoy, signal};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -38,7 +38,7 @@ fn parse_events(text: &str) -> Vec<Value> {
 #[test]
 fn event_stream_survives_leader_kills_without_gaps_or_duplicates() {
     let mut cluster = Cluster::start();
-    let (watcher_folder, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (watcher_folder, folder) = (TestFolder::new(), TestFolder::new());
     // Events are recorded only after the cluster has upgraded from its initial version.
     cluster.eventually("the newest cluster version", || {
         let status = cluster.status(cluster.leader())?;
@@ -87,7 +87,7 @@ fn model_is_fetched_from_whichever_node_still_has_it() {
         .iter()
         .map(|holder| Path::new(&holder.folder))
         .collect();
-    let output_folder = tempfile::tempdir().unwrap();
+    let output_folder = TestFolder::new();
     let expected = output_folder.path().join("expected");
     export(folders[0], &expected, Overwrite::Refuse).unwrap();
     let step = checkpoint.step.to_string();
