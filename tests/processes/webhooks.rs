@@ -1,9 +1,10 @@
 //! Tests webhooks with three coordinators, a node, real jobs and receivers on loopback.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -11,15 +12,16 @@ use std::thread;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use harness::coordinators::Coordinators;
-use harness::{Daemon, TestBench, ThreadFreezer, binary, convoy, eventually};
+use harness::{Daemon, SIDE, TestBench, binary, convoy, eventually};
 use ring::hmac;
 use serde_json::Value;
+
+use crate::ENDLESS_EPOCHS;
+use crate::inputs::write_images;
 
 const KEY: [u8; 32] = [7; 32];
 /// The secret part of every address.
 const TOKEN: &str = "T0KEN";
-/// How often a test tries to make a worker hang.
-const MAX_FREEZES: usize = 3;
 
 #[derive(Default)]
 struct Received {
@@ -129,7 +131,9 @@ fn start_agent(coordinators: &Coordinators) -> Daemon {
     agent
         .args(["--coordinator", &coordinators.endpoints()])
         .args(["--node-id", "a", "--slots", "1", "--untried", "--work-dir"])
-        .arg(coordinators.folder().join("a"));
+        .arg(coordinators.folder().join("a"))
+        // A shared cache could hold copies of the images, which workers would read instead.
+        .env_remove("CONVOY_CACHE");
     Daemon::start(agent, &coordinators.folder().join("a.log"))
 }
 
@@ -201,48 +205,77 @@ fn receiver_that_fails_at_first_gets_every_event_although_coordinators_are_kille
     }
 }
 
+/// Submits an endless job for one worker, which reads each image in `photos` again in every epoch.
+fn submit_uncached_images(bench: &TestBench, coordinators: &Coordinators) {
+    let folder = bench.folder.path();
+    write_images(folder);
+    write_images(&folder.join("test"));
+    let [train, test, spec] = ["photos", "test/photos", "tiny.toml"].map(|name| folder.join(name));
+    let text = format!(
+        "name = 'tiny'\nmodel.name = 'small_cnn'\nelastic.step_timeout_s = 10\n\
+         checkpoints.folder = 'checkpoints'\n\
+         [data]\nformat = 'images'\ntrain = {train:?}\ntest = {test:?}\nimage_size = {SIDE}\n\
+         mean = [0.5]\nstd = [0.25]\n\
+         [training]\nepochs = {ENDLESS_EPOCHS}\nglobal_batch = 12\ndata_shards = 2\n\
+         image_cache_mb = 0\n[optimizer]\nname = 'sgd'\nlearning_rate = 0.05\n"
+    );
+    fs::write(&spec, text).unwrap();
+    let line = format!("submit {} --workers 1", spec.display());
+    let output = run(coordinators, &line);
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Makes the next read of `file` block, as on a file server that hangs, and waits for that read. It
+/// blocks until the result is dropped. Later reads get the file again.
+fn block_next_read(file: &Path) -> File {
+    let [original, fifo, link] = ["original", "fifo", "link"].map(|end| file.with_extension(end));
+    let created = Command::new("mkfifo").arg(&fifo).status().unwrap();
+    assert!(created.success());
+    fs::hard_link(file, &original).unwrap();
+    fs::hard_link(&fifo, &link).unwrap();
+    fs::rename(link, file).unwrap();
+    // Opening a FIFO for writing returns once it has a reader.
+    let writer = thread::spawn(move || File::options().write(true).open(fifo).unwrap());
+    eventually("the file is read", || writer.is_finished());
+    fs::rename(original, file).unwrap();
+    writer.join().unwrap()
+}
+
 #[test]
 fn only_worker_that_hangs_is_reported_everywhere_and_replaced() {
+    const ACTIVITY: &str = "waiting for a batch";
     let bench = TestBench::new();
     let receiver = Receiver::start(200);
     let coordinators = Coordinators::start_with_tables(&table(&bench, "chat", &receiver, ""));
     let _agent = start_agent(&coordinators);
-    let timeout = "[elastic]\nstep_timeout_s = 10";
-    submit(&bench, &coordinators, 10_000, "[elastic]", timeout);
+    submit_uncached_images(&bench, &coordinators);
     let text = |line: &str| String::from_utf8(run(&coordinators, line).stdout).unwrap();
     let describe = || serde_json::from_str::<Value>(&text("describe tiny-1 -o json")).unwrap();
-    let has_no_speed = |job: &Value| {
-        job["stall"].is_object()
-            && job["capacity"]["speed"] == 0.0
-            && job["progress"]["images_per_second"] == 0.0
-    };
-    // A thread that is frozen with a lock can stop the heartbeats too, which is no hang.
-    let mut freezers = Vec::new();
-    let mut job = describe();
-    while !has_no_speed(&job) {
-        assert!(freezers.len() < MAX_FREEZES, "{}", text("events"));
-        let earlier_step = job["progress"]["step"].as_u64().unwrap_or(0);
-        eventually("it trains", || {
-            job = describe();
-            let step = job["progress"]["step"].as_u64();
-            job["workers_training"] == 1 && step.is_some_and(|step| step > earlier_step)
-        });
-        let pid = job["workers"][0]["pid"].as_u64().unwrap();
-        let mut freezer = ThreadFreezer::start();
-        if !freezer.freeze(pid.try_into().unwrap(), "replica") {
-            return;
-        }
-        freezers.push(freezer);
+    let step = |job: &Value| job["progress"]["step"].as_u64().unwrap_or(0);
+    eventually("it trains", || step(&describe()) > 0);
+
+    let blocked_read = block_next_read(&bench.folder.path().join("photos/1/1.png"));
+    eventually("the stack shows where the worker hangs", || {
         let stacks = text("stack tiny-1");
-        assert!(stacks.starts_with("worker 0: "), "{stacks}");
-        eventually("the job has no speed, or another worker", || {
-            job = describe();
-            let current_pid = job["workers"][0]["pid"].as_u64();
-            has_no_speed(&job) || current_pid.is_some_and(|current| current != pid)
-        });
-    }
+        stacks.starts_with("worker 0: in step ") && stacks.contains(ACTIVITY)
+    });
+    let mut stalled = Value::Null;
+    eventually("the status shows the stall", || {
+        stalled = describe();
+        stalled["stall"].is_object()
+    });
+    assert!(stalled["stall"].to_string().contains(ACTIVITY), "{stalled}");
+    assert_eq!(stalled["capacity"]["speed"], 0.0, "{stalled}");
+    assert_eq!(stalled["progress"]["images_per_second"], 0.0, "{stalled}");
     receiver.wait_for("job-stalled");
-    eventually("the worker is given up", || {
+
+    eventually("the worker is evicted", || {
         text("events").contains("it made no progress after step")
+    });
+    // The evicted worker can now exit at once, instead of being killed after a grace period.
+    drop(blocked_read);
+    eventually("another worker continues", || {
+        let job = describe();
+        job["workers"][0]["pid"] != stalled["workers"][0]["pid"] && step(&job) > step(&stalled)
     });
 }
