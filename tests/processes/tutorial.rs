@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use convoy_data::synthetic::{FileCompression, SyntheticDataset};
-use harness::{Run, binary, report_skipped};
+use harness::{Run, RunOutcome, TestFolder, binary, report_skipped};
 use tokio::net::TcpSocket;
 
 const PAGE: &str = include_str!("../../docs/tutorial/first-job.md");
@@ -53,8 +53,9 @@ fn create_clone(parent: &Path) -> PathBuf {
     clone
 }
 
-/// Runs `script` in `clone` and returns its output. Every command must succeed.
-fn run_script(clone: &Path, script: &str) -> String {
+/// Runs `script` in `clone`, awaits it with `wait`, and returns its output. Every command must
+/// succeed.
+fn run_script(clone: &Path, script: &str, wait: fn(Run) -> RunOutcome) -> String {
     let path = format!(
         "{}:{}",
         binary("convoy").parent().unwrap().display(),
@@ -71,7 +72,7 @@ fn run_script(clone: &Path, script: &str) -> String {
         .env("PATH", path)
         .env("CONVOY_COORDINATORS", format!("http://{address}"))
         .current_dir(clone);
-    let outcome = Run::start(shell, clone).wait_long();
+    let outcome = wait(Run::start(shell, clone));
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     outcome.text
 }
@@ -108,11 +109,11 @@ fn assert_promised_results(clone: &Path, output: &str) {
 
 #[test]
 fn tutorial_ends_with_the_same_weights_after_a_killed_worker() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let clone = create_clone(folder.path());
     SMALL_DATASET.write(&clone.join(DATASET)).unwrap();
     let without_onnx = command_blocks().filter(|block| !block.contains(".onnx"));
-    let output = run_script(&clone, &String::from_iter(without_onnx));
+    let output = run_script(&clone, &String::from_iter(without_onnx), Run::wait);
     assert_promised_results(&clone, &output);
 }
 
@@ -125,10 +126,10 @@ fn long_tutorial_learns_fashion_mnist_and_exports_onnx() {
         );
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let clone = create_clone(folder.path());
     symlink(repository().join(DATASET), clone.join(DATASET)).unwrap();
-    let output = run_script(&clone, &String::from_iter(command_blocks()));
+    let output = run_script(&clone, &String::from_iter(command_blocks()), Run::wait_long);
     assert_promised_results(&clone, &output);
     assert!(clone.join("../first-job/clothes.onnx").is_file());
     // Only `convoy evaluate` begins a line with this word.
