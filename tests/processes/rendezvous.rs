@@ -6,9 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use harness::capture::{Capture, RING_HELLO, RING_SUM_HEADER};
-use harness::{IMAGES, Network, Run, binary, eventually, signal, write_dataset};
+use harness::{IMAGES, Network, Run, TestFolder, binary, eventually, signal, write_dataset};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::ENDLESS_EPOCHS;
 
@@ -16,13 +15,13 @@ const RUN: &str = "run job.toml --summary summary.json --plain --verbose";
 
 struct Hosts {
     network: Network,
-    _folder: TempDir,
+    _folder: TestFolder,
 }
 
 impl Hosts {
     /// Creates hosts that each have the cluster key, the data, and a spec for up to three workers.
     fn new(count: u8, epochs: u32) -> Option<Self> {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = TestFolder::new();
         let network = Network::new(count, folder.path())?;
         let spec = harness::spec(epochs)
             .replace("shards = 2", "shards = 3")
@@ -236,6 +235,26 @@ fn pause_after_epoch_pauses_the_job_on_all_nodes_even_if_one_could_leave() {
     assert!(summary["epochs"].as_u64().unwrap() >= 1, "{summary:#}");
 }
 
+struct BestLink<'a> {
+    node: &'a str,
+    partner: &'a str,
+    gb_s: f64,
+}
+
+/// The fastest of the measured `links` of `node`.
+fn best_link<'a>(links: &'a [Value], node: &'a str) -> BestLink<'a> {
+    let own_links = links.iter().filter_map(|link| {
+        let ends = [0, 1].map(|end| link["nodes"][end].as_str().unwrap());
+        let own_end = ends.iter().position(|end| *end == node)?;
+        Some(BestLink {
+            node,
+            partner: ends[1 - own_end],
+            gb_s: link["busbw_gb_s"].as_f64().unwrap(),
+        })
+    });
+    own_links.max_by(|a, b| a.gb_s.total_cmp(&b.gb_s)).unwrap()
+}
+
 #[test]
 fn allreduce_across_four_hosts_identifies_the_slow_link() {
     let Some(hosts) = Hosts::new(4, 1) else {
@@ -256,9 +275,19 @@ fn allreduce_across_four_hosts_identifies_the_slow_link() {
         "{text}"
     );
     let report = hosts.json(1, "out.json");
-    // On a busy machine, another node may have half the speed of the rest too.
-    assert_eq!(report["slow_nodes"][0], "n3", "{text}");
-    assert_eq!(report["links"].as_array().unwrap().len(), 6);
+    let links = report["links"].as_array().unwrap();
+    assert_eq!(links.len(), 6);
+    let [limited, healthy @ ..] = ["n3", "n1", "n2", "n4"].map(|node| best_link(links, node));
+    let fastest = healthy.iter().map(|link| link.gb_s).fold(0.0, f64::max);
+    for link in &healthy {
+        assert!(link.partner != "n3" && link.gb_s > limited.gb_s, "{text}");
+    }
+    // Load can slow a healthy node too, so the measured speeds decide whether it must be named.
+    let mut slow = Vec::from_iter(healthy.iter().filter(|link| link.gb_s < fastest / 2.0));
+    slow.insert(0, &limited);
+    let expected = Vec::from_iter(slow.iter().map(|link| link.node));
+    assert_eq!(report["slow_nodes"], serde_json::json!(expected), "{text}");
+    assert_eq!(text.matches("slow node: ").count(), slow.len(), "{text}");
     assert_eq!(report["rows"][0]["contenders"][0]["wrong"], 0);
 }
 
