@@ -148,7 +148,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         let torchft = python.ensure_package(("torchft", TORCHFT_VERSION), TORCHFT_DEPENDENCY_PIN);
         torchft.await?;
     }
-    let folder = ScratchFolder::create(&arguments.data_dir, "bench-recovery")?;
+    let mut folder = ScratchFolder::create(&arguments.data_dir, "bench-recovery")?;
     let dataset = write_dataset(folder.path())?;
     let bench = RecoveryBench {
         hosts: &Hosts::local(),
@@ -191,15 +191,16 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         "cut": cut,
         "leader_killed": leaders,
     }))?;
-    ensure_convoy_recovered(killed.iter().chain(&silenced).chain(&cut))
+    ensure_convoy_recovered(killed.iter().chain(&silenced).chain(&cut), &mut folder)
 }
 
 /// Checks that Convoy recovered from every fault.
 ///
 /// # Errors
-/// If Convoy failed to recover from a fault, which is a bug rather than a result.
+/// If Convoy failed to warm up or to recover, which is not a result. `folder` is then kept.
 fn ensure_convoy_recovered<'a>(
     rows: impl Iterator<Item = &'a CompetitorResults>,
+    folder: &mut ScratchFolder,
 ) -> anyhow::Result<()> {
     let convoy = [Competitor::Convoy, Competitor::ConvoyTls];
     let failure = rows
@@ -207,7 +208,14 @@ fn ensure_convoy_recovered<'a>(
         .flat_map(|row| &row.turns)
         .find_map(|turn| turn.failed.as_ref());
     match failure {
-        Some(failure) => bail!("Convoy did not recover: {}", one_line(failure)),
+        Some(failure) => {
+            folder.keep();
+            bail!(
+                "Convoy did not complete the benchmark: {}; its logs are in {}",
+                one_line(failure),
+                folder.path().display()
+            )
+        }
         None => Ok(()),
     }
 }

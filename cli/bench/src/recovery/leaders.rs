@@ -12,18 +12,17 @@ use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::turn::WARM_UP_STEPS;
-use super::{RecoveryBench, WORKERS};
+use super::RecoveryBench;
+use super::turn::warm_up;
 use crate::elastic_job::ElasticJob;
 use crate::timeline::Timeline;
-use crate::training_group::{TrainingGroup, wait_for_full_group};
+use crate::training_group::TrainingGroup;
 
 /// Length of the compared windows before and after each kill.
 const WINDOW_S: f64 = 5.0;
 const WINDOW: Duration = Duration::from_secs(WINDOW_S as u64);
 /// A pause that keeps the startup of a coordinator, which slows the workers, out of both windows.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a worker's progress report may take to appear in the job's status.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,7 +42,7 @@ pub(super) async fn measure(
 ) -> anyhow::Result<FailoverResults> {
     let folder = bench.create_folder("leaders")?;
     let mut job = bench.start_convoy(&folder, Security::Plaintext).await?;
-    wait_for_full_group(&mut job, WORKERS, WARM_UP_STEPS, START_TIMEOUT).await?;
+    warm_up(&mut job).await?;
     let mut kill_times = Vec::new();
     for number in 1..=kills {
         sleep(SETTLE_TIME + WINDOW).await;

@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use convoy_cli::formatting::one_line;
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
-use convoy_process::{Signal, signal_process};
+use convoy_process::{STARTUP_TIMEOUT, Signal, signal_process};
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::statistics::median;
 use convoy_testbed::timeline::UnixMicros;
@@ -20,7 +21,7 @@ use crate::timeline::{Join, Timeline};
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
 /// Steps that the full group completes before a fault, to get past startup effects.
-pub(super) const WARM_UP_STEPS: usize = 15;
+const WARM_UP_STEPS: usize = 15;
 /// A random delay lets faults land anywhere within a step.
 const MAX_JITTER_MS: u64 = 300;
 /// Steps to wait for after a recovery, to get the new group's median step time.
@@ -93,7 +94,7 @@ pub(super) async fn run_turn(
                     inject_fault(&mut group, bench.hosts, fault, *target, &mut fault_times).await?;
                 }
                 // Include the join of the last replacement in this turn.
-                wait_for_all_workers(&mut group).await
+                warm_up(&mut group).await
             };
             let failed = inject_all.await.err();
             (group.timeline()?, failed)
@@ -143,7 +144,7 @@ async fn inject_fault(
     worker_index: usize,
     fault_times: &mut Vec<UnixMicros>,
 ) -> anyhow::Result<()> {
-    wait_for_all_workers(group).await?;
+    warm_up(group).await?;
     let pid = group.worker_pid(worker_index).await?;
     sleep(Duration::from_millis(random_u64() % (MAX_JITTER_MS + 1))).await;
     let at = UnixMicros::now();
@@ -173,6 +174,40 @@ async fn inject_fault(
     recovered
 }
 
-async fn wait_for_all_workers(group: &mut WorkerGroup) -> anyhow::Result<()> {
-    wait_for_full_group(group, WORKERS, WARM_UP_STEPS, RECOVERY_TIMEOUT).await
+/// Waits until all workers have started and completed [`WARM_UP_STEPS`] together. This is not
+/// measured, and can take minutes where new workers import PyTorch on a busy machine.
+pub(super) async fn warm_up(group: &mut impl TrainingGroup) -> anyhow::Result<()> {
+    warm_up_within(group, STARTUP_TIMEOUT.get()).await
+}
+
+async fn warm_up_within(group: &mut impl TrainingGroup, timeout: Duration) -> anyhow::Result<()> {
+    let variable = STARTUP_TIMEOUT.name;
+    wait_for_full_group(group, WORKERS, WARM_UP_STEPS, timeout)
+        .await
+        .with_context(|| format!("the warm-up failed ({variable} sets its time limit)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct GroupWithoutSteps;
+
+    impl TrainingGroup for GroupWithoutSteps {
+        fn timeline(&mut self) -> anyhow::Result<Timeline> {
+            Ok(Timeline::default())
+        }
+
+        async fn supervise(&mut self) -> anyhow::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn warm_up_that_times_out_names_the_variable_that_extends_it() {
+        let result = warm_up_within(&mut GroupWithoutSteps, Duration::ZERO).await;
+        let error = format!("{:#}", result.unwrap_err());
+        let expected = "the warm-up failed (CONVOY_STARTUP_TIMEOUT_S sets its time limit): timed";
+        assert!(error.starts_with(expected), "{error}");
+    }
 }
