@@ -21,7 +21,8 @@ const SEED_VARIABLE: &str = "CONVOY_CHAOS_SEED";
 const ROUNDS_VARIABLE: &str = "CONVOY_CHAOS_ROUNDS";
 
 const DEFAULT_ROUNDS: u64 = 15;
-const LONG_ROUNDS: u64 = 1_000;
+/// The rounds of each of the two slow tests. They run at the same time, and each draws a seed.
+const LONG_ROUNDS: u64 = 500;
 
 /// Writes before and after the backup, in the test that rolls the cluster back.
 const ROLLBACK_WRITES: u64 = 20;
@@ -32,8 +33,14 @@ fn killed_coordinators_neither_lose_nor_repeat_writes() {
 }
 
 #[test]
-#[ignore = "half an hour"]
-fn long_coordinators_that_are_killed_a_thousand_times_lose_nothing() {
+#[ignore = "a quarter of an hour"]
+fn long_coordinators_that_are_killed_500_times_lose_nothing() {
+    run_rounds(LONG_ROUNDS);
+}
+
+#[test]
+#[ignore = "a quarter of an hour"]
+fn long_coordinators_that_are_killed_another_500_times_lose_nothing() {
     run_rounds(LONG_ROUNDS);
 }
 
