@@ -18,6 +18,10 @@ const SLOWEST_TEST_COUNT: usize = 20;
 
 const NOT_RUN: &str = "NOT RUN";
 
+/// The note on tests and steps that a continued run does not repeat.
+pub(crate) const PASSED_EARLIER: &str =
+    "passed in an earlier run on the same source tree; to repeat, add --rerun";
+
 /// The outcome of a step that did not fail.
 pub(crate) enum StepOutcome {
     Done,
@@ -191,6 +195,7 @@ impl Steps {
     fn slowest_tests(&self) -> Vec<String> {
         let mut tests: Vec<&TimedTest> =
             self.finished.iter().flat_map(|step| &step.tests).collect();
+        tests.retain(|test| test.outcome != Outcome::PassedEarlier);
         if tests.is_empty() {
             return Vec::new();
         }
@@ -217,7 +222,7 @@ impl Steps {
                 "skipped {} {}: {}",
                 test.program, test.name, skip.reason
             )),
-            Outcome::Passed | Outcome::Failed => None,
+            Outcome::Passed | Outcome::PassedEarlier | Outcome::Failed => None,
         });
         let mut lines: Vec<String> = skipped.collect();
         let count = |outcome| tests().filter(|test| test.outcome == outcome).count();
@@ -227,6 +232,10 @@ impl Steps {
             lines.push(format!(
                 "tests: {passed} passed, {failed} failed, {skipped_count} skipped"
             ));
+        }
+        let earlier_count = count(Outcome::PassedEarlier);
+        if earlier_count > 0 {
+            lines.push(format!("{earlier_count} more {PASSED_EARLIER}"));
         }
         lines
     }

@@ -15,7 +15,7 @@ use convoy_skip::{Report, Skip};
 /// How long to wait for remaining output after the program has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One test that was run.
+/// The result of one test.
 #[derive(Debug, PartialEq)]
 pub(crate) struct TimedTest {
     /// The test binary that contains the test.
@@ -29,6 +29,8 @@ pub(crate) struct TimedTest {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     Passed,
+    /// The test was not run, because it passed in an earlier run on the same source tree.
+    PassedEarlier,
     Failed,
     /// The test lacked something that it needs.
     Skipped(Skip),
@@ -38,24 +40,21 @@ impl Outcome {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Passed => "passed",
+            Self::PassedEarlier => "passed earlier",
             Self::Failed => "failed",
             Self::Skipped(_) => "skipped",
         }
     }
 }
 
-/// Runs `command`, and appends every finished test to `tests`, even if the command fails.
+/// Runs `command`, and passes each test to `on_result` as soon as it has finished.
 ///
-/// Several programs run at once, so the output is passed on in whole lines that begin with
+/// Several programs run at once, so the output is written to `sink` in whole lines that begin with
 /// `program`.
-pub(crate) fn run(command: &mut Command, program: &str, tests: &mut Vec<TimedTest>) -> Result<()> {
-    run_with_output(command, program, tests, &mut io::stdout())
-}
-
-fn run_with_output(
+pub(crate) fn run(
     command: &mut Command,
     program: &str,
-    tests: &mut Vec<TimedTest>,
+    mut on_result: impl FnMut(TimedTest),
     sink: &mut dyn Write,
 ) -> Result<()> {
     // Use one pipe for stdout and stderr, so that a skip report precedes its test's result.
@@ -76,7 +75,9 @@ fn run_with_output(
                 if !line.is_empty() {
                     sink.write_all(format!("{program} | {line}\n").as_bytes())?;
                 }
-                tests.extend(parser.parse_line(&line));
+                if let Some(test) = parser.parse_line(&line) {
+                    on_result(test);
+                }
             }
             Err(RecvTimeoutError::Disconnected) => break,
             // A process that the child left running may keep the pipe open forever.
@@ -84,7 +85,10 @@ fn run_with_output(
             Err(RecvTimeoutError::Timeout) => {}
         }
     }
-    tests.extend(parser.skips_without_result());
+    parser
+        .skips_without_result()
+        .into_iter()
+        .for_each(on_result);
     let status = child.wait()?;
     let status_text = commands::describe_status(status);
     ensure!(status.success(), "{program} failed ({status_text})");
@@ -151,13 +155,15 @@ impl OutputParser {
             name.clone_into(&mut self.test);
         }
         let (duration, has_passed) = parse_rust_result(line)?;
-        let skip = self.skipped.remove(&self.test);
+        // Take the name, so that a later result without one is not attributed to this test.
+        let name = std::mem::take(&mut self.test);
+        let skip = self.skipped.remove(&name);
         let outcome = if has_passed {
             skip.map_or(Outcome::Passed, Outcome::Skipped)
         } else {
             Outcome::Failed
         };
-        Some(self.timed_test(&self.test, duration, outcome))
+        Some(self.timed_test(&name, duration, outcome))
     }
 
     /// The skips that no result line has claimed, such as those reported on another thread.
@@ -244,6 +250,12 @@ mod tests {
         assert_eq!(tests, [("slow".to_owned(), 31_000)]);
     }
 
+    #[test]
+    fn result_with_a_garbled_name_is_not_attributed_to_the_previous_test() {
+        let tests = parse("test a ... FAILED <1s>\noutputtest b ... ok <2s>\n");
+        assert_eq!(tests, [("a".to_owned(), 1_000), (String::new(), 2_000)]);
+    }
+
     fn outcomes(text: &str) -> Vec<Outcome> {
         let tests = parse_tests(text);
         tests.into_iter().map(|test| test.outcome).collect()
@@ -304,7 +316,13 @@ mod tests {
                 .args(["--exact", thread::current().name().unwrap()])
                 .envs([(LACKS, lacks), ("RUSTC_BOOTSTRAP", "1")]);
             let mut tests = Vec::new();
-            run_with_output(&mut command, "tests", &mut tests, &mut Vec::new()).unwrap();
+            run(
+                &mut command,
+                "tests",
+                |test| tests.push(test),
+                &mut Vec::new(),
+            )
+            .unwrap();
             assert_eq!(tests.len(), 1);
             assert_eq!(tests[0].outcome, expected);
         }
@@ -336,7 +354,7 @@ mod tests {
         command.args(["-c", script]);
         let mut tests = Vec::new();
         let mut sink = Vec::new();
-        let error = run_with_output(&mut command, "tests", &mut tests, &mut sink).unwrap_err();
+        let error = run(&mut command, "tests", |test| tests.push(test), &mut sink).unwrap_err();
         assert!(error.to_string().contains("exit code 3"), "{error}");
         let names: Vec<_> = tests.iter().map(|test| test.name.as_str()).collect();
         assert_eq!(names, ["a", "b"]);
@@ -348,7 +366,13 @@ mod tests {
         let mut command = Command::new("echo");
         command.arg("SKIPPED test (unexpected) without a name: needs a tool");
         let mut tests = Vec::new();
-        run_with_output(&mut command, "tests", &mut tests, &mut Vec::new()).unwrap();
+        run(
+            &mut command,
+            "tests",
+            |test| tests.push(test),
+            &mut Vec::new(),
+        )
+        .unwrap();
         assert_eq!(tests[0].outcome, skipped("needs a tool", false));
     }
 
@@ -357,7 +381,7 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "sleep 600 & echo $!"]);
         let mut sink = Vec::new();
-        run_with_output(&mut command, "tests", &mut Vec::new(), &mut sink).unwrap();
+        run(&mut command, "tests", drop, &mut sink).unwrap();
         let pid = String::from_utf8(sink).unwrap().replace("tests | ", "");
         assert!(
             commands::succeeds("kill", &[pid.trim()]),

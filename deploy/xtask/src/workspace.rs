@@ -128,6 +128,23 @@ impl Workspace {
         Ok(output.split_terminator('\0').map(str::to_owned).collect())
     }
 
+    /// All files that git does not ignore, committed or not. They are sorted, and relative to the
+    /// root.
+    pub(crate) fn source_files(&self) -> Result<Vec<String>> {
+        let list = [
+            "ls-files",
+            "-z",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+        ];
+        let mut files = self.git_paths(&list)?;
+        // Git also lists files that were deleted since the last commit, and links to folders.
+        files.retain(|file| self.root.join(file).is_file());
+        files.sort();
+        Ok(files)
+    }
+
     /// The symlink through which all builds find libtorch. Must match `.cargo/config.toml`.
     pub(crate) fn libtorch_link(&self) -> PathBuf {
         self.root.join(".libtorch/torch")

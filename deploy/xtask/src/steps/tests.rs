@@ -48,13 +48,15 @@ fn group_is_not_done_if_one_of_its_steps_could_not_run() {
     assert!(table[1].starts_with("  fetch"), "{table:#?}");
 }
 
-/// Adds a step with one test per duration. The 1 s test is skipped and the 2 s test fails.
+/// Adds a step with one test per duration. The 0 s test passed earlier, the 1 s test is skipped,
+/// and the 2 s test fails.
 fn add_test_step(steps: &mut Steps, seconds: impl Iterator<Item = u64>) {
     let test = |seconds| TimedTest {
         program: "processes".into(),
         name: format!("test_{seconds}"),
         duration: Duration::from_secs(seconds),
         outcome: match seconds {
+            0 => Outcome::PassedEarlier,
             1 => Outcome::Skipped(convoy_skip::Skip {
                 reason: "needs a GPU".into(),
                 is_expected: true,
@@ -86,6 +88,14 @@ fn skipped_test_is_named_and_not_counted_as_passed() {
     let mut steps = Steps::default();
     add_test_step(&mut steps, 1..=5);
     let expected = "skipped processes test_1: needs a GPU\ntests: 3 passed, 1 failed, 1 skipped\n";
+    assert!(steps.table().join("\n").contains(expected));
+}
+
+#[test]
+fn test_that_passed_earlier_is_counted_separately() {
+    let mut steps = Steps::default();
+    add_test_step(&mut steps, 0..=3);
+    let expected = "tests: 1 passed, 1 failed, 1 skipped\n1 more passed in an earlier run";
     assert!(steps.table().join("\n").contains(expected));
 }
 

@@ -9,15 +9,15 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use convoy_setup::commands;
 
+use super::areas::{ACCURACY_MODULE, Area};
 use super::needs::Need;
 use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{EXAMPLE_NEEDS, Suite};
 use super::{TestRun, argument_name, build};
 use crate::steps::{Steps, combine_errors};
-use crate::{dist, fuzz, launchers, lint, publishing, python, setup, system_packages};
+use crate::workspace::Workspace;
+use crate::{dist, fuzz, git, launchers, lint, publishing, python, setup, system_packages};
 
-/// The slow process tests that are a step of their own.
-const ACCURACY_TESTS: &str = "examples::long_";
 const ACCURACY_NEEDS: &[Need] = &[Need::Libtorch, Need::Dataset];
 
 /// The steps of `--long`, in their order.
@@ -27,7 +27,7 @@ pub(crate) enum LongStep {
     UnitTests,
     /// More simulated schedules, for --minutes.
     Simulation,
-    /// The slow tests on real processes.
+    /// The slow tests on real processes, area by area.
     ProcessTests,
     /// Train the examples to completion.
     Accuracy,
@@ -49,12 +49,22 @@ pub(crate) enum LongStep {
     Dist,
 }
 
-/// Runs all `long_steps`. They take a long time, so a failure in one does not stop the others.
-pub(super) fn run(run: &TestRun<'_>, long_steps: &[LongStep], steps: &mut Steps) -> Result<()> {
+/// Runs all `long_steps`, with the process tests of `areas`. They take a long time, so a failure in
+/// one does not stop the others.
+pub(super) fn run(
+    run: &TestRun<'_>,
+    long_steps: &[LongStep],
+    areas: &[Area],
+    steps: &mut Steps,
+) -> Result<()> {
     let run_step = |step: &LongStep| {
         let name = step.name();
         let result = steps.run_group(&format!("long {name}"), &step.description(), |steps| {
-            step.run(run, steps)
+            let work = |steps: &mut Steps| step.run(run, areas, steps);
+            match step.recorded_name(run.workspace)? {
+                Some(name) => run.unless_passed_earlier(&name, steps, work),
+                None => work(steps),
+            }
         });
         result.with_context(|| format!("`cargo xtask test --long {name}` failed"))
     };
@@ -72,19 +82,42 @@ impl LongStep {
         help.map(ToString::to_string).unwrap_or_default()
     }
 
-    fn run(self, run: &TestRun<'_>, steps: &mut Steps) -> Result<()> {
+    /// The name under which a pass of the whole step is recorded, if it is.
+    fn recorded_name(self, workspace: &Workspace) -> Result<Option<String>> {
+        Ok(match self {
+            // These record each of their tests.
+            Self::UnitTests
+            | Self::Simulation
+            | Self::ProcessTests
+            | Self::Accuracy
+            | Self::Upgrade => None,
+            // Its result depends on a database that changes daily.
+            Self::Advisories => None,
+            // It also installs the last commit, which may differ from the source tree.
+            Self::Dist => {
+                let mut git = git::command(&workspace.root);
+                let commit = commands::capture(git.args(["rev-parse", "HEAD"]), "git")?;
+                Some(format!("dist of {}", commit.trim()))
+            }
+            Self::Slurm | Self::Kubernetes | Self::Fuzz | Self::Publishing | Self::Quickstart => {
+                Some(self.name())
+            }
+        })
+    }
+
+    fn run(self, run: &TestRun<'_>, areas: &[Area], steps: &mut Steps) -> Result<()> {
         let workspace = run.workspace;
         let slow_tests = |suite| Selection::filtered(suite, SLOW_PREFIX);
         match self {
             Self::UnitTests => run.test(&[slow_tests(Suite::UnitTests)], steps),
             Self::Simulation => run.test(&[slow_tests(Suite::Simulation)], steps),
             Self::ProcessTests => {
-                let mut processes = slow_tests(Suite::Processes);
-                processes.exclusion = Some(ACCURACY_TESTS);
-                run.test(&[processes, slow_tests(Suite::Gpu)], steps)
+                let selections = areas.iter().copied().map(Selection::slow_area);
+                run.test(&Vec::from_iter(selections), steps)
             }
             Self::Accuracy => {
-                let mut accuracy = Selection::filtered(Suite::Processes, ACCURACY_TESTS);
+                let filter = format!("{ACCURACY_MODULE}::{SLOW_PREFIX}");
+                let mut accuracy = Selection::filtered(Suite::Processes, &filter);
                 accuracy.own_needs = Some(ACCURACY_NEEDS);
                 run.test(&[accuracy], steps)
             }
@@ -155,7 +188,7 @@ mod tests {
 
     #[test]
     fn nightly_workflow_runs_every_step() {
-        let path = crate::workspace::Workspace::locate()
+        let path = Workspace::locate()
             .unwrap()
             .root
             .join(".github/workflows/nightly.yml");

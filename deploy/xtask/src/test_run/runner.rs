@@ -1,18 +1,22 @@
 //! Runs the selected tests. A *selection* is a set of tests that runs as one step. Selections are
 //! divided among a few queues, which run at the same time.
 
+use std::io::{self, Write};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use convoy_setup::commands;
 
 use super::TestRun;
 use super::build::TestProgram;
+use super::progress::Progress;
 use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{Queue, Suite};
-use crate::browser;
 use crate::steps::{Sequence, StepOutcome, Steps, combine_errors};
 use crate::timed_tests::{self, Outcome, TimedTest};
 use crate::workspace::cores;
+use crate::{browser, git};
 
 /// Makes a test program report each test's duration. Needs `RUSTC_BOOTSTRAP`.
 const REPORT_TIME_FLAGS: [&str; 2] = ["-Zunstable-options", "--report-time"];
@@ -55,25 +59,117 @@ fn run_selection(
     steps: &mut Steps,
 ) -> Result<()> {
     let description = match (selection.scopes.as_slice(), &selection.filter) {
+        _ if selection.areas.is_some() => "the tests of the selected areas",
         ([Scope::Suite(suite)], None) => suite.description(),
+        ([Scope::Crate(_)], None) => "the tests of this crate",
         _ => "the tests that match this name",
     };
     steps.run_tests(&selection.name, description, |tests| {
         let mut results = Vec::new();
         for program in programs {
             if selection.scopes.iter().any(|scope| program.is_in(scope)) {
-                let mut command = test_command(run, selection, program);
-                results.push(timed_tests::run(&mut command, &program.name, tests));
+                results.push(run_program(run, selection, program, tests));
             }
         }
         if selection.scopes.contains(&Scope::Suite(Suite::Dashboard)) {
             let mut command = browser::test(run.workspace, selection.filter.as_deref(), cores())?;
-            results.push(timed_tests::run(&mut command, "dashboard", tests));
+            results.push(timed_tests::run(
+                &mut command,
+                "dashboard",
+                |test| tests.push(test),
+                &mut io::stdout(),
+            ));
         }
         combine_errors(results).map_err(|error| describe_failure(&error, selection, tests))?;
         check_completeness(selection, tests, run.options.allow_skips)?;
+        if tests.is_empty() {
+            return Ok(StepOutcome::NotRun(
+                "no tests, or only slow ones".to_owned(),
+            ));
+        }
         Ok(StepOutcome::Done)
     })
+}
+
+/// Runs the selected tests of one program, and appends their results to `tests`.
+fn run_program(
+    run: &TestRun<'_>,
+    selection: &Selection,
+    program: &TestProgram,
+    tests: &mut Vec<TimedTest>,
+) -> Result<()> {
+    let mut command = test_command(run, selection, program);
+    // The other tests are so many and so short that they are recorded only as a whole.
+    let progress = run.progress.as_ref().filter(|_| selection.is_slow());
+    if selection.areas.is_none() && progress.is_none() {
+        command.args(&selection.filter);
+        return timed_tests::run(
+            &mut command,
+            &program.name,
+            |test| tests.push(test),
+            &mut io::stdout(),
+        );
+    }
+    let names = list_tests(run, selection, program)?;
+    run_named_tests(
+        &mut command,
+        &program.name,
+        names,
+        progress,
+        tests,
+        &mut io::stdout(),
+    )
+}
+
+/// The full names of the selected tests of `program`.
+fn list_tests(
+    run: &TestRun<'_>,
+    selection: &Selection,
+    program: &TestProgram,
+) -> Result<Vec<String>> {
+    let mut command = test_command(run, selection, program);
+    command.args(["--list", "--format=terse"]);
+    command.args(&selection.filter);
+    let list = commands::capture(&mut command, "listing the tests")?;
+    let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
+    let names = names.filter(|name| selection.is_in_areas(program.scope.suite(), name));
+    Ok(names.map(str::to_owned).collect())
+}
+
+/// Runs those of `names` that have not passed earlier, and records each pass at once.
+fn run_named_tests(
+    command: &mut Command,
+    program: &str,
+    names: Vec<String>,
+    progress: Option<&Progress<'_>>,
+    tests: &mut Vec<TimedTest>,
+    sink: &mut dyn Write,
+) -> Result<()> {
+    let recorded_name = |name: &str| format!("{program} {name}");
+    let passed_earlier = progress.map(Progress::passed_earlier).unwrap_or_default();
+    let (done, pending): (Vec<_>, Vec<_>) = names
+        .into_iter()
+        .partition(|name| passed_earlier.contains(&recorded_name(name)));
+    tests.extend(done.into_iter().map(|name| TimedTest {
+        program: program.to_owned(),
+        name,
+        duration: Duration::ZERO,
+        outcome: Outcome::PassedEarlier,
+    }));
+    // Without any name, the program would run all its tests.
+    if pending.is_empty() {
+        return Ok(());
+    }
+    command.arg("--exact").args(pending);
+    let on_result = |test: TimedTest| {
+        if let Some(progress) = progress
+            && test.outcome == Outcome::Passed
+        {
+            progress.record_pass(&recorded_name(&test.name));
+        }
+        tests.push(test);
+    };
+    timed_tests::run(command, program, on_result, sink)
 }
 
 /// How many tests of one program run at once.
@@ -85,6 +181,7 @@ fn test_threads(selection: &Selection, suite: Suite) -> usize {
     (cores() + extra_threads).min(MAX_TEST_THREADS)
 }
 
+/// The command that runs `program`, without the arguments that choose its tests.
 fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram) -> Command {
     let suite = program.scope.suite();
     let mut command = Command::new(&program.executable);
@@ -94,10 +191,7 @@ fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram)
         command = Command::new("nice");
         command.arg("--adjustment=19").arg(&program.executable);
     }
-    command.args(REPORT_TIME_FLAGS).args(&selection.filter);
-    if let Some(exclusion) = selection.exclusion {
-        command.args(["--skip", exclusion]);
-    }
+    command.args(REPORT_TIME_FLAGS);
     if selection.is_slow() {
         command.arg("--include-ignored");
     }
@@ -123,6 +217,7 @@ fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram)
         .env("AWS_EC2_METADATA_DISABLED", "true")
         .env("NO_GCE_CHECK", "true")
         .env("CONVOY_BIN_DIR", run.workspace.test_programs());
+    git::remove_repository_variables(&mut command);
     for need in selection.needs() {
         need.configure(run.workspace, &mut command);
     }
@@ -158,15 +253,16 @@ fn selecting_name(test: &TimedTest) -> String {
 /// Fails if a filter matched no test, or if a test was skipped that could have run.
 fn check_completeness(selection: &Selection, tests: &[TimedTest], allow_skips: bool) -> Result<()> {
     ensure!(
-        !tests.is_empty(),
-        "{} has no tests; to select a slow test, the name must begin with {SLOW_PREFIX}",
+        !tests.is_empty() || selection.may_be_empty,
+        "{} has no tests; to select slow tests, give a name that begins with {SLOW_PREFIX}, or add \
+         --long to --area",
         selection.name
     );
     let unexpected = tests.iter().filter_map(|test| match &test.outcome {
         Outcome::Skipped(skip) if !skip.is_expected => {
             Some(format!("\n  {}: {}", selecting_name(test), skip.reason))
         }
-        Outcome::Skipped(_) | Outcome::Passed | Outcome::Failed => None,
+        Outcome::Skipped(_) | Outcome::Passed | Outcome::PassedEarlier | Outcome::Failed => None,
     });
     let unexpected = String::from_iter(unexpected);
     if !unexpected.is_empty() && !allow_skips {
@@ -180,11 +276,10 @@ fn check_completeness(selection: &Selection, tests: &[TimedTest], allow_skips: b
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use convoy_skip::Skip;
 
     use super::*;
+    use crate::workspace::Workspace;
 
     fn test(program: &str, name: &str, outcome: Outcome) -> TimedTest {
         TimedTest {
@@ -210,6 +305,41 @@ mod tests {
         assert!(error.to_string().ends_with("gpu::a::b: needs a tool"));
         check_completeness(&gpu, &skipped(false), true).unwrap();
         check_completeness(&gpu, &skipped(true), false).unwrap();
+    }
+
+    #[test]
+    fn interrupted_run_continues_with_the_tests_that_did_not_pass() {
+        /// Reports a result for each name after `--exact`, and is killed when it reaches `$0`.
+        const PROGRAM: &str = r#"shift; for name; do
+            [ $name = $0 ] && kill -KILL $$
+            if [ $name = bad ]; then result=FAILED; else result=ok; fi
+            echo "test $name ... $result <0.1s>"
+        done"#;
+        let tree = tempfile::tempdir().unwrap();
+        git::run_in_test(tree.path(), "init");
+        std::fs::write(tree.path().join(".gitignore"), "/target").unwrap();
+        let workspace = Workspace::at(tree.path().to_owned());
+        let run_until = |last_name| {
+            let mut command = Command::new("sh");
+            command.args(["-c", PROGRAM, last_name]);
+            let names = ["a", "bad", "c"].map(str::to_owned).into();
+            let progress = Progress::open(&workspace, "").unwrap();
+            let mut tests = Vec::new();
+            let result = run_named_tests(
+                &mut command,
+                "p",
+                names,
+                Some(&progress),
+                &mut tests,
+                &mut io::sink(),
+            );
+            assert_eq!(result.is_err(), last_name == "c");
+            let describe = |test: &TimedTest| format!("{} {}", test.name, test.outcome.name());
+            Vec::from_iter(tests.iter().map(describe))
+        };
+        assert_eq!(run_until("c"), ["a passed", "bad failed"]);
+        let continued = run_until("end");
+        assert_eq!(continued, ["a passed earlier", "bad failed", "c passed"]);
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
+use super::areas::Area;
 use super::needs::Need;
 use super::suites::{self, SUITES_PACKAGE, Suite};
 use crate::workspace::Workspace;
@@ -30,8 +31,10 @@ pub(super) struct Selection {
     pub(super) scopes: Vec<Scope>,
     /// Only tests whose full name contains this are run.
     pub(super) filter: Option<String>,
-    /// Tests whose full name contains this are left out.
-    pub(super) exclusion: Option<&'static str>,
+    /// Only tests of these areas are run.
+    pub(super) areas: Option<Vec<Area>>,
+    /// Whether it may turn out to have no tests. A name that the user typed may not.
+    pub(super) may_be_empty: bool,
     /// Replaces what the scopes need, for tests that need less.
     pub(super) own_needs: Option<&'static [Need]>,
 }
@@ -80,8 +83,6 @@ impl Scope {
 
     /// The scopes that may have tests whose name contains `filter`, so that no others are built.
     fn search(workspace: &Workspace, filter: &str) -> Result<Vec<Self>> {
-        // `-co` lists both tracked and untracked files.
-        let list = ["ls-files", "-z", "-co", "--exclude-standard", "*.rs"];
         let mut parts = filter.split("::").filter(|part| !part.is_empty());
         // Search the sources for one part of the filter, avoiding `tests`, which is everywhere. The
         // part may be only a piece of a name, so it is matched as a substring.
@@ -89,9 +90,11 @@ impl Scope {
             return Ok(Vec::new());
         };
         let mut scopes = Vec::new();
-        for file in workspace.git_paths(&list)? {
-            // Git also lists files that were deleted since the last commit.
-            let source = fs::read_to_string(workspace.root.join(&file)).unwrap_or_default();
+        let mut files = workspace.source_files()?;
+        files.retain(|file| file.ends_with(".rs"));
+        for file in files {
+            let source = fs::read_to_string(workspace.root.join(&file))
+                .with_context(|| format!("cannot read {file}"))?;
             // The names of tests that a macro generates can't be parsed, so any mention counts
             // there.
             let generates_tests = source.contains("#[test]")
@@ -106,6 +109,14 @@ impl Scope {
             }
         }
         Ok(scopes)
+    }
+
+    /// The name by which `cargo xtask test` selects it.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Suite(suite) => suite.name(),
+            Self::Crate(package) => package.clone(),
+        }
     }
 
     /// The suite that it is a part of.
@@ -146,6 +157,35 @@ impl Selection {
         Self::new(&name, vec![Scope::Suite(suite)], Some(filter))
     }
 
+    /// All tests of `scope` but the slow ones. Some crates have none.
+    pub(super) fn scope(scope: Scope) -> Self {
+        Self {
+            may_be_empty: true,
+            ..Self::new(&scope.name(), vec![scope], None)
+        }
+    }
+
+    /// The tests of `areas` without their slow ones, as one step for each suite. Some areas have
+    /// only slow tests.
+    pub(super) fn areas(areas: &[Area]) -> Vec<Self> {
+        let mut suites = Suite::value_variants().to_vec();
+        suites.retain(|suite| areas.iter().any(|area| area.suite() == *suite));
+        let selection = |suite| Self {
+            areas: Some(areas.to_vec()),
+            ..Self::scope(Scope::Suite(suite))
+        };
+        suites.into_iter().map(selection).collect()
+    }
+
+    pub(super) fn slow_area(area: Area) -> Self {
+        Self {
+            // A failure names the step as the arguments that repeat it.
+            name: format!("--long --area {}", area.name()),
+            areas: Some(vec![area]),
+            ..Self::filtered(area.suite(), SLOW_PREFIX)
+        }
+    }
+
     pub(super) fn all_suites() -> Vec<Self> {
         let suites = Suite::value_variants().iter();
         suites.copied().map(Self::suite).collect()
@@ -156,7 +196,8 @@ impl Selection {
             name: name.to_owned(),
             scopes,
             filter: filter.map(str::to_owned),
-            exclusion: None,
+            areas: None,
+            may_be_empty: false,
             own_needs: None,
         }
     }
@@ -192,6 +233,14 @@ impl Selection {
             );
         }
         Ok(Self::new(name, scopes, Some(name)))
+    }
+
+    /// Whether the test `name` of `suite` is in the selected areas.
+    pub(super) fn is_in_areas(&self, suite: Suite, name: &str) -> bool {
+        let Some(areas) = &self.areas else {
+            return true;
+        };
+        Area::containing(suite, name).is_some_and(|area| areas.contains(&area))
     }
 
     /// Whether it selects slow tests.
@@ -277,6 +326,16 @@ mod tests {
             let error = parse(name).unwrap_err().to_string();
             assert!(error.contains("the suites are tidy, unit-tests"), "{error}");
         }
+    }
+
+    #[test]
+    fn areas_run_as_one_step_for_each_suite() {
+        let selections = Selection::areas(&[Area::Data, Area::Ranks, Area::Gpu]);
+        let names = Vec::from_iter(selections.iter().map(|selection| &selection.name));
+        assert_eq!(names, ["processes", "gpu"]);
+        assert!(selections[0].is_in_areas(Suite::Processes, "python::ranks::a"));
+        assert!(!selections[0].is_in_areas(Suite::Processes, "training::a"));
+        assert!(selections[1].is_in_areas(Suite::Gpu, "training::a"));
     }
 
     #[test]

@@ -125,8 +125,11 @@ impl Suite {
             Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),
             Self::Dashboard => vec![Need::Browser],
         };
-        if is_slow && matches!(self, Self::Processes | Self::Gpu) {
+        if is_slow && self.starts_programs() {
             needs.extend(EXAMPLE_NEEDS);
+        }
+        if is_slow && self == Self::Compat {
+            needs.push(Need::Python(&python::TRAINER_PACKAGES));
         }
         if is_slow && self == Self::Processes {
             needs.extend(SLOW_PROCESS_NEEDS);
