@@ -6,9 +6,10 @@
 //! Each feature has one constant, and every check for that feature uses it. Search for the constant
 //! to find them.
 //!
-//! **Invariant:** versions 1 to 6 are released and frozen. A new command, field or event, or a new
-//! effect of a command, is a feature of version 7: add its constant. `tests/golden/released.rs`
-//! checks that the released versions accept no new command; no test can check it for effects.
+//! **Invariant:** versions 1 to 7 are released and frozen. A new command, field or event, or a new
+//! effect of a command, is a feature of version 8: add its constant, and set
+//! [`ClusterVersion::NEWEST`] to 8. `tests/golden/released.rs` checks that the released versions
+//! accept no new command; no test can check it for effects.
 
 use std::fmt;
 
@@ -153,7 +154,7 @@ impl ClusterVersion {
     pub const LONG_WAITS: Self = Self(6);
 }
 
-/// The features of version 7, which is not released yet.
+/// The features of version 7, which is frozen. It was released in commit ef832ff.
 impl ClusterVersion {
     /// A worker that is lost with its node before it joins has not failed to start.
     pub const INTERRUPTED_STARTS: Self = Self(7);
