@@ -15,7 +15,7 @@ use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::fixture::{CommandOutput, SPEC, TestDir};
 
@@ -132,8 +132,9 @@ impl TestCluster {
         workers: usize,
     ) -> Vec<v1::WorkerRef> {
         self.runtime.block_on(async {
+            let deadline = Instant::now() + TIMEOUT;
             loop {
-                let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
+                let directive = timeout_at(deadline, agent.next_directive()).await.unwrap();
                 if let Directive::Desired(desired) = directive.unwrap().unwrap()
                     && desired.workers.len() == workers
                 {

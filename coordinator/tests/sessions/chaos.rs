@@ -9,7 +9,7 @@ use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::disturbed::Outcome;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::queue::connect_agent;
 use super::{TIMEOUT, settings, start};
@@ -20,8 +20,9 @@ fn node() -> NodeId {
 
 /// Waits for the agent's next fault directive, responds with `outcome`, and returns the fault.
 async fn respond_to_fault(agent: &mut AgentSession, outcome: Outcome) -> Option<NodeFault> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
+        let directive = timeout_at(deadline, agent.next_directive()).await.unwrap();
         if let ToAgent::Disturb(v1::Disturb { request, fault }) = directive.unwrap().unwrap() {
             let outcome = Some(outcome);
             let report = v1::Disturbed { request, outcome };

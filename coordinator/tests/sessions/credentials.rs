@@ -12,7 +12,7 @@ use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use http_body_util::BodyExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::secured::{HOUR_S, SecuredCluster, first_error};
 use super::{SPEC, TIMEOUT, agent_hello, cluster_key, support};
@@ -65,8 +65,9 @@ pub(super) async fn open_agent(
 }
 
 pub(super) async fn next_assignment(agent: &mut AgentSession) -> v1::Assignment {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let next = timeout(TIMEOUT, agent.next_directive())
+        let next = timeout_at(deadline, agent.next_directive())
             .await
             .unwrap()
             .unwrap();

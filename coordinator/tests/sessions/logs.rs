@@ -9,14 +9,15 @@ use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::log_read::Outcome;
 use convoy_wire::parse_worker_ref;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::queue::{connect_agent, report_exit};
 use super::{SPEC, TIMEOUT, start, wait_for_final_view, wait_for_workers};
 
 async fn next_log_request(agent: &mut AgentSession) -> v1::ReadLog {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
+        let directive = timeout_at(deadline, agent.next_directive()).await.unwrap();
         if let ToAgent::ReadLog(read) = directive.unwrap().unwrap() {
             return read;
         }

@@ -24,7 +24,7 @@ use convoy_proto::v1::worker_directive::Directive as ToWorker;
 use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Far longer than any operation takes; only a hang reaches it.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -216,8 +216,9 @@ async fn form_from(
 async fn wait_for_final_view(address: &Endpoints, job: &convoy_common::ids::JobId) -> v1::JobView {
     let jobs = JobsClient::connect(address, TIMEOUT).await.unwrap();
     let mut watch = jobs.watch(job).await.unwrap();
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let view = timeout(TIMEOUT, watch.next())
+        let view = timeout_at(deadline, watch.next())
             .await
             .unwrap()
             .unwrap()

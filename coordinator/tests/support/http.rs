@@ -9,7 +9,7 @@ use futures::StreamExt;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Far longer than any request takes; only a hang reaches it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,8 +89,9 @@ pub(crate) async fn listen_for(
     assert_eq!(response.status(), 200);
     let mut chunks = response.into_body().into_data_stream();
     let mut received = String::new();
+    let deadline = Instant::now() + TIMEOUT;
     while !received.contains(expected) || !received.ends_with("\n\n") {
-        let chunk = timeout(TIMEOUT, chunks.next()).await.unwrap();
+        let chunk = timeout_at(deadline, chunks.next()).await.unwrap();
         received.push_str(std::str::from_utf8(&chunk.unwrap().unwrap()).unwrap());
     }
     received

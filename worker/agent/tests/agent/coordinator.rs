@@ -14,7 +14,7 @@ use convoy_proto::v1::agents_server::{Agents, AgentsServer};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -154,8 +154,9 @@ impl Session {
 
     /// Waits for the next heartbeat that includes the node's load.
     pub(crate) async fn load(&mut self) -> v1::NodeLoad {
+        let deadline = Instant::now() + DEADLINE;
         loop {
-            let message = timeout(DEADLINE, self.reports.message())
+            let message = timeout_at(deadline, self.reports.message())
                 .await
                 .expect("no report came");
             match message.unwrap().expect("the session goes on").report {
@@ -170,8 +171,9 @@ impl Session {
 
     /// Waits for the next heartbeat that includes the withheld slots.
     pub(crate) async fn withheld(&mut self) -> v1::Withheld {
+        let deadline = Instant::now() + DEADLINE;
         loop {
-            let message = timeout(DEADLINE, self.reports.message())
+            let message = timeout_at(deadline, self.reports.message())
                 .await
                 .expect("no report came");
             match message.unwrap().expect("the session goes on").report {
@@ -194,8 +196,9 @@ impl Session {
     }
 
     async fn next_report(&mut self) -> Option<Report> {
+        let deadline = Instant::now() + DEADLINE;
         loop {
-            let message = timeout(DEADLINE, self.reports.message())
+            let message = timeout_at(deadline, self.reports.message())
                 .await
                 .expect("no report came");
             match message.ok().flatten()?.report {

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use convoy_proto::v1;
+use tokio::time::{Instant, timeout_at};
 
-use crate::coordinator::{Coordinator, Session};
+use crate::coordinator::{Coordinator, DEADLINE, Session};
 use crate::processes::{Agent, assignment, fake_worker};
 
 /// Starts an agent whose fake worker runs the shell script `check` for `--check`. The script gets
@@ -19,11 +20,12 @@ fn agent(coordinator: &Coordinator, check: &str, switch: &Path) -> Agent {
 
 /// Waits until `slots` slots are withheld, and returns the reason.
 async fn wait_for_withheld(session: &mut Session, slots: u32) -> String {
+    let deadline = Instant::now() + DEADLINE;
     loop {
         let v1::Withheld {
             slots: reported,
             reason,
-        } = session.withheld().await;
+        } = timeout_at(deadline, session.withheld()).await.unwrap();
         if reported == slots {
             return reason;
         }
