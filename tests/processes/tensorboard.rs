@@ -105,6 +105,9 @@ fn tensorboard_shows_the_curves_of_a_run() {
     assert_eq!(steps(&curves, "test/loss"), [10, 20]);
     let is_rate = |(_, rate): &(u64, f64)| rate.is_finite() && *rate > 0.0;
     assert!(curves["images_per_second"].iter().all(is_rate));
+    let (losses, accuracies) = (&curves["train/loss"], &curves["train/accuracy"]);
+    assert!(losses[19].1 < losses[0].1, "{losses:?}");
+    assert!(accuracies[19].1 > accuracies[0].1, "{accuracies:?}");
     let summary = bench.summary();
     for (tag, key) in [
         ("test/accuracy", "test_accuracy"),
