@@ -61,7 +61,7 @@ pub(crate) fn build_all(
 fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
     steps.run(
         "build",
-        "compiling into target/release; the first time, this can take half an hour",
+        "compiling into target/release; the first build is slow",
         || commands::run(build, "the build").map(|()| StepOutcome::Done),
     )
 }
