@@ -7,9 +7,8 @@
 //! to find them.
 //!
 //! **Invariant:** versions 1 to 7 are released and frozen. A new command, field or event, or a new
-//! effect of a command, is a feature of version 8: add its constant, and set
-//! [`ClusterVersion::NEWEST`] to 8. `tests/golden/released.rs` checks that the released versions
-//! accept no new command; no test can check it for effects.
+//! effect of a command, is a feature of version 8. `tests/golden/released.rs` checks that the
+//! released versions accept no new command; no test can check it for effects.
 
 use std::fmt;
 
@@ -25,7 +24,7 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
 
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 }
 
 /// The features of version 2, which is frozen.
@@ -179,6 +178,9 @@ impl ClusterVersion {
     /// The slot time of users and jobs is recorded, and counts in fair shares.
     pub const USAGE_HISTORY: Self = Self(7);
 }
+
+/// The features of version 8, which is not released.
+impl ClusterVersion {}
 
 impl Default for ClusterVersion {
     fn default() -> Self {
