@@ -1,5 +1,8 @@
 //! Tests of jobs that bring their packages, with the real uv and an index on the login host.
 
+mod nodes;
+mod reuse;
+
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -51,10 +54,14 @@ impl Index {
 
     /// How often each node has fetched a wheel of `scale`.
     fn downloads(&self, lab: &Lab) -> [usize; 2] {
+        self.downloads_of(lab, "scale")
+    }
+
+    fn downloads_of(&self, lab: &Lab, package: &str) -> [usize; 2] {
         NODE_HOSTS.map(|host| {
             let address = lab.team.network().host(host).address();
             self.log()
-                .matches(&format!("{address} GET /scale/scale-"))
+                .matches(&format!("{address} GET /{package}/{package}-"))
                 .count()
         })
     }

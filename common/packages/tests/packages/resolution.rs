@@ -87,6 +87,79 @@ fn lock_files_of_the_user_are_never_updated() {
 }
 
 #[test]
+fn script_that_names_no_python_is_resolved_for_that_of_the_job() {
+    let Some(mut project) = project() else { return };
+    let with_python = METADATA.replace("[]", "[]\n# requires-python = '>=3.9'");
+    project.write("code/any.py", METADATA);
+    project.write("code/named.py", &with_python);
+    project.write("code/locked.py", METADATA);
+    project.write("code/locked.py.lock", "");
+    // The others need no interpreter of that version on this machine.
+    for (name, expected) in [("any.py", true), ("named.py", false), ("locked.py", false)] {
+        project.use_file(name).python_version = Some("3.10".to_owned());
+        resolve(&project).unwrap();
+        let calls = project.take_uv_calls();
+        assert_eq!(calls.contains("--python 3.10 "), expected, "{calls}");
+    }
+}
+
+#[test]
+fn lock_for_a_newer_python_than_that_of_the_job_is_refused_before_submission() {
+    let Some(project) = project() else { return };
+    for (required, is_valid) in [
+        (">=3.9", true),
+        (">=3.12.4", true),
+        ("<3.15, >=3.13", false),
+        ("==3.13.*", false),
+    ] {
+        let lock = format!("requires-python = '{required}'\n{}", lock_with(&[WHEEL]));
+        project.write("resolved", &lock);
+        assert_eq!(resolve(&project).is_ok(), is_valid, "{required}");
+    }
+}
+
+#[test]
+fn unresolved_requirements_name_the_settings_in_which_convoy_differs_from_pip() {
+    let Some(project) = project() else { return };
+    std::fs::remove_file(project.path("resolved")).unwrap();
+    let error = resolve(&project).err().unwrap().to_string();
+    for setting in ["packages.platform", "UV_INDEX_STRATEGY=unsafe-best-match"] {
+        assert!(error.contains(setting), "{error}");
+    }
+}
+
+#[test]
+fn extra_index_gets_a_warning_until_the_job_chooses_a_strategy() {
+    let Some(mut project) = project() else { return };
+    project.write(
+        "code/requirements.txt",
+        "--extra-index-url https://index.example\n",
+    );
+    let warning = resolve(&project).unwrap().warning.unwrap();
+    assert!(warning.contains("UV_INDEX_STRATEGY"), "{warning}");
+    let strategy = ("UV_INDEX_STRATEGY".to_owned(), "first-index".to_owned());
+    project.spec.env.extend([strategy]);
+    assert_eq!(resolve(&project).unwrap().warning, None);
+}
+
+#[test]
+fn build_settings_of_the_project_are_pinned_without_its_indexes() {
+    let Some(project) = project() else { return };
+    let settings = "[tool.uv]
+index-url = 'https://ada:hunter2@index.example'
+extra-build-dependencies.fast = [{ requirement = 'Package0', match-runtime = true }, 'ninja']";
+    project.write("code/pyproject.toml", settings);
+    let lock = resolve_to(&project, &format!("version = '2.1'\n{WHEEL}")).unwrap();
+    assert!(lock.contains(r#"["Package0==2.1", "ninja"]"#), "{lock}");
+    assert!(!lock.contains("hunter2"), "{lock}");
+
+    // As in uv, this file replaces the table.
+    project.write("code/uv.toml", "no-binary-package = ['slow']");
+    let lock = resolve(&project).unwrap().lock;
+    assert!(lock.contains("slow") && !lock.contains("ninja"), "{lock}");
+}
+
+#[test]
 fn python_version_is_that_of_the_spec_then_of_the_project_then_of_uv() {
     let Some(mut project) = project() else { return };
     let assert_version = |project: &Project, version: &str| {
