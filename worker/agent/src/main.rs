@@ -75,7 +75,10 @@ use limits::Cgroups;
 use settings::Settings;
 
 fn main() -> ExitCode {
-    if let Some(code) = convoy_sandbox::run_if_requested().or_else(supervisor::run_if_requested) {
+    let exit_of_other_role = convoy_sandbox::run_if_requested()
+        .or_else(supervisor::run_if_requested)
+        .or_else(packages::reaper::run_if_requested);
+    if let Some(code) = exit_of_other_role {
         return code;
     }
     match run(Arguments::parse()) {

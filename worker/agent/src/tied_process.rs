@@ -16,7 +16,7 @@ pub(crate) const ARGUMENT: &str = "exec";
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_NOT_EXECUTABLE: u8 = 126;
 
-/// Wraps `inner` for the agent's spawner, which appends the parent's pid.
+/// Wraps `inner`. The caller appends the parent's pid, as the agent's spawner does.
 pub(crate) fn command(inner: &Command) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command

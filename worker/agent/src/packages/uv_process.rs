@@ -14,11 +14,11 @@ use convoy_packages::Build;
 use convoy_process::{Child, Signal};
 use tokio::sync::oneshot;
 
+use super::reaper::Reaper;
 use super::{Installation, UvFailure};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits, wait_until_exceeded};
 use crate::log_file::LogFile;
 use crate::sandbox::{BuildNeeds, SandboxProcess};
-use crate::tied_process;
 
 /// The time limit of one uv command. Compiling a large CUDA extension takes up to two hours.
 const MAX_RUN_TIME: Duration = Duration::from_secs(3 * 3_600);
@@ -34,7 +34,13 @@ pub(super) struct UvRunner<'a> {
     pub(super) log: &'a LogFile,
 }
 
-/// Dropping this kills the process and its group.
+/// What ends all processes of a command together.
+enum Container {
+    Sandbox(SandboxProcess),
+    Reaper(Reaper),
+}
+
+/// Dropping this kills the launcher of a sandbox, and with it the sandbox.
 struct ChildGuard(Child);
 
 impl UvRunner<'_> {
@@ -54,13 +60,15 @@ impl UvRunner<'_> {
             ..
         } = self.installation;
         let limits = context.limits.for_worker(folders.spec.slots_per_worker());
-        let (mut sandbox, mut command) = self.prepare(uv, limits)?;
+        let (mut container, mut command) = self.prepare(uv, limits)?;
         command
             .stdout(self.log.writer()?)
             .stderr(self.log.writer()?);
         // The folders whose disks the command could fill.
         let mut outputs = vec![self.folder.clone(), folders.logs.clone()];
-        outputs.extend(sandbox.iter().flat_map(SandboxProcess::temporary_folders));
+        if let Container::Sandbox(sandbox) = &container {
+            outputs.extend(sandbox.temporary_folders());
+        }
         let disks = run_on_thread(move || DiskMonitor::new(&outputs)).await;
         let cgroups = context.limits.cgroups.as_ref();
         let cgroup = cgroups
@@ -71,16 +79,16 @@ impl UvRunner<'_> {
         // Keep the build alive until the process exits, so that no other build starts in its
         // folder.
         let build = Arc::clone(self.build);
-        let guard = ChildGuard(context.spawner.spawn_with_input(command, move |exit| {
+        let child = context.spawner.spawn_with_input(command, move |exit| {
             drop(build);
             let _ = sender.send(exit.clone());
-        })?);
-        let pid = guard.0.pid();
+        })?;
+        let pid = child.pid();
+        // A reaper must stay alive until it has ended its descendants.
+        let guard = matches!(container, Container::Sandbox(_)).then(|| ChildGuard(child));
         tracing::debug!(worker = %assignment.worker, pid, "uv started");
         cgroup.iter().try_for_each(|cgroup| cgroup.add(pid))?;
-        if let Some(sandbox) = &mut sandbox {
-            sandbox.start(pid).await;
-        }
+        container.start(pid).await;
         // The reason why the command failed, or `None` if it succeeded.
         let failure = tokio::select! {
             exit = &mut exited => {
@@ -99,19 +107,16 @@ impl UvRunner<'_> {
         };
         // Kill uv if it is still running.
         drop(guard);
-        if let Some(sandbox) = sandbox {
-            sandbox.finish(context.store.clone()).await;
+        match container {
+            Container::Sandbox(sandbox) => sandbox.finish(context.store.clone()).await,
+            Container::Reaper(reaper) => drop(reaper),
         }
         failure.map_or(Ok(()), |cause| Err(self.failure(&cause).into()))
     }
 
-    /// Returns the sandbox, if the job needs one, and the command to spawn. With a sandbox, that
-    /// command is the sandbox's launcher, which then runs `uv`.
-    fn prepare(
-        &self,
-        uv: &Command,
-        limits: WorkerLimits,
-    ) -> anyhow::Result<(Option<SandboxProcess>, Command)> {
+    /// Returns the container, and the command to spawn: the sandbox's launcher or the reaper, which
+    /// then runs `uv`.
+    fn prepare(&self, uv: &Command, limits: WorkerLimits) -> anyhow::Result<(Container, Command)> {
         let Installation {
             context,
             assignment,
@@ -119,7 +124,8 @@ impl UvRunner<'_> {
             ..
         } = *self.installation;
         let Some(sandboxes) = context.sandboxes_for(assignment) else {
-            return Ok((None, tied_process::command(uv)));
+            let (reaper, command) = Reaper::new(uv).context("cannot create a pipe")?;
+            return Ok((Container::Reaper(reaper), command));
         };
         let needs = BuildNeeds {
             command: uv,
@@ -129,7 +135,7 @@ impl UvRunner<'_> {
             limits,
         };
         let (sandbox, launcher) = sandboxes.prepare_build(context, &needs)?;
-        Ok((Some(sandbox), launcher))
+        Ok((Container::Sandbox(sandbox), launcher))
     }
 
     fn failure(&self, cause: &str) -> UvFailure {
@@ -141,6 +147,18 @@ impl UvRunner<'_> {
             reason: format!("uv failed ({cause}) on this node, which has {python}"),
             log: self.log.path.clone(),
             last_lines: self.log.last_lines(),
+        }
+    }
+}
+
+impl Container {
+    /// Lets the spawned process `pid` run uv.
+    async fn start(&mut self, pid: u32) {
+        match self {
+            Self::Sandbox(sandbox) => {
+                sandbox.start(pid).await;
+            }
+            Self::Reaper(reaper) => reaper.start(),
         }
     }
 }
