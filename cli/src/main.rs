@@ -40,5 +40,7 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE));
         }
     };
-    commands::dispatch(&mut arguments.command).unwrap_or_else(|error| failure::report(&error))
+    let result = commands::dispatch(&mut arguments.command);
+    convoy_cli::shared_locks::delete();
+    result.unwrap_or_else(|error| failure::report(&error))
 }

@@ -18,6 +18,9 @@ pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
 /// The name and value of the label for a node whose machine may vanish with its disk at any time.
 pub const EPHEMERAL_LABEL: (&str, &str) = ("convoy/ephemeral", "yes");
 
+/// A platform tag of wheels, without the minor version of glibc (PEP 600).
+pub const PLATFORM_PREFIX: &str = "manylinux_2_";
+
 /// The prefix of the labels that a node has for its named Python environments.
 pub const ENVIRONMENT_LABEL_PREFIX: &str = "convoy/environment/";
 
@@ -28,6 +31,12 @@ pub fn environment_label(name: &str) -> (String, String) {
         format!("{ENVIRONMENT_LABEL_PREFIX}{name}"),
         "yes".to_owned(),
     )
+}
+
+/// The version of glibc that a platform tag of wheels stands for: 35 for `manylinux_2_35`.
+#[must_use]
+pub fn glibc_minor_version(platform: &str) -> Option<u8> {
+    platform.strip_prefix(PLATFORM_PREFIX)?.parse().ok()
 }
 
 /// A job can preempt (shrink or pause) jobs of lower priority.

@@ -26,6 +26,7 @@ mod runtime;
 pub mod script_arguments;
 pub mod script_failure;
 pub mod settings;
+pub mod shared_locks;
 pub mod spec_file;
 pub mod starting_weights;
 pub mod streaming;

@@ -83,12 +83,14 @@ impl LocalPython {
     }
 }
 
-/// Resolves the job's packages only for the warning, which the agent of `convoy run` can't show.
-/// The agent does report any error. The paths of `spec` must be absolute.
-pub fn resolution_warning(spec: &JobSpec) -> Option<String> {
+/// Resolves the job's packages for the agent of `convoy run`, and returns the warning that the
+/// agent can't show. The agent does report any error. The paths of `spec` must be absolute.
+#[must_use]
+pub fn resolve_for_agent(spec: &JobSpec) -> Option<String> {
     spec.packages_file()?;
     let mut code = code_files(spec).ok()?;
-    convoy_packages::pin(&mut code, spec, &Progress::default()).ok()?
+    let shared = crate::shared_locks::get();
+    convoy_packages::pin(&mut code, spec, shared.as_ref(), &Progress::default()).ok()?
 }
 
 fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnvironment> {

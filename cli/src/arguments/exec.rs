@@ -43,6 +43,13 @@ pub(crate) struct CommandFlags {
     /// else that of your Python.
     #[arg(long, value_name = "VERSION", requires = "packages")]
     pub(crate) python_version: Option<String>,
+    /// The oldest glibc of the nodes for --packages, such as manylinux_2_35 for Ubuntu 22.04.
+    /// Default: manylinux_2_28.
+    #[arg(long, value_name = "TAG", requires = "packages")]
+    pub(crate) platform: Option<String>,
+    /// The project to install, if --packages is the uv.lock of a workspace.
+    #[arg(long, value_name = "NAME", requires = "packages")]
+    pub(crate) workspace_member: Option<String>,
     /// Optional dependencies of the project in --packages. May be repeated.
     #[arg(long, value_name = "NAME", requires = "packages")]
     pub(crate) extra: Vec<String>,

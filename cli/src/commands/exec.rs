@@ -67,6 +67,8 @@ pub(super) async fn run_command(
     let packages = PackagesSpec {
         file: flags.packages.clone(),
         python_version: flags.python_version.clone(),
+        platform: flags.platform.clone(),
+        workspace_member: flags.workspace_member.clone(),
         extras: flags.extra.clone(),
         environment: flags.environment.clone(),
     };

@@ -24,11 +24,19 @@ pub enum PackagesError {
          the spec, or pass --python-version for a command job. Cause: {0}"
     )]
     NoPythonVersion(String),
-    #[error("uv cannot resolve {} for Python {python_version}:\n{output}", file.display())]
+    #[error("uv cannot resolve {} for Python {python_version}:\n{output}{hints}", file.display())]
     Unresolved {
         file: PathBuf,
         python_version: String,
         output: String,
+        /// Each begins with a line break.
+        hints: String,
+    },
+    #[error("the packages in {} need Python {required}, but the job would use {python_version}; choose another version with packages.python_version or --python-version, or change requires-python and lock again", file.display())]
+    PythonTooOld {
+        file: PathBuf,
+        required: String,
+        python_version: String,
     },
     #[error("the package at {} is not part of the job's code. Submit from a folder that contains the package, or for a script, set python.project to such a folder. Also check that .gitignore does not exclude the package", .0.display())]
     OutsideCode(PathBuf),

@@ -133,8 +133,8 @@ impl Layer {
                 write_code_file(&folder.join(entry.name), &bytes)?;
             }
         } else {
-            // An empty `uv.toml` stops uv from using the settings of a project in a parent folder.
-            fs::write(folder.join("uv.toml"), "")?;
+            // Even an empty `uv.toml` stops uv from using the settings of a parent folder.
+            fs::write(folder.join("uv.toml"), self.lock.build_settings.to_string())?;
         }
         fs::write(folder.join(LOCK_FILE), self.lock.to_toml())
     }

@@ -6,11 +6,13 @@
 //!
 //! This crate does no sandboxing: a [`Build`] only supplies the commands, and the caller runs them.
 
+mod build_settings;
 mod environment;
 mod error;
 mod layer;
 mod lock;
 mod resolution;
+mod shared_locks;
 mod uv;
 
 pub use environment::{Installer, JobEnvironment};
@@ -18,4 +20,5 @@ pub use error::PackagesError;
 pub use layer::{Build, Layer};
 pub use lock::Lock;
 pub use resolution::{find_packages_file, pin};
+pub use shared_locks::SharedLocks;
 pub use uv::Uv;

@@ -26,6 +26,8 @@ const SOURCE_KEYS: [&str; 5] = ["archive", "directory", "sdist", "vcs", "wheels"
 #[derive(Clone, Debug)]
 pub struct Lock {
     pub(crate) python_version: String,
+    /// The content of a `uv.toml` for the build; see [`crate::build_settings`].
+    pub(crate) build_settings: Table,
     /// All top-level keys but `packages` and `tool`.
     header: Table,
     packages: Vec<Table>,
@@ -38,9 +40,14 @@ impl Lock {
     /// If the bytes are not a lock file, or don't name a Python version.
     pub fn parse(bytes: &[u8]) -> Result<Self, PackagesError> {
         let table = parse_table(bytes)?;
-        let python_version = || table.get("tool")?.get("convoy")?.get("python")?.as_str();
-        let python_version = python_version().unwrap_or_default().to_owned();
-        Self::from_table(table, python_version)
+        let own = |key: &str| table.get("tool")?.get("convoy")?.get(key);
+        let python_version = own("python").and_then(Value::as_str);
+        let python_version = python_version.unwrap_or_default().to_owned();
+        let build_settings = own("uv").and_then(Value::as_table).cloned();
+        Ok(Self {
+            build_settings: build_settings.unwrap_or_default(),
+            ..Self::from_table(table, python_version)?
+        })
     }
 
     /// Parses any tool's `pylock.toml`.
@@ -69,6 +76,7 @@ impl Lock {
         let packages = packages.ok_or_else(|| invalid("a package is not a table"))?;
         Ok(Self {
             python_version,
+            build_settings: Table::new(),
             header,
             packages,
         })
@@ -78,10 +86,39 @@ impl Lock {
     pub fn to_toml(&self) -> String {
         let mut table = self.header.clone();
         table.insert("packages".to_owned(), self.packages.clone().into());
-        format!(
-            "{table}\n[tool.convoy]\npython = \"{}\"\n",
-            self.python_version
-        )
+        let mut own = Table::new();
+        own.insert("python".to_owned(), self.python_version.clone().into());
+        if !self.build_settings.is_empty() {
+            own.insert("uv".to_owned(), self.build_settings.clone().into());
+        }
+        let nest = |key: &str, inner: Table| Table::from_iter([(key.to_owned(), inner.into())]);
+        format!("{table}\n{}", nest("tool", nest("convoy", own)))
+    }
+
+    /// The version of the package `name`, unless the lock has none or several.
+    pub(crate) fn only_version_of(&self, name: &str) -> Option<&str> {
+        let name = name.to_ascii_lowercase().replace(['_', '.'], "-");
+        let has_name =
+            |package: &&Table| package.get("name").and_then(Value::as_str) == Some(name.as_str());
+        match Vec::from_iter(self.packages.iter().filter(has_name))[..] {
+            [package] => package.get("version")?.as_str(),
+            _ => None,
+        }
+    }
+
+    /// The lock's `requires-python`, if it asks for a later minor version than the job has. The
+    /// rest of that requirement depends on each node's Python, and is left to uv.
+    pub(crate) fn unmet_python_requirement(&self) -> Option<&str> {
+        let minor = |version: &str| version.split('.').nth(1)?.parse::<u32>().ok();
+        let own_minor = minor(&self.python_version)?;
+        let required = self.header.get("requires-python")?.as_str()?;
+        let mut lower_bounds = required.split(',').filter_map(|clause| {
+            let version = clause.trim().strip_prefix(['>', '=', '~'])?;
+            minor(version)
+        });
+        lower_bounds
+            .any(|bound| bound > own_minor)
+            .then_some(required)
     }
 
     pub(crate) fn package_count(&self) -> usize {
@@ -134,6 +171,7 @@ impl Lock {
         Self {
             packages: local.collect(),
             python_version: self.python_version.clone(),
+            build_settings: self.build_settings.clone(),
             header: self.header.clone(),
         }
     }

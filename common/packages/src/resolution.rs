@@ -1,6 +1,7 @@
 //! Resolves the job spec's `packages.file` to exact versions with uv. This happens once, on the
 //! machine that collects the job's code, and the resulting lock file is added to that code.
 
+use std::env;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,11 +16,17 @@ use convoy_process::Environment;
 use crate::environment::build_variables;
 use crate::lock::{LOCK_FILE, MAX_LOCK_BYTES};
 use crate::uv::capture;
-use crate::{Lock, PackagesError, Uv};
+use crate::{Lock, PackagesError, SharedLocks, Uv, build_settings};
 
-/// Packages are resolved for the oldest systems on which Convoy and PyTorch run, because nodes may
-/// be older than this machine.
-const PLATFORM: &str = "manylinux_2_28";
+/// The oldest systems on which Convoy and PyTorch run, because nodes may be older than this
+/// machine.
+const DEFAULT_PLATFORM: &str = "manylinux_2_28";
+const STRATEGY_VARIABLE: &str = "UV_INDEX_STRATEGY";
+/// Not the default, because it lets anyone replace a private package by publishing a later version.
+const STRATEGY_ADVICE: &str = "Unlike pip, uv takes each package only from the first index that has \
+    it, and extra indexes come first. If you trust all indexes equally, set \
+    UV_INDEX_STRATEGY=unsafe-best-match in [env] or with --env. For PyTorch's index, set \
+    UV_TORCH_BACKEND instead of naming it, for example to cu128";
 /// The first line of a script's inline metadata.
 const METADATA_START: &str = "# /// script";
 /// File name endings of other package managers' files, which uv can't read.
@@ -48,13 +55,15 @@ struct Resolver<'a> {
 }
 
 /// Adds the job's lock file to `code`, if the job specifies its own packages. Blocks while uv runs.
-/// Returns a warning if the lock lists no packages, or may contain a secret.
+/// Returns a warning if the lock lists no packages, may contain a secret, or may have other
+/// versions than pip would choose.
 ///
 /// # Errors
 /// If uv is missing, or finds no versions that fit.
 pub fn pin(
     code: &mut CodeFiles,
     spec: &JobSpec,
+    shared: Option<&SharedLocks>,
     progress: &Progress,
 ) -> Result<Option<String>, PackagesError> {
     let Some((packages, name)) = spec.packages.as_ref().zip(spec.packages_file()) else {
@@ -76,19 +85,25 @@ pub fn pin(
         file,
         folder,
     };
-    let mut lock = resolver.resolve()?;
-    lock.make_portable(|path| path_for_nodes(&resolver.folder.join(path), code))?;
+    let resolve = || resolver.resolve_for_nodes(code);
+    let lock = match shared {
+        Some(shared) => shared.get_or_resolve(&resolver.key(), resolve)?,
+        None => resolve()?,
+    };
     code.add_generated(LOCK_FILE, lock.to_toml().into_bytes());
     if lock.package_count() == 0 {
         return Ok(Some(format!(
             "warning: uv found no packages in {name:?}, so none will be installed"
         )));
     }
-    Ok(lock.address_with_query().map(|address| {
-        format!(
+    if let Some(address) = lock.address_with_query() {
+        return Ok(Some(format!(
             "warning: other users can read the job's lock file, which contains the URL {address} \
              including its query string; revoke any token in that URL"
-        )
+        )));
+    }
+    Ok(resolver.may_differ_from_pip().then(|| {
+        format!("warning: {name:?} may get older versions than with pip. {STRATEGY_ADVICE}")
     }))
 }
 
@@ -134,6 +149,26 @@ impl Format {
 }
 
 impl Resolver<'_> {
+    /// What distinguishes the resolutions of one command.
+    fn key(&self) -> String {
+        let text = read_text(&self.file);
+        format!("{:?}", (&self.folder, self.packages, &self.variables, text))
+    }
+
+    fn resolve_for_nodes(&self, code: &CodeFiles) -> Result<Lock, PackagesError> {
+        let mut lock = self.resolve()?;
+        if let Some(required) = lock.unmet_python_requirement() {
+            return Err(PackagesError::PythonTooOld {
+                file: self.file.clone(),
+                required: required.to_owned(),
+                python_version: lock.python_version.clone(),
+            });
+        }
+        lock.make_portable(|path| path_for_nodes(&self.folder.join(path), code))?;
+        lock.build_settings = build_settings::read(&self.folder, &lock);
+        Ok(lock)
+    }
+
     fn resolve(&self) -> Result<Lock, PackagesError> {
         let python_version = self
             .python_version()
@@ -144,18 +179,24 @@ impl Resolver<'_> {
             Format::Pylock => return Lock::for_python(&read(&self.file)?, python_version),
             Format::UvLock => {
                 command.args(["export", "--locked"]);
+                if let Some(member) = &self.packages.workspace_member {
+                    command.args(["--package", member]);
+                }
             }
             Format::Script => {
                 command.args(["export", "--script"]).arg(&self.file);
                 // Otherwise uv would update the script's own lock file.
                 if self.file.with_extension("py.lock").exists() {
                     command.arg("--locked");
+                } else if !self.mentions("# requires-python") {
+                    // uv would take the version of this machine's Python as the minimum.
+                    command.args(["--python", &python_version]);
                 }
             }
             Format::Requirements => {
                 command.args(["pip", "compile"]).arg(&self.file);
                 command.args(["--python-version", &python_version, "--python-platform"]);
-                command.arg(format!("{}-{PLATFORM}", std::env::consts::ARCH));
+                command.arg(format!("{}-{}", env::consts::ARCH, self.platform()));
             }
         }
         command.args(["--format", "pylock.toml"]);
@@ -168,8 +209,49 @@ impl Resolver<'_> {
                 file: self.file.clone(),
                 python_version,
                 output,
+                hints: self.hints(),
             }),
         }
+    }
+
+    fn platform(&self) -> &str {
+        self.packages
+            .platform
+            .as_deref()
+            .unwrap_or(DEFAULT_PLATFORM)
+    }
+
+    /// Names the reasons why a file that pip installs may have no resolution. uv's own hints name
+    /// flags that Convoy lacks.
+    fn hints(&self) -> String {
+        let mut hints = String::new();
+        if self.format == Format::Requirements {
+            hints = format!(
+                "\nhint: wheels must fit {}. If a package has none, and the nodes have a newer \
+                 glibc, set packages.platform or --platform, for example to manylinux_2_35 for \
+                 Ubuntu 22.04",
+                self.platform()
+            );
+        }
+        if self.has_index_strategy() {
+            return hints;
+        }
+        format!("{hints}\nhint: {STRATEGY_ADVICE}")
+    }
+
+    fn may_differ_from_pip(&self) -> bool {
+        self.mentions("--extra-index-url") && !self.has_index_strategy()
+    }
+
+    fn has_index_strategy(&self) -> bool {
+        self.variables.contains_key(STRATEGY_VARIABLE) || env::var_os(STRATEGY_VARIABLE).is_some()
+    }
+
+    /// Whether a line of the file starts with `start`.
+    fn mentions(&self, start: &str) -> bool {
+        let text = read_text(&self.file).unwrap_or_default();
+        text.lines()
+            .any(|line| line.trim_start().starts_with(start))
     }
 
     /// Chooses the Python version: from the spec, else from `.python-version`, else by asking uv.
@@ -236,7 +318,7 @@ fn has_metadata(script: &Path) -> bool {
     read_text(script).is_some_and(|text| text.lines().any(|line| line == METADATA_START))
 }
 
-fn read_text(file: &Path) -> Option<String> {
+pub(crate) fn read_text(file: &Path) -> Option<String> {
     let bytes = file.is_file().then(|| read(file))?.ok()?;
     Some(decode_text(&bytes, "").ok()?.into_owned())
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::JobSpec;
 use super::rules::job_name;
 use crate::document::file_path;
+use crate::scheduling::glibc_minor_version;
 
 /// The limit on `extras`, far more than any project has.
 const MAX_EXTRAS: usize = 100;
@@ -27,6 +28,16 @@ pub struct PackagesSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(minor_version)))]
     pub python_version: Option<String>,
+    /// With `file`, the oldest glibc of the job's nodes, such as `"manylinux_2_35"` for Ubuntu
+    /// 22.04. Versions are chosen by the wheels that fit it, and the job avoids older nodes.
+    /// Default: `"manylinux_2_28"`, on any node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(platform_tag)))]
+    pub platform: Option<String>,
+    /// With the `uv.lock` of a workspace, the project to install. Default: the root project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(job_name)))]
+    pub workspace_member: Option<String>,
     /// With a `uv.lock` or `pyproject.toml`, the optional dependencies to install. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = MAX_EXTRAS), inner(custom(job_name)))]
@@ -67,4 +78,9 @@ fn minor_version(text: &str, (): &()) -> garde::Result {
     Err(garde::Error::new(
         "must be a MAJOR.MINOR version, such as \"3.12\"",
     ))
+}
+
+fn platform_tag(text: &str, (): &()) -> garde::Result {
+    let error = || garde::Error::new("must name a version of glibc, such as \"manylinux_2_35\"");
+    glibc_minor_version(text).map(drop).ok_or_else(error)
 }

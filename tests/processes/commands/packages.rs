@@ -267,6 +267,14 @@ def loss(model, batch, progress):
 
     // The project now asks for version 2.
     lab.run(User::Admin, "verify train-1 --trust");
+    lab.write("requirements.txt", "torchlink\nscale==1.0");
+    let verified = lab.convoy(User::Member, "verify train-2 --trust");
+    let output = verified.stdout + &verified.stderr;
+    assert!(
+        verified.code == Some(0) && !output.contains("may differ"),
+        "{output}"
+    );
+    lab.write("requirements.txt", "torchlink\nscale==2.0");
     assert!(
         lab.convoy(User::Member, "validate train.toml")
             .stderr

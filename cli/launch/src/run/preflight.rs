@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use anyhow::Context;
 use convoy_access::Access;
 use convoy_cli::failure::UsageError;
-use convoy_cli::packages::resolution_warning;
+use convoy_cli::packages::resolve_for_agent;
 use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
@@ -151,7 +151,7 @@ pub(super) fn inspect(
     }
     let is_new_code = code.is_some() && options.resume.is_none() && !is_requeued();
     Ok(RunSetup {
-        packages_warning: is_new_code.then(|| resolution_warning(&spec)).flatten(),
+        packages_warning: is_new_code.then(|| resolve_for_agent(&spec)).flatten(),
         newest_in_bucket,
         spec_warning: spec_file.warning,
         stored: spec_file.stored,

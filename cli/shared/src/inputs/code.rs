@@ -38,8 +38,14 @@ pub(crate) fn copy_code(
     }
     if let Some(file) = spec.packages_file() {
         print_line(&format!("packages: resolving {file:?}"));
-        if let Some(warning) = convoy_packages::pin(&mut code, &spec, &Progress::default())? {
+        let (shared, progress) = (crate::shared_locks::get(), Progress::default());
+        if let Some(warning) = convoy_packages::pin(&mut code, &spec, shared.as_ref(), &progress)? {
             print_line(&warning);
+        }
+        // Only admins may read inputs from nodes, so a member's replay takes the pinned versions
+        // from this copy. Without it, the replay warns.
+        if spec.python.is_some() {
+            let _ = code.import(&Store::for_user(), &progress);
         }
     }
     let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;

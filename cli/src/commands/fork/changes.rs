@@ -8,10 +8,12 @@ use convoy_common::spec::{JobSpec, Precision};
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 19] = [
+const IMMUTABLE_KEYS: [&str; 21] = [
     // A fork may keep its parent's lock file, on which these would have no effect.
     "packages.file",
     "packages.python_version",
+    "packages.platform",
+    "packages.workspace_member",
     "packages.extras",
     "python.script",
     "python.project",

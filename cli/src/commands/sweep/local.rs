@@ -115,6 +115,7 @@ fn run_command(
     let mut command =
         Command::new(std::env::current_exe().context("cannot find the convoy executable")?);
     let settings = shared_settings.iter().chain(&trial.settings);
+    convoy_cli::shared_locks::pass_to(&mut command);
     command.arg("run");
     if let Some(python) = &arguments.python {
         command.arg("--python").arg(python);

@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use convoy_inputs::Progress;
-use convoy_packages::{PackagesError, find_packages_file, pin};
+use convoy_packages::{PackagesError, SharedLocks, find_packages_file, pin};
 
 use crate::project::{Project, lock_with};
 
@@ -28,7 +28,7 @@ fn project() -> Option<Project> {
 
 fn resolve(project: &Project) -> Result<Pinned, PackagesError> {
     let mut code = project.code();
-    let warning = pin(&mut code, &project.spec, &Progress::default())?;
+    let warning = pin(&mut code, &project.spec, None, &Progress::default())?;
     let lock = project.pinned_lock(&code);
     Ok(Pinned { lock, warning })
 }
@@ -157,6 +157,51 @@ extra-build-dependencies.fast = [{ requirement = 'Package0', match-runtime = tru
     project.write("code/uv.toml", "no-binary-package = ['slow']");
     let lock = resolve(&project).unwrap().lock;
     assert!(lock.contains("slow") && !lock.contains("ninja"), "{lock}");
+}
+
+#[test]
+fn platform_and_workspace_member_reach_uv() {
+    let Some(mut project) = project() else { return };
+    project.use_file("requirements.txt").platform = Some("manylinux_2_35".to_owned());
+    resolve(&project).unwrap();
+    project.write("code/uv.lock", "");
+    project.use_file("uv.lock").workspace_member = Some("vision".to_owned());
+    resolve(&project).unwrap();
+    let calls = project.take_uv_calls();
+    for part in ["-manylinux_2_35 ", "--package vision "] {
+        assert!(calls.contains(part), "{calls}");
+    }
+}
+
+#[test]
+fn jobs_of_one_command_get_the_same_versions_unless_they_ask_for_others() {
+    let Some(mut project) = project() else { return };
+    project.write("shared/empty", "");
+    let shared = SharedLocks {
+        folder: project.path("shared"),
+    };
+    let pinned_with_newest = |project: &Project, wheel: &str| {
+        project.write("resolved", &lock_with(&[&WHEEL.replace("a.whl", wheel)]));
+        let mut code = project.code();
+        pin(
+            &mut code,
+            &project.spec,
+            Some(&shared),
+            &Progress::default(),
+        )
+        .unwrap();
+        project.pinned_lock(&code)
+    };
+    let first = pinned_with_newest(&project, "a-1.whl");
+    project.take_uv_calls();
+    project.spec.training.epochs += 1;
+    assert_eq!(pinned_with_newest(&project, "a-2.whl"), first);
+    assert_eq!(project.take_uv_calls(), "");
+
+    project.write("code/requirements.txt", "a>1");
+    assert!(pinned_with_newest(&project, "a-2.whl").contains("a-2.whl"));
+    project.use_file("requirements.txt").python_version = Some("3.13".to_owned());
+    assert!(pinned_with_newest(&project, "a-3.whl").contains("a-3.whl"));
 }
 
 #[test]

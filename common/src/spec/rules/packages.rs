@@ -15,6 +15,8 @@ pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
     if packages.environment.is_some() {
         let has_other_keys = packages.file.is_some()
             || packages.python_version.is_some()
+            || packages.platform.is_some()
+            || packages.workspace_member.is_some()
             || !packages.extras.is_empty();
         let finding = Finding::value(
             path("packages.environment"),
@@ -30,6 +32,13 @@ pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
             finding.note("set file = \"requirements.txt\", for example, or remove the table"),
         );
     };
+    if packages.workspace_member.is_some() && !file.ends_with("uv.lock") {
+        let finding = Finding::value(
+            path("packages.workspace_member"),
+            "needs a uv.lock in packages.file",
+        );
+        return Some(finding.note("remove this key, or change packages.file"));
+    }
     let is_project = file.ends_with("uv.lock") || file.ends_with("pyproject.toml");
     let finding = Finding::value(
         path("packages.extras"),

@@ -15,6 +15,7 @@ use convoy_data::stream::IndexPeer;
 use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
 use convoy_inputs::{Claim, CodeFiles, FileList, Progress, digest_of};
+use convoy_packages::SharedLocks;
 use convoy_proto::v1;
 
 use super::members::Trust;
@@ -186,7 +187,11 @@ impl Inputs {
         let mut code = CodeFiles::find(&self.resolved_spec(spec), &self.non_code_folders(trust)?)?;
         if let Some(file) = spec.packages_file() {
             progress.start_stage(format!("resolving {}", file.display()), 0);
-            if let Some(warning) = convoy_packages::pin(&mut code, spec, progress)? {
+            // Any other agent lives too long to reuse a resolution.
+            let shared =
+                SharedLocks::inherited().filter(|_| self.context.folders.is_under_convoy_run);
+            if let Some(warning) = convoy_packages::pin(&mut code, spec, shared.as_ref(), progress)?
+            {
                 tracing::warn!("{warning}");
             }
         }

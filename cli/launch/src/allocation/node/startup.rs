@@ -192,6 +192,7 @@ fn start_agent(
         // Skip the agent's test worker: a failing job gives the clearer error.
         .arg("--untried")
         .args(launch.gpus.then_some("--gpus"));
+    convoy_cli::shared_locks::pass_to(&mut command);
     if let Some(folder) = &paths.input_dir {
         command.env("CONVOY_CACHE", folder);
     }
