@@ -7,6 +7,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::spec::PackagesSpec;
+
 /// The label that names a node's GPU model. Agents set it unless their configuration does.
 pub const GPU_LABEL: &str = "gpu";
 
@@ -17,6 +19,13 @@ pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
 
 /// The name and value of the label for a node whose machine may vanish with its disk at any time.
 pub const EPHEMERAL_LABEL: (&str, &str) = ("convoy/ephemeral", "yes");
+
+/// The name and value of the label that an agent sets if it finds uv. A job that brings its
+/// packages requires it. An agent without uv sets another value.
+pub const UV_LABEL: (&str, &str) = ("convoy/uv", "yes");
+
+/// The label that names the newest platform of wheels that a node runs, such as `manylinux_2_35`.
+pub const PLATFORM_LABEL: &str = "convoy/platform";
 
 /// A platform tag of wheels, without the minor version of glibc (PEP 600).
 pub const PLATFORM_PREFIX: &str = "manylinux_2_";
@@ -180,15 +189,37 @@ impl JobRequest {
     }
 
     /// Whether a node's labels satisfy the request. Values are case-insensitive, and a GPU matches
-    /// by a subset of its words: `h100` matches `NVIDIA H100 80GB HBM3`.
+    /// by a subset of its words: `h100` matches `NVIDIA H100 80GB HBM3`. A platform matches later
+    /// ones.
     #[must_use]
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.required_labels.iter().all(|(key, required)| {
-            labels.get(key).is_some_and(|value| {
-                value.eq_ignore_ascii_case(required)
-                    || (key == GPU_LABEL && has_words(value, required))
-            })
+            let Some(value) = labels.get(key) else {
+                // Older agents install packages without setting these.
+                return key == UV_LABEL.0 || key == PLATFORM_LABEL;
+            };
+            value.eq_ignore_ascii_case(required)
+                || (key == GPU_LABEL && has_words(value, required))
+                || (key == PLATFORM_LABEL && is_later_platform(value, required))
         })
+    }
+
+    /// Keeps the job off nodes that can't install these packages.
+    pub fn require_packages(&mut self, packages: Option<&PackagesSpec>) {
+        let Some(packages) = packages.filter(|packages| packages.file.is_some()) else {
+            return;
+        };
+        let (name, value) = UV_LABEL;
+        let labels = &mut self.required_labels;
+        labels.insert(name.to_owned(), value.to_owned());
+        if let Some(platform) = &packages.platform {
+            labels.insert(PLATFORM_LABEL.to_owned(), platform.clone());
+        }
+    }
+
+    #[must_use]
+    pub fn requires_uv(&self) -> bool {
+        self.required_labels.contains_key(UV_LABEL.0)
     }
 
     /// Keeps the job off nodes without a sandbox.
@@ -204,6 +235,11 @@ impl JobRequest {
         let labels = self.required_labels.iter();
         Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}"))).join(", ")
     }
+}
+
+fn is_later_platform(platform: &str, other: &str) -> bool {
+    let versions = glibc_minor_version(platform).zip(glibc_minor_version(other));
+    versions.is_some_and(|(version, other)| version > other)
 }
 
 /// Whether every word of `required` is also a word of `text`, ignoring case.

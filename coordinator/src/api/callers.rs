@@ -90,6 +90,7 @@ pub(super) fn validate_spec(
             request.require_sandbox();
         }
     }
+    request.require_packages(spec.packages.as_ref());
     if let Some(name) = spec.environment_name() {
         // A job forked from another job's checkpoint inherits its parent's environment label, so
         // replace that label.

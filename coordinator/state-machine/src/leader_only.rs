@@ -19,6 +19,7 @@ pub mod changed_code;
 mod checkpoint_files;
 pub mod copies;
 pub mod digest_mismatch;
+mod failed_installations;
 pub mod hardware_search;
 mod job_files;
 pub mod membership;

@@ -25,6 +25,7 @@ mod not_finite;
 mod notifications;
 mod numerics;
 mod observability;
+mod packages;
 mod pauses;
 mod planned;
 mod properties;

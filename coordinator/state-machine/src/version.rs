@@ -180,7 +180,10 @@ impl ClusterVersion {
 }
 
 /// The features of version 8, which is not released.
-impl ClusterVersion {}
+impl ClusterVersion {
+    /// A command that has never run can return to the queue, even if it is not resumable.
+    pub const REQUEUED_COMMANDS: Self = Self(8);
+}
 
 impl Default for ClusterVersion {
     fn default() -> Self {

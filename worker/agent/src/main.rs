@@ -126,6 +126,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     if let Some(folder) = specs_from {
         settings.context.spec_base_dir = folder;
         settings.context.folders.is_under_convoy_run = true;
+    } else {
+        // A run has no other nodes to wait for, so there the installation reports what is missing.
+        let python = settings.context.python.as_deref();
+        packages::labels::add_to(&mut settings.hello.labels, python);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // The session, process exits and signals need little CPU.

@@ -5,6 +5,7 @@
 //! **Invariant:** what a sandbox has built is never executed, and its links are never followed,
 //! outside a sandbox.
 
+pub(crate) mod labels;
 pub(crate) mod reaper;
 mod uv_process;
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, NodeId, WorkerId};
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,15 @@ impl Job {
         self.spec.command().is_some_and(|policy| {
             policy.names_shared_folder && (policy.is_resumable || policy.max_restarts > 0)
         })
+    }
+
+    /// Whether the job is a command whose workers have all ended without a process, in every run.
+    pub(crate) fn has_never_run(&self) -> bool {
+        let is_unstarted = |process: &WorkerProcess| matches!(process, WorkerProcess::Ended(report) if report.cause() == ExitCause::NotStarted);
+        let mut workers = self.workers.values();
+        self.is_command()
+            && self.runs.past_workers.is_empty()
+            && workers.all(|worker| is_unstarted(&worker.process))
     }
 
     pub(crate) fn has_restarts_left(&self) -> bool {

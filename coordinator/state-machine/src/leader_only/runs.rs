@@ -2,13 +2,15 @@
 //! based on the exits of its workers. A *run* is one start of all of its workers. This module also
 //! enforces the time limit of any job.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use convoy_common::command::{Rendezvous, TIME_LIMIT_EXIT_CODE};
 use convoy_common::exit::ExitCause;
-use convoy_common::ids::{WorkerId, WorkerRef};
+use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_common::units;
 
+use super::failed_installations::try_other_nodes;
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize, RunChange};
 use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
@@ -41,6 +43,9 @@ pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
     let reason = failure.describe();
     if job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_REQUEUED_RUNS {
         return Some(requeue(job, first_line(&reason).to_owned()));
+    }
+    if let Some(command) = try_other_nodes(cluster, job, nodes_at_fault(job), &reason) {
+        return Some(command);
     }
     if job.has_restarts_left() {
         return Some(change_run(job, RunChange::Restart { reason }));
@@ -147,7 +152,17 @@ enum FailureKind {
 
 /// The failure that most likely caused the others.
 fn first_failure(job: &Job) -> Option<Failure<'_>> {
-    let failures = job.workers.iter().filter_map(|(id, worker)| {
+    failures(job).min_by_key(Failure::kind)
+}
+
+/// The nodes on which a worker failed by itself, without a failure of its ranks.
+fn nodes_at_fault(job: &Job) -> BTreeSet<NodeId> {
+    let own = failures(job).filter(|failure| failure.kind() == FailureKind::Worker);
+    own.map(|failure| failure.worker.node.clone()).collect()
+}
+
+fn failures(job: &Job) -> impl Iterator<Item = Failure<'_>> {
+    job.workers.iter().filter_map(|(id, worker)| {
         let WorkerProcess::Ended(report) = &worker.process else {
             return None;
         };
@@ -156,8 +171,7 @@ fn first_failure(job: &Job) -> Option<Failure<'_>> {
             worker,
             report,
         })
-    });
-    failures.min_by_key(Failure::kind)
+    })
 }
 
 impl Failure<'_> {

@@ -59,7 +59,11 @@ async fn hello_reflects_the_configuration() {
         "advertised_address = \"10.9.8.7\"\n[labels]\nrack = \"r1\"\n\"gpu/kind\" = \"h100\"",
     );
     let _agent = Agent::configured(folder(), &text);
-    let hello = coordinator.session().await.hello;
+    let mut hello = coordinator.session().await.hello;
+    // Their values depend on the machine.
+    for label in ["convoy/platform", "convoy/uv"] {
+        assert!(hello.labels.remove(label).is_some(), "{label}");
+    }
     assert_eq!((hello.node_id.as_str(), hello.slots), ("n7", 2));
     assert_eq!(hello.advertised_host, "10.9.8.7");
     let labels: Vec<_> = hello

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use convoy_common::ids::{JobId, NodeId};
+use convoy_common::scheduling::UV_LABEL;
 use convoy_common::units::short_list;
 
 use super::Plan;
@@ -54,6 +55,8 @@ pub enum WaitReason {
     },
     /// No node has the required labels.
     MissingLabels { labels: String },
+    /// The job brings its packages, and no node can install packages.
+    NoUv,
     /// Enough slots are free, but not on one kind of hardware.
     MixedHardware { wanted: u32 },
     /// Each worker needs several slots on one node, and too few nodes have enough free.
@@ -139,6 +142,10 @@ impl fmt::Display for WaitReason {
             Self::MissingLabels { labels } => write!(
                 f,
                 "waiting for a node with the labels {labels} (see `convoy nodes`)"
+            ),
+            Self::NoUv => f.write_str(
+                "waiting for a node with uv, which installs the job's packages; an admin must \
+                 install uv on a node, and restart its agent",
             ),
             Self::MixedHardware { wanted } => write!(
                 f,
@@ -307,8 +314,14 @@ fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
             reason: withheld.reason,
         };
     }
+    let (label, value) = UV_LABEL;
+    let lacks_uv = |(_, node): (_, &Node)| {
+        let own = node.offer.labels.get(label);
+        own.is_some_and(|own| own != value)
+    };
     match alive().next() {
         None => WaitReason::NoNodes { wanted },
+        Some(_) if job.request.requires_uv() && alive().all(lacks_uv) => WaitReason::NoUv,
         Some(_) if !alive().any(|(_, node)| job.request.matches(&node.offer.labels)) => {
             WaitReason::MissingLabels {
                 labels: job.request.labels_text(),
