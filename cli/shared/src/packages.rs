@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{PinnedFiles, Progress, Store};
 use convoy_output::eprint_line;
-use convoy_packages::{Installer, JobEnvironment, Uv};
+use convoy_packages::{DownloadCache, Installer, JobEnvironment, Uv};
 use convoy_process::job_environment;
 use convoy_process::python::{find_python, python_worker_command};
 
@@ -99,7 +99,7 @@ fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnviron
         store: Store::for_user(),
         python: find_python(None).ok(),
         is_sandboxed: false,
-        uses_uv_cache: true,
+        cache: DownloadCache::Uv,
     };
     let environment = JobEnvironment::claim(&installer, spec, code)?;
     for layer in environment.layers() {

@@ -36,7 +36,7 @@ pub use list::{
 pub use pinned::{FileMismatches, PinnedFiles, STORE_VARIABLE};
 pub use progress::{Progress, StagingStatus};
 pub use stamps::{Stamp, Stamps, parallel_map};
-pub use store::{Claim, FolderBuild, Store};
+pub use store::{CacheFolder, Claim, FolderBuild, Store};
 pub use writer::{ObjectWriter, PartialObject};
 
 /// The digest of `bytes`.

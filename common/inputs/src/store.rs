@@ -14,12 +14,14 @@
 //! | `unpacked/DIGEST` | the decompressed form of an object |
 //! | `views/ID/` | symlinks to an input's objects, under their file names |
 //! | `views/ID/code/` | a copy of a script's folder, from which workers import |
-//! | `views/ID/built/` | what a program has built, such as a Python environment |
+//! | `views/ID/built/` | what a program has built, such as a Python environment, or its cache |
+//! | `views/ID/uses/` | a marker for each use of a cache that has not ended |
 //! | `deleted/ID/` | such a folder while it is deleted |
 //! | `blocks/HOST_ID/` | the cache of a streamed dataset, which has a limit of its own |
 //! | `stamps/KEY` | cached digests of files outside the store ([`Stamps`]) |
 
 mod built_folder;
+mod cache_folder;
 mod claim;
 mod eviction;
 
@@ -36,6 +38,7 @@ use convoy_files::{FileError, ensure_folder};
 use crate::{Digest, FileList, InputError, Lease, Progress, Stamps};
 
 pub use built_folder::FolderBuild;
+pub use cache_folder::CacheFolder;
 pub use claim::Claim;
 pub(crate) use eviction::size_on_disk;
 

@@ -9,8 +9,7 @@ use crate::Lock;
 use crate::resolution::read_text;
 
 /// With these, a package is built against the other packages of its environment.
-pub(crate) const NO_ISOLATION_KEYS: [&str; 2] =
-    ["no-build-isolation", "no-build-isolation-package"];
+const NO_ISOLATION_KEYS: [&str; 2] = ["no-build-isolation", "no-build-isolation-package"];
 const EXTRA_DEPENDENCIES_KEY: &str = "extra-build-dependencies";
 /// Indexes are not among these: they may hold passwords, and the lock file has the addresses.
 const OTHER_KEYS: [&str; 8] = [
@@ -50,6 +49,12 @@ pub(crate) fn read(folder: &Path, lock: &Lock) -> Table {
         }
     }
     settings
+}
+
+pub(crate) fn has_build_without_isolation(lock: &Lock) -> bool {
+    NO_ISOLATION_KEYS
+        .iter()
+        .any(|key| lock.build_settings.contains_key(*key))
 }
 
 /// Replaces `match-runtime` with the version in `lock`. uv would ask that package's index, which it

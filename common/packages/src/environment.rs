@@ -30,8 +30,21 @@ pub struct Installer {
     /// Whether builds run in a sandbox. Builds outside one may use the node's credentials, so
     /// sandboxed and unsandboxed builds never share a cached folder.
     pub is_sandboxed: bool,
-    /// Use uv's own cache and Pythons, outside the store, as a user's other commands do.
-    pub uses_uv_cache: bool,
+    pub cache: DownloadCache,
+}
+
+/// Where uv keeps its downloads between builds. A build runs code that can write there, so only
+/// jobs that trust each other share a cache, and the environments that were built with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DownloadCache {
+    /// uv's own cache and Pythons, outside the store, as for a user's other commands.
+    Uv,
+    /// One in the store for all admins.
+    Admins,
+    /// One in the store for the member with this name.
+    Member(String),
+    /// Each build has its own, which is deleted afterwards.
+    Temporary,
 }
 
 /// A job's Python environment. Its folders are not evicted from the store until this is dropped.
@@ -138,16 +151,28 @@ impl JobEnvironment {
 impl Installer {
     /// The installer's part of a cache key. It includes the paths of the store and of Python,
     /// because a virtual environment stops working if either is moved.
-    fn cache_key(&self) -> String {
+    pub(crate) fn cache_key(&self) -> String {
         let python = self
             .python
             .as_ref()
             .and_then(|python| python.canonicalize().ok());
+        let writers = self.cache.writers().unwrap_or_default();
         format!(
-            "packages {:?} {python:?} {}",
+            "packages {:?} {python:?} {}{writers}",
             self.store.folder(),
             self.is_sandboxed
         )
+    }
+}
+
+impl DownloadCache {
+    /// The part of a cache key that says who can write to the cache, if it is in the store.
+    pub(crate) fn writers(&self) -> Option<String> {
+        match self {
+            Self::Admins => Some(" admins".to_owned()),
+            Self::Member(name) => Some(format!(" member {name:?}")),
+            Self::Uv | Self::Temporary => None,
+        }
     }
 }
 

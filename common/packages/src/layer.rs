@@ -4,15 +4,19 @@
 
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
 
 use convoy_files::FileError;
-use convoy_inputs::{Claim, FolderBuild, MAX_CODE_BYTES, PinnedFiles, Progress, write_code_file};
+use convoy_inputs::{
+    CacheFolder, Claim, FolderBuild, MAX_CODE_BYTES, PinnedFiles, Progress, digest_of,
+    write_code_file,
+};
 use convoy_process::Environment;
 
+use crate::build_settings::has_build_without_isolation;
 use crate::lock::LOCK_FILE;
-use crate::{Installer, Lock, PackagesError};
+use crate::{DownloadCache, Installer, Lock, PackagesError};
 
 pub(crate) const VENV_FOLDER: &str = "venv";
 /// Installed packages take about twice the size of their wheels.
@@ -42,6 +46,8 @@ pub(crate) enum LayerKind {
 pub struct Build {
     layer: Arc<Layer>,
     folder_build: FolderBuild,
+    /// The download cache in the store, if the build has one and is not finished.
+    cache: Mutex<Option<CacheFolder>>,
 }
 
 impl Layer {
@@ -75,20 +81,43 @@ impl Layer {
             // The layer is already built, but is usable only if its Python still exists.
             return self.check_interpreter().map(|()| None);
         };
-        // Make room for the estimated size. A failure is ignored, because the estimate may be too
-        // high; `finish` checks the real size.
         let bytes = self
             .lock
             .download_bytes()
             .saturating_mul(INSTALLED_SIZE_FACTOR);
-        let _ = self.claim.extend(&[], bytes);
+        // With a cache, each file is on the disk twice. Without room for that, do without one.
+        let has_room_for = |bytes| self.claim.extend(&[], bytes).is_ok();
+        let cache = self
+            .open_cache()?
+            .filter(|_| has_room_for(bytes.saturating_mul(2)));
+        if cache.is_none() {
+            // A failure is ignored, because the estimate may be too high; `finish` checks the real
+            // size.
+            has_room_for(bytes);
+        }
         let folder = self.source_folder();
         self.write_sources(&folder)
             .map_err(|source| FileError::new("write to", &folder, source))?;
         Ok(Some(Build {
             layer: Arc::clone(self),
             folder_build,
+            cache: Mutex::new(cache),
         }))
+    }
+
+    fn open_cache(&self) -> Result<Option<CacheFolder>, PackagesError> {
+        // uv would reuse a wheel that it has built against other versions, of torch for example.
+        if self.installer.cache.writers().is_none() || has_build_without_isolation(&self.lock) {
+            return Ok(None);
+        }
+        // The variables may hold the credentials for a download, or change what a build produces.
+        let key = format!(
+            "downloads {} {:?}",
+            self.installer.cache_key(),
+            self.variables
+        );
+        let id = digest_of(key.as_bytes());
+        Ok(Some(self.installer.store.open_cache(id)?))
     }
 
     pub(crate) fn site_folder(&self) -> PathBuf {
@@ -139,7 +168,7 @@ impl Layer {
         fs::write(folder.join(LOCK_FILE), self.lock.to_toml())
     }
 
-    fn uv_command(&self) -> Command {
+    fn uv_command(&self, cache: Option<&Path>) -> Command {
         let mut command = self.installer.uv.command(&self.source_folder());
         // Silence uv's warning that pylock support is a preview feature.
         command.env("UV_PREVIEW_FEATURES", "pylock");
@@ -151,9 +180,16 @@ impl Layer {
             path.push(env::var_os("PATH").unwrap_or_default());
             command.env("PATH", path);
         }
-        if !self.installer.uses_uv_cache {
+        if self.installer.cache == DownloadCache::Uv {
+            return command;
+        }
+        command.env("UV_PYTHON_INSTALL_DIR", self.folder().join("python"));
+        if let Some(cache) = cache {
+            command.env("UV_CACHE_DIR", cache);
+            // Through links, a later build could change the files of a running job.
+            command.env("UV_LINK_MODE", "copy");
+        } else {
             command.env("UV_CACHE_DIR", self.temporary_folder().join("cache"));
-            command.env("UV_PYTHON_INSTALL_DIR", self.folder().join("python"));
             // Symbolic links into the cache would break when that is deleted.
             command.env("UV_LINK_MODE", "hardlink");
         }
@@ -168,12 +204,13 @@ impl std::fmt::Debug for Layer {
 }
 
 impl Build {
-    /// The commands that build the layer, to be run in order. They write to the layer's folder, and
+    /// The commands that build the layer, to be run in order. They write to [`Self::outputs`], and
     /// read the folders of earlier layers.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
         let layer = &self.layer;
-        let mut install = layer.uv_command();
+        let cache = self.cache_path();
+        let mut install = layer.uv_command(cache.as_deref());
         // Compile bytecode now: a sandboxed worker can't write it, and would recompile all of torch
         // at every start.
         install.args([
@@ -186,7 +223,7 @@ impl Build {
         match &layer.kind {
             LayerKind::Dependencies => {
                 let venv = layer.folder().join(VENV_FOLDER);
-                let mut create = layer.uv_command();
+                let mut create = layer.uv_command(cache.as_deref());
                 create
                     .args([
                         "venv",
@@ -210,11 +247,27 @@ impl Build {
         }
     }
 
+    /// The folders that the commands write to: the layer's, and that of the download cache.
+    #[must_use]
+    pub fn outputs(&self) -> Vec<PathBuf> {
+        Vec::from_iter([self.layer.folder()].into_iter().chain(self.cache_path()))
+    }
+
     /// Marks the layer as built. Call this once all commands have succeeded. This call blocks.
     ///
     /// # Errors
     /// If the layer does not fit into the store.
     pub fn finish(&self) -> Result<(), PackagesError> {
+        // Release the cache first, so that it is evicted if the layer needs its space.
+        *self.cache() = None;
         Ok(self.folder_build.finish()?)
+    }
+
+    fn cache_path(&self) -> Option<PathBuf> {
+        self.cache().as_ref().map(CacheFolder::path)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Option<CacheFolder>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,7 +2,8 @@
 //! job's code as a lock file (PEP 751). Each machine builds a [`JobEnvironment`] from that file.
 //!
 //! **Invariant:** everything that a job contributes to a build is part of the build's cache key.
-//! One job therefore can't alter the environment that another job gets.
+//! That includes who can write to its [`DownloadCache`]. A member's job therefore can't alter the
+//! environment that another user's job gets.
 //!
 //! This crate does no sandboxing: a [`Build`] only supplies the commands, and the caller runs them.
 
@@ -15,7 +16,7 @@ mod resolution;
 mod shared_locks;
 mod uv;
 
-pub use environment::{Installer, JobEnvironment};
+pub use environment::{DownloadCache, Installer, JobEnvironment};
 pub use error::PackagesError;
 pub use layer::{Build, Layer};
 pub use lock::Lock;

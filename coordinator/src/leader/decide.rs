@@ -150,6 +150,7 @@ impl<L: Log> Leader<L> {
             slot: assignment.slot,
             owner: assignment.owner,
             is_confined: assignment.is_confined,
+            user: assignment.user.cloned(),
             rendezvous: assignment.rendezvous,
             spec_json: Arc::clone(assignment.spec.json()),
         });

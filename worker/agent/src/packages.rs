@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
 use convoy_inputs::{PinnedFiles, Progress};
-use convoy_packages::{Installer, JobEnvironment, Layer, Uv};
+use convoy_packages::{DownloadCache, Installer, JobEnvironment, Layer, Uv};
 use convoy_session::agent::Assignment;
 
 use crate::folders::JobFolders;
@@ -59,7 +59,7 @@ impl Installation<'_> {
             store: self.context.store.clone(),
             python,
             is_sandboxed: self.is_sandboxed(),
-            uses_uv_cache: self.context.folders.is_under_convoy_run && !self.is_sandboxed(),
+            cache: self.download_cache(),
         };
         let spec = self.folders.spec.clone();
         let environment =
@@ -85,13 +85,24 @@ impl Installation<'_> {
         self.context.sandboxes_for(self.assignment).is_some()
     }
 
+    fn download_cache(&self) -> DownloadCache {
+        if self.assignment.is_confined {
+            // An older coordinator does not name the user.
+            let user = self.assignment.user.clone();
+            user.map_or(DownloadCache::Temporary, DownloadCache::Member)
+        } else if self.context.folders.is_under_convoy_run && !self.is_sandboxed() {
+            DownloadCache::Uv
+        } else {
+            DownloadCache::Admins
+        }
+    }
+
     async fn build(
         &self,
         layer: &Arc<Layer>,
         built_folders: &[PathBuf],
         log: &LogFile,
     ) -> anyhow::Result<()> {
-        let folder = layer.folder();
         let layer = Arc::clone(layer);
         let progress = Arc::clone(self.progress);
         // `None` means that the layer is already built.
@@ -102,7 +113,6 @@ impl Installation<'_> {
         let runner = uv_process::UvRunner {
             installation: self,
             build: &build,
-            folder,
             built_folders,
             log,
         };

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use convoy_inputs::{FolderBuild, Progress};
-use convoy_packages::{Build, Installer, JobEnvironment, PackagesError, Uv};
+use convoy_packages::{Build, DownloadCache, Installer, JobEnvironment, PackagesError, Uv};
 use convoy_process::Environment;
 
 use crate::project::{LOCK_FILE, Project, lock_with};
@@ -16,14 +16,14 @@ use crate::project::{LOCK_FILE, Project, lock_with};
 const WHEEL: &str = "wheels = [{ url = 'https://index.example/a-1.whl' }]";
 const OWN_PACKAGE: &str = "directory.path = '.'";
 
-/// An installer for an admin's job on a node.
+/// An installer on a node, without a sandbox or a lasting cache.
 fn installer(project: &Project) -> Installer {
     Installer {
         uv: Uv::find(None).unwrap(),
         store: project.store(),
         python: None,
         is_sandboxed: false,
-        uses_uv_cache: false,
+        cache: DownloadCache::Temporary,
     }
 }
 
@@ -88,6 +88,72 @@ fn jobs_share_their_dependencies_only_if_all_that_affects_the_build_is_equal() {
             "{name}={value}"
         );
     }
+}
+
+#[test]
+fn builds_share_a_download_cache_and_what_is_built_with_it_only_within_one_member() {
+    let Some(project) = Project::in_own_process() else {
+        return;
+    };
+    let outputs = |cache: DownloadCache, source: &str| {
+        let installer = Installer {
+            cache,
+            ..installer(&project)
+        };
+        let environment = claim(&project, &installer, &[source]);
+        let build = begin_build(&environment, 0).unwrap().unwrap();
+        let install = build.commands().remove(1);
+        let cache = PathBuf::from(variable(&install, "UV_CACHE_DIR").unwrap());
+        assert!(cache.starts_with(build.outputs().last().unwrap()));
+        build.outputs()
+    };
+    let member = |name: &str| DownloadCache::Member(name.to_owned());
+    let first = outputs(member("ada"), WHEEL);
+    let changed = outputs(member("ada"), &WHEEL.replace("a-1", "a-2"));
+    assert!(changed[0] != first[0] && changed[1] == first[1]);
+
+    let mut seen = BTreeSet::from_iter(first);
+    for cache in [
+        member("grace"),
+        DownloadCache::Admins,
+        DownloadCache::Temporary,
+    ] {
+        for folder in outputs(cache, WHEEL) {
+            assert!(seen.insert(folder));
+        }
+    }
+    // The store has room for 100 MB, so for these packages only once.
+    let large = WHEEL.replace(" }", ", size = 40_000_000 }");
+    assert_eq!(outputs(member("ada"), &large).len(), 1);
+}
+
+#[test]
+fn pinned_build_settings_reach_uv_and_a_build_without_isolation_has_no_cache() {
+    let Some(project) = Project::in_own_process() else {
+        return;
+    };
+    let settings = "python = '3.12'\nuv.no-build-isolation-package = ['fast']";
+    let lock = format!("{}[tool.convoy]\n{settings}", lock_with(&[WHEEL]));
+    let mut code = project.code();
+    code.add_generated(LOCK_FILE, lock.into_bytes());
+    let installer = Installer {
+        cache: DownloadCache::Admins,
+        ..installer(&project)
+    };
+    let code = project.import(&code);
+    let environment = JobEnvironment::claim(&installer, &project.spec, &code).unwrap();
+    assert_ne!(
+        folders(&environment),
+        folders(&claim(&project, &installer, &[WHEEL]))
+    );
+    let build = begin_build(&environment, 0).unwrap().unwrap();
+    let file = build.commands()[1]
+        .get_current_dir()
+        .unwrap()
+        .join("uv.toml");
+    let text = fs::read_to_string(file).unwrap();
+    assert_eq!(text.trim(), r#"no-build-isolation-package = ["fast"]"#);
+    assert_eq!(build.outputs().len(), 1);
 }
 
 #[test]

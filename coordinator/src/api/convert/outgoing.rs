@@ -141,6 +141,10 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
         spec_json: desired.spec_json.to_string(),
         owner: Some(common_wire::owner::job_owner(desired.owner)),
         is_confined: desired.is_confined,
+        user: desired
+            .user
+            .map(|user| user.to_string())
+            .unwrap_or_default(),
         token: String::new(),
         rendezvous: desired.rendezvous.map(common_wire::command::rendezvous),
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use convoy_common::command::Rendezvous;
-use convoy_common::ids::{SlotIndex, WorkerRef};
+use convoy_common::ids::{SlotIndex, UserName, WorkerRef};
 use convoy_common::owner::JobOwner;
 
 /// A worker that an agent should be running, with all that the agent needs to start it.
@@ -14,5 +14,6 @@ pub(crate) struct DesiredWorker {
     pub(crate) spec_json: Arc<str>,
     pub(crate) owner: JobOwner,
     pub(crate) is_confined: bool,
+    pub(crate) user: Option<UserName>,
     pub(crate) rendezvous: Option<Rendezvous>,
 }

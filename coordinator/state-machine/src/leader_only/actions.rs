@@ -3,7 +3,7 @@
 //! the generation (a numbered, fixed set of workers that train together) that justifies it.
 
 use convoy_common::command::Rendezvous;
-use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
+use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, UserName, WorkerRef};
 use convoy_common::ledger::comparability_note;
 use convoy_common::metrics;
 use convoy_common::owner::JobOwner;
@@ -24,6 +24,7 @@ pub struct Assignment<'a> {
     pub owner: JobOwner,
     /// See [`Job::is_confined`].
     pub is_confined: bool,
+    pub user: Option<&'a UserName>,
     /// Where the workers find each other, if the job runs an arbitrary command.
     pub rendezvous: Option<Rendezvous>,
 }
@@ -67,6 +68,7 @@ pub fn desired_workers<'a>(
                 spec: &job.spec,
                 owner: job.owner_on(node),
                 is_confined: job.is_confined(),
+                user: job.owner_name(),
                 rendezvous: crate::runs::rendezvous(cluster, job),
             });
         }

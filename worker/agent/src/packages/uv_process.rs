@@ -27,8 +27,6 @@ const MAX_RUN_TIME: Duration = Duration::from_secs(3 * 3_600);
 pub(super) struct UvRunner<'a> {
     pub(super) installation: &'a Installation<'a>,
     pub(super) build: &'a Arc<Build>,
-    /// The only folder that a sandboxed build can change.
-    pub(super) folder: PathBuf,
     /// The earlier layers of the environment.
     pub(super) built_folders: &'a [PathBuf],
     pub(super) log: &'a LogFile,
@@ -65,7 +63,8 @@ impl UvRunner<'_> {
             .stdout(self.log.writer()?)
             .stderr(self.log.writer()?);
         // The folders whose disks the command could fill.
-        let mut outputs = vec![self.folder.clone(), folders.logs.clone()];
+        let mut outputs = self.build.outputs();
+        outputs.push(folders.logs.clone());
         if let Container::Sandbox(sandbox) = &container {
             outputs.extend(sandbox.temporary_folders());
         }
@@ -131,7 +130,7 @@ impl UvRunner<'_> {
             command: uv,
             python,
             inputs: self.built_folders,
-            output: &self.folder,
+            outputs: &self.build.outputs(),
             limits,
         };
         let (sandbox, launcher) = sandboxes.prepare_build(context, &needs)?;

@@ -129,7 +129,8 @@ pub(crate) struct BuildNeeds<'a> {
     pub(crate) command: &'a Command,
     pub(crate) python: Option<&'a PythonInstallation>,
     pub(crate) inputs: &'a [PathBuf],
-    pub(crate) output: &'a Path,
+    /// The only folders that the build can change.
+    pub(crate) outputs: &'a [PathBuf],
     pub(crate) limits: WorkerLimits,
 }
 
@@ -196,12 +197,12 @@ impl Sandboxes {
         policy.grant(Access::Read, [command.get_program()]);
         policy.grant(Access::Read, libraries(&environment, needs.python));
         policy.grant(Access::Read, needs.inputs);
-        policy.grant(Access::Write, [needs.output]);
+        policy.grant(Access::Write, needs.outputs);
         policy.program = Some(Program {
             path: command.get_program().into(),
             arguments: command.get_args().map(OsString::from).collect(),
             environment,
-            working_dir: command.get_current_dir().unwrap_or(needs.output).into(),
+            working_dir: command.get_current_dir().unwrap_or(Path::new(HOME)).into(),
         });
         Ok(SandboxProcess::new(&policy, scratch)?)
     }

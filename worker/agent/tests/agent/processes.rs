@@ -254,6 +254,7 @@ pub(crate) fn assignment_with(
         worker: Some(worker(id, incarnation)),
         slot: id,
         is_confined: false,
+        user: String::new(),
         owner: Some(v1::JobOwner::default()),
         spec_json: serde_json::json!({
             "name": "toy",

@@ -27,6 +27,7 @@ pub fn parse_desired(
             spec_json: assignment.spec_json,
             token: assignment.token,
             is_confined: assignment.is_confined,
+            user: Some(assignment.user).filter(|user| !user.is_empty()),
             rendezvous: assignment.rendezvous.map(parse_rendezvous),
         })
     });

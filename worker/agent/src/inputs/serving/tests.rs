@@ -96,6 +96,7 @@ impl Node {
             slot: SlotIndex(0),
             spec_json,
             is_confined,
+            user: None,
             rendezvous: None,
         };
         let staged = self.service.inputs.stage(&assignment, &spec).await;

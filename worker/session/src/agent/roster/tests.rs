@@ -16,6 +16,7 @@ fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
         spec_json: "{}".to_owned(),
         owner: JobOwner::from_spec(&worker(id, incarnation).job, "{}"),
         is_confined: false,
+        user: None,
         rendezvous: None,
     }
 }
