@@ -197,6 +197,9 @@ pub(crate) struct LogsArguments {
     /// Follow the logs until the job ends.
     #[arg(short, long)]
     pub(crate) follow: bool,
+    /// Show the installation of the job's packages on each node instead.
+    #[arg(long, conflicts_with = "follow")]
+    pub(crate) packages: bool,
     /// Start with the last lines of each log, up to 16 MiB.
     #[arg(long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(..=i64::from(MAX_TAIL_LINES)))]
     pub(crate) tail: Option<u32>,

@@ -3,6 +3,7 @@
 
 mod command_status;
 mod files;
+mod packages;
 mod printer;
 mod selector;
 
@@ -34,6 +35,10 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prints the logs and, with `--follow`, new output until the job ends.
 pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     let show = async |located: &LocatedJob| {
+        if arguments.packages {
+            let printed = packages::print(located, arguments).await;
+            return printed.map(|()| ExitCode::SUCCESS);
+        }
         let reader = JobLogReader::new(located, arguments);
         // A local run that has stopped has no agent to serve its logs, so they are read from its
         // files.

@@ -27,6 +27,27 @@ impl JobsClient {
         worker: &WorkerRef,
         from: LogFrom,
     ) -> Result<v1::LogPart, ClientError> {
+        self.read_any_log(worker, from, false).await
+    }
+
+    /// Like [`Self::read_log`], for the installation of the job's packages on the worker's node.
+    ///
+    /// # Errors
+    /// As [`Self::read_log`], or if that node has installed no packages for the job.
+    pub async fn read_packages_log(
+        &self,
+        worker: &WorkerRef,
+        from: LogFrom,
+    ) -> Result<v1::LogPart, ClientError> {
+        self.read_any_log(worker, from, true).await
+    }
+
+    async fn read_any_log(
+        &self,
+        worker: &WorkerRef,
+        from: LogFrom,
+        of_packages: bool,
+    ) -> Result<v1::LogPart, ClientError> {
         let from = match from {
             LogFrom::Offset(offset) => WireFrom::Offset(offset),
             LogFrom::LastLines(lines) => WireFrom::LastLines(lines),
@@ -34,6 +55,7 @@ impl JobsClient {
         let request = v1::ReadLogRequest {
             worker: Some(worker_ref(worker)),
             from: Some(from),
+            of_packages,
         };
         let read = |connection| async { stub(connection).read_log(request.clone()).await };
         self.caller.query("show the log", CALL_TIMEOUT, read).await

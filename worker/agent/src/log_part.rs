@@ -3,8 +3,9 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use convoy_cleanup::names::PACKAGES_LOG;
 use convoy_common::ids::WorkerRef;
 use convoy_common::limits::MAX_LOG_PART_BYTES;
 
@@ -40,6 +41,8 @@ pub(crate) struct LogPart {
 pub(crate) enum LogPartError {
     #[error("no log in {folder}: the worker has not started there yet, or its log was removed")]
     Missing { folder: String },
+    #[error("this node has installed no packages for the job, or the log of that was removed")]
+    NoInstallation,
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
 }
@@ -50,17 +53,32 @@ pub(crate) fn read(
     worker: &WorkerRef,
     log_start: LogStart,
 ) -> Result<LogPart, LogPartError> {
-    for path in log_file::candidate_paths(folder, worker) {
+    let paths = log_file::candidate_paths(folder, worker);
+    read_first(&paths, log_start)?.ok_or_else(|| LogPartError::Missing {
+        folder: folder.display().to_string(),
+    })
+}
+
+/// Like [`read`], for the installation of the job's packages.
+pub(crate) fn read_of_packages(
+    folder: &Path,
+    log_start: LogStart,
+) -> Result<LogPart, LogPartError> {
+    read_first(&[folder.join(PACKAGES_LOG)], log_start)?.ok_or(LogPartError::NoInstallation)
+}
+
+/// Reads the first of `paths` that exists.
+fn read_first(paths: &[PathBuf], log_start: LogStart) -> Result<Option<LogPart>, LogPartError> {
+    for path in paths {
         let read_error = |source| {
             let path = path.display().to_string();
             LogPartError::Read { path, source }
         };
-        if let Some(file) = log_file::open_to_read(&path).map_err(read_error)? {
-            return read_file(file, log_start).map_err(read_error);
+        if let Some(file) = log_file::open_to_read(path).map_err(read_error)? {
+            return read_file(file, log_start).map(Some).map_err(read_error);
         }
     }
-    let folder = folder.display().to_string();
-    Err(LogPartError::Missing { folder })
+    Ok(None)
 }
 
 fn read_file(mut file: File, log_start: LogStart) -> io::Result<LogPart> {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_cleanup::names::PACKAGES_LOG;
 use convoy_client::inputs::run_on_thread;
 use convoy_inputs::{PinnedFiles, Progress};
 use convoy_packages::{DownloadCache, Installer, JobEnvironment, Layer, Uv};
@@ -42,7 +43,7 @@ pub(crate) struct Installation<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{reason}; uv's output is in {}", log.display())]
+#[error("{reason}; uv's output is in {}, which `convoy logs JOB --packages` shows", log.display())]
 pub(crate) struct UvFailure {
     reason: String,
     log: PathBuf,
@@ -64,7 +65,7 @@ impl Installation<'_> {
         let spec = self.folders.spec.clone();
         let environment =
             run_on_thread(move || JobEnvironment::claim(&installer, &spec, &code)).await?;
-        let path = self.folders.logs.join("worker-packages.log");
+        let path = self.folders.logs.join(PACKAGES_LOG);
         let log = LogFile::open_at(path.clone())
             .with_context(|| format!("cannot open {}", path.display()))?;
         let mut built_folders = Vec::new();

@@ -23,6 +23,8 @@ pub const COORDINATOR_FOLDER: &str = "coordinator";
 pub const INPUTS_FOLDER: &str = ".inputs";
 /// Among the logs of a `convoy run`.
 pub const AGENT_LOG: &str = "agent.log";
+/// Among the logs: what uv wrote while it installed the job's packages.
+pub const PACKAGES_LOG: &str = "worker-packages.log";
 
 pub(crate) fn is_log(name: &str) -> bool {
     // A multi-node `convoy run` adds the node's name to agent and coordinator log names.

@@ -29,7 +29,7 @@ pub(super) fn print(
     Ok(())
 }
 
-fn print_file(
+pub(super) fn print_file(
     path: &Path,
     worker: u32,
     tail: Option<u32>,

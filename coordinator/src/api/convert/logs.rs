@@ -23,6 +23,7 @@ pub(in crate::api) fn parse_query(request: v1::ReadLogRequest) -> Result<LogQuer
     Ok(LogQuery {
         worker: common_wire::parse_worker_ref(request.worker.as_ref())?,
         from,
+        of_packages: request.of_packages,
     })
 }
 
@@ -34,6 +35,7 @@ pub(super) fn read_request(query: &LogQuery) -> v1::ReadLogRequest {
     v1::ReadLogRequest {
         worker: Some(common_wire::worker_ref(&query.worker)),
         from: Some(from),
+        of_packages: query.of_packages,
     }
 }
 

@@ -345,6 +345,7 @@ pub(super) async fn log(
             incarnation: entry.incarnation,
         }),
         from,
+        of_packages: false,
     };
     let part = api.read_log(Request::new(request)).await?;
     Ok(Json(part.into_inner().into()))

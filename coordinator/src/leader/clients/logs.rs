@@ -25,6 +25,8 @@ const RESPONSE_TIMEOUT_MS: u64 = 5_000;
 pub(crate) struct LogQuery {
     pub(crate) worker: WorkerRef,
     pub(crate) from: LogStart,
+    /// Asks for the log of the installation of packages on the worker's node instead.
+    pub(crate) of_packages: bool,
 }
 
 /// Where a part begins.

@@ -18,6 +18,7 @@ fn read_log<L: Log>(fixture: &mut Fixture<L>) -> Response {
     let query = LogQuery {
         worker: fixture.worker(0),
         from: LogStart::Offset(0),
+        of_packages: false,
     };
     let reply = Reply(reply);
     fixture.handle(Event::client(LiveRequest::ReadLog { query, reply }));

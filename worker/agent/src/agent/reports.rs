@@ -179,11 +179,18 @@ fn read_log(
     log_request: Option<v1::ReadLogRequest>,
     owner: Option<v1::JobOwner>,
 ) -> Result<LogPart, String> {
+    let of_packages = log_request
+        .as_ref()
+        .is_some_and(|request| request.of_packages);
     let (worker, log_start) =
         wire::parse_log_request(log_request).map_err(|error| error.to_string())?;
     let folder = context
         .folders
         .logs(&worker.job, owner.map(parse_job_owner));
     let folder = folder.map_err(|error| error.to_string())?;
-    log_part::read(&folder, &worker, log_start).map_err(|error| error.to_string())
+    let part = match of_packages {
+        true => log_part::read_of_packages(&folder, log_start),
+        false => log_part::read(&folder, &worker, log_start),
+    };
+    part.map_err(|error| error.to_string())
 }

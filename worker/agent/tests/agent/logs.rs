@@ -14,6 +14,7 @@ fn log_request(worker: v1::WorkerRef, from: From) -> v1::ReadLogRequest {
     v1::ReadLogRequest {
         worker: Some(worker),
         from: Some(from),
+        of_packages: false,
     }
 }
 
