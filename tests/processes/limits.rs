@@ -1,5 +1,7 @@
 //! Tests that a job which exceeds its share of a node fails alone, with that cause.
 
+mod members;
+
 use std::fs;
 use std::path::PathBuf;
 

@@ -10,6 +10,7 @@ mod queue;
 mod roles;
 mod rotation;
 mod secured;
+mod sizes;
 #[path = "../support/http.rs"]
 mod support;
 

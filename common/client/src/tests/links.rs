@@ -163,6 +163,32 @@ async fn replaced_session_does_not_reconnect() {
 }
 
 #[tokio::test]
+async fn agent_skips_a_directive_that_it_does_not_know() {
+    let mut fake = FakeCoordinator::leader().await;
+    let mut link = link(&endpoints([&fake.address]));
+    expect_opened(&mut link).await;
+    let server_session = fake.next_session().await;
+    let unknown = convoy_proto::v1::AgentDirective { directive: None };
+    server_session.directives.send(Ok(unknown)).await.unwrap();
+    server_session.send_directive(welcome(1)).await;
+    assert_eq!(expect_directive(&mut link).await, welcome(1));
+}
+
+#[tokio::test]
+async fn agent_reconnects_after_a_message_that_it_cannot_decode() {
+    let mut fake = FakeCoordinator::leader().await;
+    let mut link = link(&endpoints([&fake.address]));
+    expect_opened(&mut link).await;
+    // The decoder reports these for a message that is too large, and for a damaged one.
+    for error in [Status::out_of_range("large"), Status::internal("damaged")] {
+        let server_session = fake.next_session().await;
+        server_session.directives.send(Err(error)).await.unwrap();
+        expect_lost(&mut link).await;
+        expect_opened(&mut link).await;
+    }
+}
+
+#[tokio::test]
 async fn link_fails_when_coordinators_stay_unreachable() {
     let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);

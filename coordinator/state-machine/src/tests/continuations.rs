@@ -102,3 +102,10 @@ fn continued_job_takes_over_inputs_but_a_member_no_list_of_data() {
         assert_eq!(Vec::from_iter(pins.into_keys()), expected);
     }
 }
+
+#[test]
+fn record_with_a_folder_longer_than_any_path_is_rejected() {
+    let mut record = record();
+    record.checkpoints[0].key.folder = "x".repeat(1 << 20);
+    assert!(decode_record(&encode_record(&record).unwrap()).is_err());
+}

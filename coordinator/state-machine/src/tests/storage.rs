@@ -1,0 +1,268 @@
+//! Tests that no user can fill the queue or the state, and that the state fits into a snapshot.
+
+use std::io::{self, Write};
+
+use convoy_common::accounts::{MAX_USERS, Role};
+use convoy_common::ids::JobId;
+use convoy_common::limits::{MAX_ID_BYTES, MAX_LABELS, MAX_SPEC_BYTES};
+
+use super::accounts::from_user;
+use super::fixtures::*;
+use crate::codec::write_snapshot;
+use crate::limits::{
+    MAX_ADDRESS_BYTES, MAX_ANNOTATION_VALUE_BYTES, MAX_ANNOTATIONS, MAX_BUILD_BYTES, MAX_CLIENTS,
+    MAX_ENDED_JOBS, MAX_EVENTS, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES, MAX_NODES,
+    MAX_OPEN_JOBS, MAX_REASON_BYTES, MAX_SNAPSHOT_BYTES,
+};
+use crate::node::{NodeOffer, WithheldSlots};
+use crate::spec::StoredSpec;
+use crate::usage_history::{MAX_DAYS, MAX_JOBS_PER_DAY};
+use crate::version::ClusterVersion;
+use crate::{Cluster, Command, CommandResult, Outcome, Rejection};
+
+const ADMIN: &str = "root";
+
+/// A cluster in which everyone but [`ADMIN`] is a member.
+struct Team {
+    cluster: Cluster,
+    sequence: u64,
+}
+
+impl Team {
+    fn new() -> Self {
+        Self::at_version(ClusterVersion::NEWEST)
+    }
+
+    fn at_version(version: ClusterVersion) -> Self {
+        Self {
+            cluster: Cluster::at_version(version),
+            sequence: 0,
+        }
+    }
+
+    fn apply(&mut self, user: &str, command: Command) -> CommandResult {
+        let role = match user {
+            ADMIN => Role::Admin,
+            _ => Role::Member,
+        };
+        self.sequence += 1;
+        self.cluster
+            .apply(from_user(user, role, self.sequence, command))
+    }
+
+    fn submit(&mut self, user: &str, spec: &StoredSpec) -> Result<JobId, Rejection> {
+        let Outcome::Submitted(id) = self.apply(user, submission(spec))? else {
+            panic!("no job was submitted");
+        };
+        Ok(id)
+    }
+
+    /// Submits until that is refused.
+    fn fill(&mut self, user: &str, spec: &StoredSpec) -> Vec<JobId> {
+        std::iter::from_fn(|| self.submit(user, spec).ok()).collect()
+    }
+
+    fn cancel(&mut self, user: &str, id: &JobId) {
+        let command = Command::CancelJob {
+            job: id.clone(),
+            reason: "enough".to_owned(),
+        };
+        self.apply(user, command).unwrap();
+    }
+
+    fn submit_and_cancel(&mut self, user: &str, spec: &StoredSpec) -> JobId {
+        let id = self.submit(user, spec).unwrap();
+        self.cancel(user, &id);
+        id
+    }
+}
+
+/// All jobs with this spec share its text, so thousands of them take little memory.
+pub(super) fn spec_of(bytes: usize) -> StoredSpec {
+    let mut json = serde_json::to_value(spec()).unwrap();
+    json["json"] = "x".repeat(bytes).into();
+    serde_json::from_value(json).unwrap()
+}
+
+pub(super) fn submission(spec: &StoredSpec) -> Command {
+    Command::SubmitJob {
+        spec: spec.clone(),
+        workers: 1,
+        request: Default::default(),
+    }
+}
+
+fn resume(id: &JobId) -> Command {
+    Command::ResumeJob {
+        job: id.clone(),
+        from_start: None,
+        may_move: false,
+    }
+}
+
+fn pause(id: &JobId, reason: &str) -> Command {
+    Command::PauseJob {
+        job: id.clone(),
+        reason: reason.to_owned(),
+    }
+}
+
+struct ByteCounter(u64);
+
+impl Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn snapshot_bytes(cluster: &Cluster) -> u64 {
+    let mut counter = ByteCounter(0);
+    write_snapshot(cluster, &mut counter).unwrap();
+    counter.0
+}
+
+#[test]
+fn members_who_submit_without_end_leave_room_for_other_users_and_admins() {
+    for spec in [spec(), spec_of(MAX_SPEC_BYTES)] {
+        let mut team = Team::new();
+        let first = team.fill("first", &spec).len();
+        let second = team.fill("second", &spec).len();
+        assert!(second >= first / 10, "{first} and {second} jobs");
+        team.submit("third", &spec).unwrap();
+        for number in 0..20 {
+            team.fill(&format!("user-{number}"), &spec);
+        }
+        assert!(team.fill(ADMIN, &spec).len() >= first / 20);
+        team.cluster.check_indexes();
+    }
+}
+
+#[test]
+fn member_at_the_limit_can_add_no_bytes_by_other_commands() {
+    let (mut team, large) = (Team::new(), spec_of(MAX_SPEC_BYTES));
+    let ended = team.submit_and_cancel("ada", &large);
+    let open = team.fill("ada", &large);
+    team.fill("ada", &spec_of(MAX_ANNOTATION_VALUE_BYTES / 2));
+    let note = "x".repeat(MAX_ANNOTATION_VALUE_BYTES);
+    for command in [
+        resume(&ended),
+        annotate(&open[0], "note", Some(&note)),
+        pause(&open[0], &"x".repeat(MAX_REASON_BYTES)),
+    ] {
+        assert!(team.apply("ada", command).is_err());
+    }
+    // Accepted jobs can still be managed, and ending some makes room.
+    team.apply("ada", pause(&open[0], "later")).unwrap();
+    team.apply("ada", resume(&open[0])).unwrap();
+    team.cancel("ada", &open[0]);
+    team.cancel("ada", &open[1]);
+    team.apply("ada", resume(&ended)).unwrap();
+    team.cluster.check_indexes();
+}
+
+#[test]
+fn ended_jobs_of_the_user_who_has_the_most_are_dropped_first() {
+    for (spec, count) in [
+        (spec(), MAX_ENDED_JOBS + 10),
+        (spec_of(MAX_SPEC_BYTES), 1_000),
+    ] {
+        let mut team = Team::new();
+        let others = team.submit_and_cancel("other", &spec);
+        let own = Vec::from_iter((0..count).map(|_| team.submit_and_cancel("ada", &spec)));
+        assert!(team.cluster.job(&others).is_some());
+        assert!(team.cluster.job(&own[0]).is_none());
+        assert!(team.cluster.job(&own[count - 1]).is_some());
+        team.cluster.check_indexes();
+    }
+}
+
+#[test]
+fn annotations_of_ended_jobs_count_towards_their_bytes() {
+    let (mut team, large) = (Team::new(), spec_of(MAX_SPEC_BYTES));
+    let ended = Vec::from_iter((0..1_000).map(|_| team.submit_and_cancel("ada", &large)));
+    let before = team.cluster.job_count();
+    let note = "x".repeat(MAX_ANNOTATION_VALUE_BYTES);
+    for id in ended.iter().rev().take(8) {
+        for key in 0..MAX_ANNOTATIONS {
+            let command = annotate(id, &key.to_string(), Some(&note));
+            team.apply("ada", command).unwrap();
+        }
+    }
+    assert!(team.cluster.job_count() < before);
+}
+
+/// The size of a node with all texts at their limits.
+fn largest_node_bytes() -> u64 {
+    let (name, reason) = ("n".repeat(MAX_ID_BYTES), "x".repeat(MAX_REASON_BYTES));
+    let label = |number: usize| {
+        let key = format!("{number:0width$}", width = MAX_LABEL_KEY_BYTES);
+        (key, "x".repeat(MAX_LABEL_VALUE_BYTES))
+    };
+    let offer = NodeOffer {
+        advertised_host: "x".repeat(MAX_ADDRESS_BYTES),
+        copies_address: "x".repeat(MAX_ADDRESS_BYTES),
+        build: "x".repeat(MAX_BUILD_BYTES),
+        labels: (0..MAX_LABELS).map(label).collect(),
+        withheld: WithheldSlots::new(1, reason.clone()),
+        ..offer(2)
+    };
+    let agent = agent(&name, 1);
+    let mut cluster = Cluster::at_version(ClusterVersion::NEWEST);
+    for command in [
+        Command::RegisterNode {
+            agent: agent.clone(),
+            offer,
+        },
+        Command::RecordNodeFault {
+            agent: agent.clone(),
+            fault: Some(reason.clone()),
+        },
+        Command::DrainNode {
+            node: node(&name),
+            reason: Some(reason.clone()),
+        },
+        Command::AgentLeaves {
+            agent: agent.clone(),
+            reason: reason.clone(),
+        },
+        Command::NodeLost { agent, reason },
+    ] {
+        cluster.apply(command).unwrap();
+    }
+    // This includes the node's events, which outweigh its lists of retired agents and slow jobs.
+    snapshot_bytes(&cluster)
+}
+
+/// The jobs are real. The other parts would take gigabytes of memory, so each counts as its largest
+/// entry times the limit on entries.
+#[test]
+fn largest_admissible_state_fits_into_a_snapshot() {
+    /// For the reports of the jobs that hold slots, which are measured when their workers end.
+    const RUNNING_JOBS_BYTES: u64 = 256 << 20;
+    /// The names of an entry's fields, its numbers and its ids.
+    const ENTRY_BYTES: usize = 1 << 10;
+
+    let (mut team, large) = (Team::new(), spec_of(MAX_SPEC_BYTES));
+    for _ in 0..MAX_SNAPSHOT_BYTES / MAX_SPEC_BYTES as u64 {
+        team.submit_and_cancel(ADMIN, &large);
+    }
+    team.fill(ADMIN, &large);
+    team.fill(ADMIN, &spec_of(MAX_REASON_BYTES));
+    let jobs = snapshot_bytes(&team.cluster);
+    let nodes = MAX_NODES as u64 * largest_node_bytes();
+    // An event, or the answer to a client, holds at most one reason.
+    let events_and_answers = (MAX_EVENTS + MAX_CLIENTS) * (MAX_REASON_BYTES + ENTRY_BYTES);
+    let usage_per_day = MAX_USERS * (MAX_ID_BYTES + 100) + MAX_JOBS_PER_DAY * ENTRY_BYTES / 2;
+    // Accounts, quotas and limits; the meters, long waits and short pause reasons of jobs.
+    let small_entries = (MAX_USERS + MAX_OPEN_JOBS) * ENTRY_BYTES;
+    let others = (events_and_answers + MAX_DAYS * usage_per_day + small_entries) as u64;
+    assert!(
+        jobs + nodes + others + RUNNING_JOBS_BYTES < MAX_SNAPSHOT_BYTES,
+        "{jobs} bytes of jobs, {nodes} of nodes and {others} of other parts"
+    );
+}
