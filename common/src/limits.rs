@@ -6,6 +6,10 @@ pub const MAX_ID_BYTES: usize = 128;
 /// Size of a job spec. Specs are written by hand, so a larger file is almost certainly not one.
 pub const MAX_SPEC_BYTES: usize = 1 << 20;
 
+/// Size of a submitted spec, whose JSON also has the defaults. It leaves room in a message for the
+/// job's record and a checkpoint's manifest.
+pub const MAX_SPEC_JSON_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
+
 /// Data shards (fixed parts of a batch) per job. Each costs a forward and backward pass in every
 /// step.
 pub const MAX_DATA_SHARDS: u32 = 4_096;

@@ -9,7 +9,6 @@ use convoy_cli::display::OutputStyle;
 use convoy_cli::formatting::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, SpecTooLong, check_message_size};
 use convoy_launch::bucket::Lineage;
@@ -61,9 +60,9 @@ pub(super) async fn submit_job(
     .await
 }
 
-/// Checks that the spec fits into the message to one agent, which has at most `MAX_SLOTS` workers.
+/// Checks the size of the spec. Coordinators do so too, but released ones don't.
 pub(super) fn check_size(spec_json: &str, workers: WorkerRange) -> Result<(), SpecTooLong> {
-    check_message_size(spec_json, workers.max.min(MAX_SLOTS))
+    check_message_size(spec_json, workers.max)
 }
 
 /// Checks that the spec allows both ends of the worker range.

@@ -1,14 +1,13 @@
 //! Checks that a job spec fits in the message with which the coordinator assigns workers to a
 //! node's agent. That message holds one copy of the spec per worker.
 
-use crate::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES};
+use crate::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES, MAX_SLOTS, MAX_SPEC_JSON_BYTES};
 
 /// The spec is too large for the requested number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the job spec is too long for {workers} workers ({bytes} bytes as JSON). One copy per worker \
-     must fit in a message of {MAX_MESSAGE_BYTES} bytes; {}shorten the spec by trimming env or \
-     training.class_weights", self.fewer_workers_hint()
+    "the job spec is too long {}shorten the spec by trimming env, command.arguments or \
+     training.class_weights", self.explanation()
 )]
 pub struct SpecTooLong {
     /// Workers requested on one agent.
@@ -21,22 +20,30 @@ impl SpecTooLong {
     /// The number of workers whose assignments fit in one message.
     #[must_use]
     pub fn max_workers(&self) -> usize {
+        if self.bytes > MAX_SPEC_JSON_BYTES {
+            return 0;
+        }
         MAX_MESSAGE_BYTES / (self.bytes + MAX_ASSIGNMENT_BYTES)
     }
 
-    fn fewer_workers_hint(&self) -> String {
+    fn explanation(&self) -> String {
+        let Self { workers, bytes } = self;
         match self.max_workers() {
-            0 => String::new(),
-            max => format!("start at most {max} workers, or "),
+            0 => format!("({bytes} bytes as JSON). The limit is {MAX_SPEC_JSON_BYTES} bytes; "),
+            max => format!(
+                "for {workers} workers ({bytes} bytes as JSON). One copy per worker must fit in a \
+                 message of {MAX_MESSAGE_BYTES} bytes; start at most {max} workers, or "
+            ),
         }
     }
 }
 
-/// Checks the output of `JobSpec::to_json` for an agent that will run `workers` workers.
+/// Checks the output of `JobSpec::to_json` for a job with up to `workers` workers.
 ///
 /// # Errors
-/// If their assignments don't fit in one message.
+/// If the spec exceeds its limit, or the assignments for one node don't fit in one message.
 pub fn check_message_size(spec_json: &str, workers: u32) -> Result<(), SpecTooLong> {
+    let workers = workers.min(MAX_SLOTS);
     let error = SpecTooLong {
         workers,
         bytes: spec_json.len(),
@@ -61,7 +68,7 @@ mod tests {
             error.to_string(),
             "the job spec is too long for 4 workers (1048576 bytes as JSON). One copy per worker \
              must fit in a message of 4194304 bytes; start at most 3 workers, or shorten the \
-             spec by trimming env or training.class_weights"
+             spec by trimming env, command.arguments or training.class_weights"
         );
     }
 

@@ -7,7 +7,7 @@ use convoy_common::confinement::check_member_spec;
 use convoy_common::ids::{JobId, UserName};
 use convoy_common::redaction::masked_spec;
 use convoy_common::scheduling::{ENVIRONMENT_LABEL_PREFIX, JobRequest, environment_label};
-use convoy_common::spec::{JobSpec, SpecErrors};
+use convoy_common::spec::{JobSpec, SpecErrors, check_message_size};
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::spec::StoredSpec;
 use tonic::{Request, Status};
@@ -75,11 +75,13 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
     })
 }
 
-/// Rejects an invalid spec. For non-admins, also rejects up front what the agents would reject
-/// later. Adds the labels that a script or command needs to its `request`.
+/// Rejects a spec that is invalid, or too long for `workers` workers. For non-admins, also rejects
+/// up front what the agents would reject later. Adds the labels that a script or command needs to
+/// its `request`.
 pub(super) fn validate_spec(
     caller: &Principal,
     spec: Result<JobSpec, SpecErrors>,
+    workers: u32,
     request: &mut JobRequest,
 ) -> Result<StoredSpec, Status> {
     let invalid = |errors: SpecErrors| Status::invalid_argument(errors.to_string());
@@ -98,7 +100,10 @@ pub(super) fn validate_spec(
         labels.retain(|label, _| !label.starts_with(ENVIRONMENT_LABEL_PREFIX));
         labels.extend([environment_label(name)]);
     }
-    StoredSpec::new(&spec).map_err(invalid)
+    let stored = StoredSpec::new(&spec).map_err(invalid)?;
+    check_message_size(stored.json(), workers)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(stored)
 }
 
 /// Returns the spec with its secrets masked, or `None` if the caller may see the spec as it is.

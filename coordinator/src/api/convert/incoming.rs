@@ -53,7 +53,7 @@ pub(in crate::api) fn submission(
     let mut job_request =
         common_wire::scheduling::parse_request(request.request).map_err(malformed)?;
     let spec = JobSpec::from_json(&request.spec_json);
-    let mut spec = callers::validate_spec(caller, spec, &mut job_request)?;
+    let mut spec = callers::validate_spec(caller, spec, request.workers, &mut job_request)?;
     // `continues` is the encoded record of an earlier job that this job continues from a bucket.
     if spec.has_bucket() && !request.continues.is_empty() {
         let record = convoy_state_machine::codec::decode_record(&request.continues);

@@ -134,7 +134,7 @@ pub(super) async fn submit(
     };
     let submission = Box::new(Submission {
         origin: requester.origin,
-        spec: callers::validate_spec(&requester.caller, spec, &mut request)?,
+        spec: callers::validate_spec(&requester.caller, spec, workers, &mut request)?,
         workers,
         request,
     });

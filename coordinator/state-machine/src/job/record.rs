@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Job, JobPhase};
 use crate::curve::CurvePoint;
-use crate::limits::{MAX_CHECKPOINTS, MAX_EVALUATIONS};
+use crate::limits::{MAX_CHECKPOINTS, MAX_EVALUATIONS, MAX_PATH_BYTES, MAX_REASON_BYTES};
 use crate::members::Members;
 use crate::numerics::NumericsClass;
 use crate::records::{
@@ -76,11 +76,13 @@ impl JobRecord {
                     && entry.number.0 < MAX_COUNT
                     && entry.members.is_empty()
                     && entry.nodes.is_empty()
+                    && entry.restored.as_ref().map_or(0, String::len) <= MAX_REASON_BYTES
             })
             && (1..=MAX_CHECKPOINTS).contains(&checkpoints.len())
             && checkpoints.is_sorted_by(|a, b| a.key.step < b.key.step)
             && checkpoints.iter().all(|Checkpoint { key, .. }| {
                 key.step.0 < MAX_COUNT
+                    && key.folder.len() <= MAX_PATH_BYTES
                     && generations
                         .iter()
                         .any(|entry| entry.number == key.generation)
