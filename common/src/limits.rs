@@ -28,6 +28,10 @@ pub const MAX_COORDINATORS: usize = 16;
 /// tonic's default.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
+/// Size of a message to an agent, which may hold a spec for each slot: enough for the largest specs
+/// in 32 slots. Released agents accept only [`MAX_MESSAGE_BYTES`].
+pub const MAX_AGENT_MESSAGE_BYTES: usize = 64 << 20;
+
 /// Log lines included in a worker's exit report.
 pub const MAX_LAST_LINES: usize = 20;
 /// Length of each log line in an exit report.
@@ -77,9 +81,9 @@ pub const MAX_SPEC_PROBLEMS: usize = 40;
 /// longer one (`MAX_ARG_STRLEN`).
 pub const MAX_ENV_VARIABLE_BYTES: usize = 128 << 10;
 
-/// Size of a worker's assignment excluding the spec: ids of at most [`MAX_ID_BYTES`], numbers and
-/// tags.
-pub const MAX_ASSIGNMENT_BYTES: usize = 512;
+/// Size of a worker's assignment excluding the spec: ids of at most [`MAX_ID_BYTES`], a token that
+/// repeats them, an address, numbers and tags.
+pub const MAX_ASSIGNMENT_BYTES: usize = 2 << 10;
 
 /// Duration of a fault injected by a chaos test, so that a forgotten fault ends within an hour.
 pub const MAX_FAULT_MS: u64 = 3_600_000;

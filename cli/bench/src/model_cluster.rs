@@ -132,6 +132,7 @@ impl ModelCluster {
             copies_address: String::new(),
             withheld: None,
             has_certificate: true,
+            accepts_large_messages: true,
         };
         self.apply(Command::RegisterNode {
             agent: Self::agent(node),

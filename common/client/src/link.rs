@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::backoff::{retry_delay, stagger};
 use crate::endpoints::Endpoints;
+use crate::error::ClientError;
 use crate::random::random_u64;
 use crate::session::{Reporter, Session};
 use crate::side::Side;
@@ -200,10 +201,14 @@ impl<S: Side> LinkTask<S> {
                         format!("the coordinator at {} ended the session", session.address());
                     return (SessionEnd::Lost(reason), received_any);
                 }
-                Err(error) if error.is_connection_loss() => {
-                    return (SessionEnd::Lost(error.to_string()), received_any);
+                Err(error) if S::is_fatal(&error) => {
+                    return (SessionEnd::Failed(error.to_string()), received_any);
                 }
-                Err(error) => return (SessionEnd::Failed(error.to_string()), received_any),
+                // The stream itself is intact, and a new session would bring the message again.
+                Err(error @ ClientError::Malformed { .. }) => {
+                    tracing::warn!(%error, "ignored a message");
+                }
+                Err(error) => return (SessionEnd::Lost(error.to_string()), received_any),
             }
         }
     }

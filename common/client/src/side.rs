@@ -3,14 +3,15 @@
 use std::fmt::Debug;
 use std::future::Future;
 
-use convoy_common::limits::MAX_MESSAGE_BYTES;
+use convoy_common::limits::{MAX_AGENT_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 use convoy_proto::v1;
 use convoy_proto::v1::agents_client::AgentsClient;
 use convoy_proto::v1::workers_client::WorkersClient;
 use tokio_stream::Stream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::connection::Connection;
+use crate::error::ClientError;
 
 /// The client side of a session: an agent or a worker. It sends reports and receives directives.
 pub trait Side: Sized + Send + Sync + 'static {
@@ -35,6 +36,8 @@ pub trait Side: Sized + Send + Sync + 'static {
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive>;
     /// Returns the directive if it is the `Welcome` with which a leader accepts a session.
     fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome>;
+    /// Whether the peer must give up after this error in an open session.
+    fn is_fatal(error: &ClientError) -> bool;
     /// Opens the stream.
     fn call(
         connection: Connection,
@@ -81,12 +84,24 @@ impl Side for AgentSide {
         Some(welcome)
     }
 
+    /// An agent that gives up stops the workers of all jobs. So it does that only if another agent
+    /// has taken over its node, or if it has lost its rights.
+    fn is_fatal(error: &ClientError) -> bool {
+        matches!(
+            error,
+            ClientError::Rejected {
+                code: Code::Aborted | Code::Unauthenticated | Code::PermissionDenied,
+                ..
+            }
+        )
+    }
+
     async fn call(
         connection: Connection,
         reports: impl Stream<Item = Self::ReportMessage> + Send + 'static,
     ) -> Result<Response<Streaming<Self::DirectiveMessage>>, Status> {
         AgentsClient::new(connection)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_decoding_message_size(MAX_AGENT_MESSAGE_BYTES)
             .session(reports)
             .await
     }
@@ -129,6 +144,11 @@ impl Side for WorkerSide {
             return None;
         };
         Some(welcome)
+    }
+
+    /// A worker that gives up affects only its own job, which replaces it.
+    fn is_fatal(error: &ClientError) -> bool {
+        !error.is_connection_loss()
     }
 
     async fn call(

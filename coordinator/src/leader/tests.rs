@@ -20,6 +20,7 @@ mod hardware;
 mod inputs;
 mod interrupted_work;
 mod large_jobs;
+mod large_specs;
 mod leadership;
 mod load_reports;
 mod logs;

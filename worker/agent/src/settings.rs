@@ -171,6 +171,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
         // Capabilities that older agents lack.
+        accepts_large_messages: true,
         cleans: true,
         verifies_copies: true,
         cancels_uploads: true,

@@ -94,6 +94,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             withheld: hello.withheld.and_then(withheld),
             // Set by the session from the caller's credentials.
             has_certificate: false,
+            accepts_large_messages: hello.accepts_large_messages,
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),

@@ -146,7 +146,9 @@ impl Sessions {
             DetachReason::Closed(reason) => tracing::info!(%node, reason, "agent's session ended"),
             DetachReason::Invalid(reason) => {
                 tracing::warn!(%node, reason, "agent sent an invalid report");
-                session.outbound.close(LeaderError::Invalid(reason.clone()));
+                // A released agent would exit on a final error, and stop all its workers.
+                let error = LeaderError::RetryLater(reason.clone());
+                session.outbound.close(error);
             }
         }
         if let Some(reason) = session.leave_reason {

@@ -74,6 +74,9 @@ impl Cluster {
             offer.copies_address.clear();
             offer.withheld = None;
         }
+        if self.version < ClusterVersion::LARGE_AGENT_MESSAGES {
+            offer.accepts_large_messages = false;
+        }
         check_offer(&agent.node, &offer)?;
         match self.nodes.get(&agent.node) {
             None => self.add_node(agent, offer),

@@ -93,3 +93,15 @@ fn job_that_waits_for_withheld_slots_is_not_said_to_be_too_large() {
     let reason = status_message(&cluster, &job("digits-3"));
     assert!(reason.contains("can't fit"), "{reason}");
 }
+
+#[test]
+fn large_specs_fill_all_slots_of_an_agent_that_accepts_large_messages() {
+    let mut cluster = cluster_with(NodeOffer {
+        accepts_large_messages: true,
+        ..offer(8)
+    });
+    for _ in 0..8 {
+        let id = submit_and_schedule(&mut cluster, &spec_of(900_000));
+        assert!(has_slots(&cluster, &id));
+    }
+}

@@ -62,8 +62,7 @@ impl Agent {
                 self.perform(actions).await;
             }
             Err(error) => {
-                let reason = format!("the coordinator sent a malformed request: {error}");
-                self.start_shutdown(ShutdownCause::failure(reason)).await;
+                tracing::error!(%error, "ignored a malformed list of workers; those that run continue");
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{NodeId, SlotIndex};
+use convoy_common::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES, MAX_SLOTS};
 use convoy_common::scheduling::GPU_LABEL;
 
 use super::reserved::NodeSlot;
@@ -23,6 +24,21 @@ pub(super) fn kind(node: &Node) -> HardwareKind<'_> {
         .get(GPU_LABEL)
         .or_else(|| labels.get(CPU_LABEL))
         .map(String::as_str)
+}
+
+/// The bytes that each slot of the job takes in the message that lists a node's workers. They are
+/// rounded up, so that all ordinary specs have the same value and share a placement constraint.
+pub(super) fn message_bytes_per_slot(job: &Job) -> usize {
+    let per_worker = job.spec.json().len() + MAX_ASSIGNMENT_BYTES;
+    let per_slot = per_worker.div_ceil(job.spec.slots_per_worker() as usize);
+    let fits_everywhere = MAX_MESSAGE_BYTES / MAX_SLOTS as usize;
+    per_slot.max(fits_everywhere).next_power_of_two()
+}
+
+/// Whether the job's spec is small enough for the node. Each slot has an equal part of the message,
+/// so that large specs never keep other jobs off a node.
+pub(super) fn fits_in_message(job: &Job, node: &Node) -> bool {
+    message_bytes_per_slot(job) * node.offer.slots as usize <= node.offer.max_message_bytes()
 }
 
 /// One job's placement constraints.
@@ -100,6 +116,7 @@ impl<'a> NodeFilter<'a> {
         let job = self.job;
         job.exclusion(id).is_none()
             && node.offer.slots >= job.spec.slots_per_worker()
+            && fits_in_message(job, node)
             && job.may_run_on(node)
             && (!self.keeps_nodes || job.workers.values().any(|worker| worker.node == *id))
             && job.request.matches(&node.offer.labels)

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex};
 
-use super::fit::{HardwareKind, NodeFilter, free_slots, kind};
+use super::fit::{HardwareKind, NodeFilter, free_slots, kind, message_bytes_per_slot};
 use super::reserved::Reservations;
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -279,6 +279,7 @@ struct ConstraintKey<'a> {
     excluded: Vec<&'a NodeId>,
     labels: &'a BTreeMap<String, String>,
     slots_per_worker: u32,
+    message_bytes_per_slot: usize,
     /// See [`NodeFilter::keeps_nodes`].
     nodes_of: Option<&'a JobId>,
 }
@@ -294,6 +295,7 @@ impl<'a> Constraints<'a> {
             excluded,
             labels: &job.request.required_labels,
             slots_per_worker: job.spec.slots_per_worker(),
+            message_bytes_per_slot: message_bytes_per_slot(job),
             nodes_of: filter.keeps_nodes.then_some(&job.id),
         };
         // Fast path: consecutive jobs usually have no constraints or, like the jobs of a sweep, the

@@ -5,10 +5,10 @@ use std::fmt;
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scheduling::UV_LABEL;
-use convoy_common::units::short_list;
+use convoy_common::units::{short_list, size};
 
 use super::Plan;
-use super::fit::NodeFilter;
+use super::fit::{NodeFilter, fits_in_message};
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -57,6 +57,8 @@ pub enum WaitReason {
     MissingLabels { labels: String },
     /// The job brings its packages, and no node can install packages.
     NoUv,
+    /// No node's agent can be sent a spec of this size for each of its slots.
+    SpecTooLarge { bytes: u64 },
     /// Enough slots are free, but not on one kind of hardware.
     MixedHardware { wanted: u32 },
     /// Each worker needs several slots on one node, and too few nodes have enough free.
@@ -146,6 +148,13 @@ impl fmt::Display for WaitReason {
             Self::NoUv => f.write_str(
                 "waiting for a node with uv, which installs the job's packages; an admin must \
                  install uv on a node, and restart its agent",
+            ),
+            Self::SpecTooLarge { bytes } => write!(
+                f,
+                "waiting for a node that accepts a spec of {}: shorten env, command.arguments or \
+                 training.class_weights, upgrade the agents and coordinators, or add a node with \
+                 fewer slots",
+                size(*bytes)
             ),
             Self::MixedHardware { wanted } => write!(
                 f,
@@ -319,12 +328,16 @@ fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
         let own = node.offer.labels.get(label);
         own.is_some_and(|own| own != value)
     };
+    let labelled = || alive().filter(|(_, node)| job.request.matches(&node.offer.labels));
     match alive().next() {
         None => WaitReason::NoNodes { wanted },
         Some(_) if job.request.requires_uv() && alive().all(lacks_uv) => WaitReason::NoUv,
-        Some(_) if !alive().any(|(_, node)| job.request.matches(&node.offer.labels)) => {
-            WaitReason::MissingLabels {
-                labels: job.request.labels_text(),
+        Some(_) if labelled().next().is_none() => WaitReason::MissingLabels {
+            labels: job.request.labels_text(),
+        },
+        Some(_) if !labelled().any(|(_, node)| fits_in_message(job, node)) => {
+            WaitReason::SpecTooLarge {
+                bytes: job.spec.json().len() as u64,
             }
         }
         Some(_) => WaitReason::Excluded { wanted },
