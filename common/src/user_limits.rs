@@ -20,6 +20,12 @@ pub struct UserLimits {
     pub max_priority: Option<Priority>,
     /// The time limit of a command that is submitted without one.
     pub command_time_limit_s: Option<u64>,
+    /// The user's jobs that have not ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_jobs: Option<u32>,
+    /// What the coordinators store of these jobs: specs, annotations and results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_stored_bytes: Option<u64>,
 }
 
 impl UserLimits {
@@ -30,6 +36,8 @@ impl UserLimits {
             max_slots: self.max_slots.or(fallback.max_slots),
             max_priority: self.max_priority.or(fallback.max_priority),
             command_time_limit_s: self.command_time_limit_s.or(fallback.command_time_limit_s),
+            max_jobs: self.max_jobs.or(fallback.max_jobs),
+            max_stored_bytes: self.max_stored_bytes.or(fallback.max_stored_bytes),
         }
     }
 
@@ -37,6 +45,24 @@ impl UserLimits {
     #[must_use]
     pub fn slot_cap(self) -> Option<u32> {
         self.max_slots.filter(|slots| *slots > 0)
+    }
+
+    /// The limit on unfinished jobs, or `None` if only the cluster's applies.
+    #[must_use]
+    pub fn job_cap(self) -> Option<u64> {
+        self.max_jobs.filter(|jobs| *jobs > 0).map(u64::from)
+    }
+
+    /// The limit on stored bytes, or `None` if only the cluster's applies.
+    #[must_use]
+    pub fn byte_cap(self) -> Option<u64> {
+        self.max_stored_bytes.filter(|bytes| *bytes > 0)
+    }
+
+    /// Whether a field is set that coordinators before cluster version 8 don't know.
+    #[must_use]
+    pub fn limits_storage(self) -> bool {
+        self.max_jobs.is_some() || self.max_stored_bytes.is_some()
     }
 
     #[must_use]
@@ -58,6 +84,14 @@ impl fmt::Display for UserLimits {
             Some(1) => f.write_str("at most 1 slot")?,
             Some(slots) => write!(f, "at most {slots} slots")?,
             None => f.write_str("any number of slots")?,
+        }
+        match self.job_cap() {
+            Some(1) => f.write_str(", at most 1 unfinished job")?,
+            Some(jobs) => write!(f, ", at most {jobs} unfinished jobs")?,
+            None => {}
+        }
+        if let Some(bytes) = self.byte_cap() {
+            write!(f, ", at most {} stored", units::size(bytes))?;
         }
         write!(f, ", priority up to {}, ", self.highest_priority())?;
         match self.command_time_limit() {

@@ -115,6 +115,13 @@ pub(crate) enum LimitCommand {
         /// Maximum number of slots across all of a user's jobs; 0 means no limit.
         #[arg(long, value_name = "SLOTS", group = "limits")]
         max_slots: Option<u32>,
+        /// Maximum number of a user's unfinished jobs; 0 leaves only the cluster's limit.
+        #[arg(long, value_name = "JOBS", group = "limits")]
+        max_jobs: Option<u32>,
+        /// Maximum size of the specs, annotations and results that the coordinators store of a
+        /// user's unfinished jobs; 0 leaves only the cluster's limit.
+        #[arg(long, value_name = "MB", group = "limits")]
+        max_stored_mb: Option<u32>,
         /// The highest priority that a member may ask for.
         #[arg(long, value_name = "high|normal|low", group = "limits")]
         max_priority: Option<Priority>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use convoy_cli::formatting::one_line;
 use convoy_client::{JobsClient, parse_limits};
 use convoy_common::user_limits::UserLimits;
@@ -25,6 +26,8 @@ pub(crate) fn limit(arguments: &LimitArguments) -> anyhow::Result<ExitCode> {
             LimitCommand::Set {
                 user,
                 max_slots,
+                max_jobs,
+                max_stored_mb,
                 max_priority,
                 command_time_limit,
             } => {
@@ -32,31 +35,44 @@ pub(crate) fn limit(arguments: &LimitArguments) -> anyhow::Result<ExitCode> {
                     max_slots: *max_slots,
                     max_priority: *max_priority,
                     command_time_limit_s: *command_time_limit,
+                    max_jobs: *max_jobs,
+                    max_stored_bytes: max_stored_mb.map(|mb| u64::from(mb) * 1_000_000),
                 };
                 (user, Some(limits))
             }
             LimitCommand::Reset { user } => (user, None),
-            LimitCommand::Ls { output } => return print_limits(&jobs, *output).await,
+            LimitCommand::Ls { output } => return print_limits(read_limits(&jobs).await?, *output),
         };
         jobs.set_limits(user.as_ref(), limits).await?;
-        print_limits(&jobs, OutputFormat::Table).await
+        let current = read_limits(&jobs).await?;
+        // A released coordinator ignores the fields that it doesn't know.
+        let knows_storage = current.defaults.limits_storage()
+            || current.users.values().any(|own| own.limits_storage());
+        ensure!(
+            knows_storage || !limits.is_some_and(UserLimits::limits_storage),
+            "the coordinators are too old for --max-jobs and --max-stored-mb, and ignored them: \
+             upgrade the coordinators"
+        );
+        print_limits(current, OutputFormat::Table)
     })
 }
 
-async fn print_limits(jobs: &JobsClient, output: OutputFormat) -> anyhow::Result<ExitCode> {
+async fn read_limits(jobs: &JobsClient) -> anyhow::Result<Limits> {
     let reply = jobs.limits().await?;
     let defaults = parse_limits(reply.defaults.unwrap_or_default())?;
     let mut users = BTreeMap::new();
     for (user, limits) in reply.users {
         users.insert(user, parse_limits(limits)?);
     }
+    Ok(Limits { defaults, users })
+}
+
+fn print_limits(all: Limits, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match output {
-        OutputFormat::Json => {
-            print_line(serde_json::to_string_pretty(&Limits { defaults, users })?)
-        }
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(&all)?),
         OutputFormat::Table => {
-            print_line(format_args!("defaults: {defaults}"));
-            for (user, limits) in users {
+            print_line(format_args!("defaults: {}", all.defaults));
+            for (user, limits) in all.users {
                 print_line(format_args!("user {}: {limits}", one_line(&user)));
             }
         }

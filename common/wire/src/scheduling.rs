@@ -37,6 +37,8 @@ pub fn limits(limits: UserLimits) -> v1::UserLimits {
         max_slots: limits.max_slots,
         max_priority: limits.max_priority.map(|priority| priority.to_string()),
         command_time_limit_s: limits.command_time_limit_s,
+        max_jobs: limits.max_jobs,
+        max_stored_bytes: limits.max_stored_bytes,
     }
 }
 
@@ -47,5 +49,7 @@ pub fn parse_limits(limits: v1::UserLimits) -> Result<UserLimits, InvalidPriorit
         max_slots: limits.max_slots,
         max_priority: limits.max_priority.map(|text| text.parse()).transpose()?,
         command_time_limit_s: limits.command_time_limit_s,
+        max_jobs: limits.max_jobs,
+        max_stored_bytes: limits.max_stored_bytes,
     })
 }

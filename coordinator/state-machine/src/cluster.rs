@@ -19,6 +19,7 @@ mod inputs;
 mod inspection;
 mod interrupted_starts;
 mod job_table;
+mod job_totals;
 mod jobs;
 mod node_health;
 mod nodes;
@@ -35,6 +36,7 @@ pub(crate) mod removals;
 mod results;
 mod runs;
 mod slow_nodes;
+mod storage;
 mod upgrades;
 mod usage;
 mod user_limits;
@@ -140,7 +142,9 @@ impl Cluster {
         self.check_owner(&command, origin.actor.as_ref())?;
         self.check_priority(&command, origin.actor.as_ref())?;
         self.add_default_time_limit(&mut command, origin.actor.as_ref());
-        let result = self.dispatch_and_record(unix_ms, command, origin.actor.as_ref());
+        let result = self
+            .check_storage(&command, origin.actor.as_ref())
+            .and_then(|()| self.dispatch_and_record(unix_ms, command, origin.actor.as_ref()));
         self.assign_owner(&result, &origin, unix_ms);
         self.clients.record(origin, result.clone(), self.applied);
         result

@@ -233,6 +233,15 @@ fn decode<T: DeserializeOwned>(
     Ok(value)
 }
 
+/// The size of `value` in a snapshot or a command.
+pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> u64 {
+    let (subject, mut sink) = ("a value", io::sink());
+    let mut output = LimitedWriter::new(subject, &mut sink, u64::MAX);
+    // The sink can't fail, and the snapshot reports a value that can't be encoded.
+    let _ = write_body(subject, &mut output, value);
+    output.written_bytes()
+}
+
 /// For `skip_serializing_if`: omits a field while it has its default value, so that the encoding
 /// stays the same as in older builds that lack the field.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -187,6 +187,9 @@ pub struct Job {
     /// Measured only for a job with a time limit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub running_time: RunningTime,
+    /// The job's size in a snapshot, when it was last measured; 0 before cluster version 8.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stored_bytes: u32,
 }
 
 /// Crashes of members at one step.

@@ -10,9 +10,20 @@ pub const MAX_OPEN_JOBS: usize = 20_000;
 /// [`MAX_OPEN_JOBS`] before cluster version 5.
 pub const MAX_OPEN_JOBS_BEFORE_LONG_QUEUE: usize = 1_000;
 
-/// Beyond this, the oldest ended job without worker processes is dropped. Its lasting results are
-/// stored with its checkpoints.
+/// The size of all open jobs in a snapshot, beyond which no job is accepted. Every coordinator also
+/// holds them in memory.
+pub const MAX_OPEN_BYTES: u64 = 500_000_000;
+
+/// The part of the limits on open jobs and their bytes that only admins may use.
+pub const ADMIN_RESERVE_PERCENT: u64 = 5;
+/// A member may use this much of what the others have left, so that some always stays free.
+pub const MEMBER_SHARE_PERCENT: u64 = 80;
+
+/// Beyond this, an ended job without worker processes is dropped. Its lasting results are stored
+/// with its checkpoints.
 pub const MAX_ENDED_JOBS: usize = 10_000;
+/// Like [`MAX_ENDED_JOBS`], for the size of all ended jobs in a snapshot.
+pub const MAX_ENDED_BYTES: u64 = 800_000_000;
 
 /// Clients whose last result is stored for deduplication. The least recently seen is evicted first.
 pub const MAX_CLIENTS: usize = 10_000;
@@ -135,6 +146,6 @@ pub const MAX_ENDED_VALUE_POINTS: usize = 800;
 /// An encoded command or result holds at most the content of one message.
 pub const MAX_COMMAND_BYTES: usize = MAX_MESSAGE_BYTES;
 
-/// A larger snapshot is treated as corrupt. Reaching all the limits above at once would exceed
-/// this, but no real cluster does.
+/// A larger snapshot is treated as corrupt. A state at all the limits above fits, which
+/// `tests/storage.rs` checks.
 pub const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;

@@ -3,6 +3,7 @@
 
 mod checks;
 mod stale;
+mod storage;
 mod wording;
 
 use convoy_common::accounts::AccountError;
@@ -23,6 +24,7 @@ use crate::records::{DatasetFingerprint, Digest};
 use crate::text::TextField;
 use crate::version::ClusterVersion;
 
+pub use storage::{LimitSource, Resource, StorageLimit};
 use wording::{count_workers, describe_end, step_or_none};
 
 /// Why a command was not applied. Stored in the state as the result of a client's last command.
@@ -64,6 +66,8 @@ pub enum Rejection {
     },
     #[error("too many unfinished jobs (limit: {open}): wait for one to end or cancel one")]
     TooManyOpenJobs { open: usize },
+    #[error(transparent)]
+    Storage(StorageLimit),
     #[error("job {job} has already ended ({phase})")]
     JobOver { job: JobId, phase: PhaseName },
     #[error("job {job} is {phase}: wait for it to end, or cancel it with `convoy cancel {job}`")]
@@ -82,7 +86,6 @@ pub enum Rejection {
         phase: PhaseName,
         wanted: PhaseName,
     },
-
     #[error(
         "job {job} has {workers}: pause or cancel it before restarting it from step 0", workers = count_workers(*workers)
     )]
@@ -176,7 +179,6 @@ pub enum Rejection {
     NodeIsLost { node: NodeId, reason: String },
     #[error("node {node} is draining: {reason}")]
     NodeDrains { node: NodeId, reason: String },
-
     #[error("node {node} is excluded from job {job}: {reason}")]
     #[serde(rename = "NodeIsBarred")]
     NodeIsExcluded {
@@ -184,7 +186,6 @@ pub enum Rejection {
         node: NodeId,
         reason: String,
     },
-
     #[error("wrong number of slots for job {job}: expected {wanted}, got {given}")]
     WrongSlotCount {
         job: JobId,

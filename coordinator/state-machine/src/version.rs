@@ -185,6 +185,9 @@ impl ClusterVersion {
     pub const REQUEUED_COMMANDS: Self = Self(8);
     /// A node's offer says whether its agent accepts large messages.
     pub const LARGE_AGENT_MESSAGES: Self = Self(8);
+    /// Jobs record their size. Users have limits on open jobs and on their bytes, and ended jobs
+    /// are also dropped by size.
+    pub const STORAGE_LIMITS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -1,7 +1,7 @@
 //! Stores all jobs by number, with indexes by id, of open and started jobs, and of occupied slots.
 //!
 //! **Invariant:** the indexes are derived from the jobs, and only the jobs are stored in snapshots.
-//! Every change of a job's phase or a worker's slot goes through this table.
+//! Every change of a job's phase, owner or size, or of a worker's slot, goes through this table.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::job_totals::JobTotals;
 use crate::job::{AssignedWorker, DepartingWorker, ExitReport, Job, JobPhase, WorkerProcess};
 use crate::shared_map::SharedMap;
 
@@ -21,6 +22,7 @@ pub(super) struct JobTable {
     /// The open jobs that are past [`JobPhase::Waiting`].
     started: SharedMap<u64, ()>,
     holders: SharedMap<(NodeId, SlotIndex), WorkerRef>,
+    totals: JobTotals,
 }
 
 impl JobTable {
@@ -35,6 +37,10 @@ impl JobTable {
 
     pub(super) fn get(&self, id: &JobId) -> Option<&Job> {
         self.jobs.get(self.numbers.get(id)?)
+    }
+
+    pub(super) fn totals(&self) -> &JobTotals {
+        &self.totals
     }
 
     /// All jobs, ordered by id.
@@ -86,9 +92,19 @@ impl JobTable {
             .map(|((_, slot), worker)| (*slot, worker))
     }
 
-    /// The caller must not change the job's phase or its workers' slots, which are indexed.
+    /// The caller must not change what is indexed: the job's phase, owner and size, and its
+    /// workers' slots.
     pub(super) fn get_mut(&mut self, id: &JobId) -> Option<&mut Job> {
         self.jobs.get_mut(self.numbers.get(id)?)
+    }
+
+    /// Like [`Self::get_mut`], but `change` may also set the job's owner and size.
+    pub(super) fn update(&mut self, id: &JobId, change: impl FnOnce(&mut Job)) {
+        if let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) {
+            self.totals.subtract(job);
+            change(job);
+            self.totals.add(job);
+        }
     }
 
     pub(super) fn insert(&mut self, mut job: Job) {
@@ -112,7 +128,9 @@ impl JobTable {
         } else {
             self.started.insert(job.number, ());
         }
+        self.totals.subtract(job);
         job.phase = phase;
+        self.totals.add(job);
     }
 
     /// Gives a worker its slot.
@@ -170,19 +188,17 @@ impl JobTable {
         self.holders.remove(&(assigned.node.clone(), assigned.slot));
     }
 
-    /// Removes the oldest ended job that has no worker process left, if any.
-    pub(super) fn remove_oldest_ended(&mut self) {
-        let oldest = self
-            .starting_at(0)
-            .find(|job| job.phase.is_over() && !job.has_processes())
-            .map(|job| (job.number, job.id.clone()));
-        if let Some((number, id)) = oldest {
+    /// The job must have ended, and have no worker process left.
+    pub(super) fn remove_ended(&mut self, number: u64) {
+        if let Some(job) = self.jobs.get(&number) {
+            self.totals.subtract(job);
+            self.numbers.remove(&job.id);
             self.jobs.remove(&number);
-            self.numbers.remove(&id);
         }
     }
 
     fn index(&mut self, job: &Job) {
+        self.totals.add(job);
         self.numbers.insert(job.id.clone(), job.number);
         if !job.phase.is_over() {
             self.open.insert(job.number, ());
@@ -254,6 +270,7 @@ impl JobTable {
         assert_eq!(self.open, rebuilt.open, "open jobs");
         assert_eq!(self.started, rebuilt.started, "started jobs");
         assert_eq!(self.holders, rebuilt.holders, "holders of slots");
+        assert_eq!(self.totals, rebuilt.totals, "totals of owners");
     }
 
     pub(super) fn by_number(&self) -> &SharedMap<u64, Job> {

@@ -46,7 +46,7 @@ impl Cluster {
         }
         self.jobs.insert(job);
         if self.jobs.len() - self.jobs.open_len() > MAX_ENDED_JOBS {
-            self.jobs.remove_oldest_ended();
+            self.drop_surplus_ended_job();
         }
         Ok(Outcome::Submitted(id))
     }
@@ -211,5 +211,6 @@ pub(super) fn new_job(
         file_copies: Vec::new(),
         runs: CommandRuns::default(),
         running_time: RunningTime::default(),
+        stored_bytes: 0,
     }
 }

@@ -18,7 +18,7 @@ impl Cluster {
         &self.events
     }
 
-    /// Applies a command proposed at `unix_ms`, and records its event and timestamps.
+    /// Applies a command proposed at `unix_ms`, and records its event, timestamps and sizes.
     pub(super) fn dispatch_and_record(
         &mut self,
         unix_ms: Option<u64>,
@@ -34,6 +34,7 @@ impl Cluster {
         let job = command.job().cloned();
         let event_command = facts::is_event(&command).then(|| command.clone());
         let is_progress = matches!(command, Command::RecordProgress { .. });
+        let is_annotation = matches!(command, Command::AnnotateJob { .. });
         let existing = job.as_ref().and_then(|job| self.jobs.get(job));
         let before = JobStage::from_job(existing);
         let idle_since = existing.and_then(|job| job.times.paused.or(job.times.ended));
@@ -52,10 +53,14 @@ impl Cluster {
         } else {
             job
         };
+        let mut changed_jobs = metered_jobs;
         if let Some(job) = job {
             self.record_times(&job, unix_ms, before, is_progress);
             self.record_size_change(&job, size_before, unix_ms);
             self.record_pause(&job, unix_ms, idle_since, is_progress);
+            if !changed_jobs.contains(&job) {
+                changed_jobs.push(job);
+            }
         }
         if let Some((fact, subject)) =
             event_command.and_then(|command| facts::from_command(self, &command, outcome))
@@ -64,6 +69,7 @@ impl Cluster {
             event.actor = actor.map(|actor| actor.name.clone());
             self.events.add(event);
         }
+        self.measure_jobs(&changed_jobs, is_annotation);
         result
     }
 

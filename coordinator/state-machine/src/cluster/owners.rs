@@ -23,19 +23,20 @@ impl Cluster {
     ) {
         if self.version >= ClusterVersion::ACCOUNTS
             && let Ok(Outcome::Submitted(id)) = result
-            && let Some(job) = self.jobs.get_mut(id)
         {
-            job.owner.clone_from(&origin.actor);
-            // A non-admin user may not supply the list of streamed data, because it names objects
-            // that nodes read with their own credentials.
-            if job.is_confined() {
-                job.inputs.remove(&InputKind::Data);
-            }
-            job.owner_token = Some(OwnerToken::from_parts(&[
-                origin.client_id.as_bytes(),
-                &origin.sequence.to_le_bytes(),
-                &unix_ms.unwrap_or_default().to_le_bytes(),
-            ]));
+            self.jobs.update(id, |job| {
+                job.owner.clone_from(&origin.actor);
+                // A non-admin user may not supply the list of streamed data, because it names
+                // objects that nodes read with their own credentials.
+                if job.is_confined() {
+                    job.inputs.remove(&InputKind::Data);
+                }
+                job.owner_token = Some(OwnerToken::from_parts(&[
+                    origin.client_id.as_bytes(),
+                    &origin.sequence.to_le_bytes(),
+                    &unix_ms.unwrap_or_default().to_le_bytes(),
+                ]));
+            });
         }
     }
 }

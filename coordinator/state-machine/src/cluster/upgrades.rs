@@ -66,6 +66,9 @@ impl Cluster {
             self.backfill_checkpoint_holders();
         }
         self.version = version;
+        if enables(ClusterVersion::STORAGE_LIMITS) {
+            self.measure_all_jobs();
+        }
         self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
     }

@@ -73,6 +73,10 @@ impl<'a> LimitedWriter<'a> {
             max_bytes,
         )
     }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.max_bytes - self.remaining
+    }
 }
 
 impl Write for LimitedWriter<'_> {

@@ -17,6 +17,12 @@ impl Command {
             // Always allowed, or the version could never be raised.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
 
+            // Version 8.
+            Self::SetLimits {
+                limits: Some(limits),
+                ..
+            } if limits.limits_storage() => ClusterVersion::STORAGE_LIMITS,
+
             // Version 7.
             Self::ChangeRun { .. } => ClusterVersion::COMMAND_JOBS,
             Self::SubmitJob { spec, .. } if spec.command().is_some() => {

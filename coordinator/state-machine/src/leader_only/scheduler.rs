@@ -12,6 +12,7 @@ mod changes;
 mod claims;
 mod fit;
 mod forecast;
+mod held_back;
 mod pools;
 mod reasons;
 mod replacements;
@@ -30,6 +31,7 @@ use convoy_common::inputs::Digest;
 use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::job::Job;
+use held_back::HeldBack;
 use reserved::Reservations;
 
 pub use fit::fits_without;
@@ -56,11 +58,12 @@ pub struct SchedulerContext<'a> {
 pub struct Plan {
     /// At most one command per job. Any subset can be applied, in any order.
     pub commands: Vec<Command>,
-    /// One per open job that no user has paused, ordered by job number.
+    /// One per open job that is neither paused nor held back, ordered by job number.
     jobs: Vec<JobPlan>,
     /// The first waiting job for each placement constraint.
     queue_heads: Vec<Option<JobId>>,
     reserved: Reservations,
+    held_back: HeldBack,
 }
 
 /// The part of a plan about one job.
@@ -88,7 +91,8 @@ pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
         return Plan::default();
     }
     let reservations = Reservations::new(cluster);
-    let (mut claims, pools) = claims::collect(cluster, &reservations, context);
+    let held_back = HeldBack::new(cluster);
+    let (mut claims, pools) = claims::collect(cluster, &reservations, &held_back, context);
     let mut shares = shares::allocate(cluster, &mut claims, &pools, context);
     spares::allocate(&mut claims, &mut shares, &pools, context);
     // `plans` is parallel to `claims`, and `shares.order` holds indexes into both.
@@ -123,11 +127,12 @@ pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
         jobs: plans,
         queue_heads,
         reserved: reservations,
+        held_back,
     }
 }
 
 impl Plan {
-    /// None for a job that is over or paused, or newer than the plan.
+    /// None for a job that is over, paused or held back, or newer than the plan.
     #[must_use]
     pub fn job(&self, job: &Job) -> Option<JobPlan> {
         if job.phase.is_over() || job.paused.is_some() {

@@ -5,10 +5,11 @@ use std::io::{self, Write};
 use convoy_common::accounts::{MAX_USERS, Role};
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_ID_BYTES, MAX_LABELS, MAX_SPEC_BYTES};
+use convoy_common::user_limits::UserLimits;
 
-use super::accounts::from_user;
+use super::accounts::{add_user, from_user};
 use super::fixtures::*;
-use crate::codec::write_snapshot;
+use crate::codec::{encoded_bytes, write_snapshot};
 use crate::limits::{
     MAX_ADDRESS_BYTES, MAX_ANNOTATION_VALUE_BYTES, MAX_ANNOTATIONS, MAX_BUILD_BYTES, MAX_CLIENTS,
     MAX_ENDED_JOBS, MAX_EVENTS, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES, MAX_NODES,
@@ -21,6 +22,8 @@ use crate::version::ClusterVersion;
 use crate::{Cluster, Command, CommandResult, Outcome, Rejection};
 
 const ADMIN: &str = "root";
+/// The size of an entry of the state without its texts: field names, numbers and ids.
+const ENTRY_BYTES: usize = 1 << 10;
 
 /// A cluster in which everyone but [`ADMIN`] is a member.
 struct Team {
@@ -196,6 +199,99 @@ fn annotations_of_ended_jobs_count_towards_their_bytes() {
     assert!(team.cluster.job_count() < before);
 }
 
+fn set_limits(user: Option<&str>, max_jobs: Option<u32>, max_stored_bytes: Option<u64>) -> Command {
+    Command::SetLimits {
+        user: user.map(|name| name.to_owned().try_into().unwrap()),
+        limits: Some(UserLimits {
+            max_jobs,
+            max_stored_bytes,
+            ..UserLimits::default()
+        }),
+    }
+}
+
+#[test]
+fn tighter_limits_refuse_new_jobs_and_leave_the_accepted_ones() {
+    let mut team = Team::new();
+    team.apply(ADMIN, add_user()).unwrap();
+    let accepted = Vec::from_iter((0..3).map(|_| team.submit("one", &spec()).unwrap()));
+    team.apply(ADMIN, set_limits(None, Some(2), None)).unwrap();
+    assert_eq!(
+        team.submit("one", &spec()).unwrap_err().to_string(),
+        "too many unfinished jobs: the owner has 3, and may have 2; wait for jobs to end, cancel \
+         some, or ask an admin to run `convoy limit set`"
+    );
+    assert_eq!(team.fill("other", &spec()).len(), 2);
+    team.apply("one", pause(&accepted[0], "later")).unwrap();
+    team.apply("one", resume(&accepted[0])).unwrap();
+    assert_eq!(team.cluster.open_job_count(), 5);
+
+    let own_limits = set_limits(Some("one"), Some(0), Some(1_000_000));
+    team.apply(ADMIN, own_limits).unwrap();
+    assert_eq!(team.fill("one", &spec_of(300_000)).len(), 3);
+}
+
+#[test]
+fn record_of_a_continued_job_counts_towards_its_bytes() {
+    let mut team = Team::new();
+    let limits = set_limits(None, None, Some(100_000));
+    team.apply(ADMIN, limits).unwrap();
+    let mut continued = super::continuations::submit();
+    team.apply("ada", continued.clone()).unwrap();
+    if let Command::SubmitJob { spec, .. } = &mut continued {
+        let record = spec.continues.as_mut().unwrap();
+        record.checkpoints[0].slices = vec![slice(0, 5).slice; 2_000];
+    }
+    let refused = team.apply("ada", continued);
+    assert!(matches!(refused, Err(Rejection::Storage(_))), "{refused:?}");
+}
+
+#[test]
+fn upgrade_keeps_the_jobs_of_a_member_above_the_limit() {
+    let (mut team, large) = (
+        Team::at_version(ClusterVersion::LIMITS),
+        spec_of(MAX_SPEC_BYTES),
+    );
+    for _ in 0..400 {
+        team.submit("ada", &large).unwrap();
+    }
+    assert!(team.apply(ADMIN, set_limits(None, Some(1), None)).is_err());
+    let version = ClusterVersion::STORAGE_LIMITS;
+    let upgrade = Command::SetClusterVersion { version };
+    team.apply(ADMIN, upgrade).unwrap();
+    assert_eq!(team.cluster.open_job_count(), 400);
+    assert!(team.submit("ada", &spec()).is_err());
+    team.submit("other", &large).unwrap();
+    team.cluster.check_indexes();
+}
+
+#[test]
+fn queued_jobs_wait_while_their_owner_is_above_the_share_and_has_paused_jobs() {
+    let mut team = Team::new();
+    team.cluster.apply(register("a", 1, 1)).unwrap();
+    let jobs = team.fill(ADMIN, &spec_of(MAX_SPEC_BYTES));
+    assert_eq!(plan(&team.cluster).commands.len(), 1);
+    team.apply(ADMIN, pause(&jobs[0], "later")).unwrap();
+    assert!(plan(&team.cluster).commands.is_empty());
+    let reason = status_message(&team.cluster, &jobs[1]);
+    assert!(reason.contains("coordinators' storage"), "{reason}");
+    team.cancel(ADMIN, &jobs[0]);
+    assert_eq!(plan(&team.cluster).commands.len(), 1);
+}
+
+#[test]
+fn results_of_a_job_are_measured_once_its_workers_have_ended() {
+    let mut scenario = Scenario::training();
+    let version = ClusterVersion::STORAGE_LIMITS;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    let before = scenario.job().stored_bytes as usize;
+    scenario.apply_ok(pause(&scenario.id, &"x".repeat(MAX_REASON_BYTES)));
+    // The workers end with their agent, by a command that names no job.
+    scenario.apply_ok(register("a", 2, 2));
+    assert!(scenario.job().stored_bytes as usize > before + MAX_REASON_BYTES);
+    scenario.cluster.check_indexes();
+}
+
 /// The size of a node with all texts at their limits.
 fn largest_node_bytes() -> u64 {
     let (name, reason) = ("n".repeat(MAX_ID_BYTES), "x".repeat(MAX_REASON_BYTES));
@@ -234,8 +330,10 @@ fn largest_node_bytes() -> u64 {
     ] {
         cluster.apply(command).unwrap();
     }
-    // This includes the node's events, which outweigh its lists of retired agents and slow jobs.
-    snapshot_bytes(&cluster)
+    let bytes = encoded_bytes(cluster.node(&node(&name)).unwrap());
+    assert!(bytes > 5 * MAX_REASON_BYTES as u64, "a text is missing");
+    // The rest is for its id, its retired agents and its slow jobs.
+    bytes + ENTRY_BYTES as u64
 }
 
 /// The jobs are real. The other parts would take gigabytes of memory, so each counts as its largest
@@ -244,8 +342,6 @@ fn largest_node_bytes() -> u64 {
 fn largest_admissible_state_fits_into_a_snapshot() {
     /// For the reports of the jobs that hold slots, which are measured when their workers end.
     const RUNNING_JOBS_BYTES: u64 = 256 << 20;
-    /// The names of an entry's fields, its numbers and its ids.
-    const ENTRY_BYTES: usize = 1 << 10;
 
     let (mut team, large) = (Team::new(), spec_of(MAX_SPEC_BYTES));
     for _ in 0..MAX_SNAPSHOT_BYTES / MAX_SPEC_BYTES as u64 {

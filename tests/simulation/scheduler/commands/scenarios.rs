@@ -206,6 +206,7 @@ fn limits_of_a_user_override_the_defaults() {
         max_slots: None,
         max_priority: Some(Priority::Normal),
         command_time_limit_s: Some(60),
+        ..UserLimits::default()
     };
     let own = UserLimits {
         max_priority: Some(Priority::High),

@@ -7,6 +7,7 @@ use convoy_common::ids::{JobId, UserName, WorkerId};
 use convoy_common::scheduling::Priority;
 
 use super::SchedulerContext;
+use super::held_back::HeldBack;
 use super::pools::{Constraints, PoolCounts, Pools};
 use super::reserved::Reservations;
 use super::restore_nodes::is_stranded;
@@ -136,19 +137,21 @@ struct Owner {
     slot_cap: Option<u32>,
 }
 
-/// Returns a claim for each open job that no user has paused, in submission order, and the node
-/// pools that their constraints define.
+/// Returns a claim for each open job that is neither paused nor held back, in submission order, and
+/// the node pools that their constraints define.
 ///
 /// A long queue does not fit in the CPU cache, so a job that never started is read only once.
 pub(super) fn collect<'a>(
     cluster: &'a Cluster,
     reservations: &Reservations,
+    held_back: &HeldBack,
     context: SchedulerContext<'_>,
 ) -> (Vec<Claim<'a>>, Pools<'a>) {
     let mut owners: BTreeMap<Option<&UserName>, Owner> = BTreeMap::new();
     let mut constraints = Constraints::default();
     let mut claims = Vec::with_capacity(cluster.open_job_count());
-    for job in cluster.open_jobs().filter(|job| job.paused.is_none()) {
+    let may_run = |job: &&Job| job.paused.is_none() && !held_back.contains(job);
+    for job in cluster.open_jobs().filter(may_run) {
         let index = owners.len();
         let owner = *owners.entry(job.owner_name()).or_insert_with(|| Owner {
             index,
@@ -375,14 +378,6 @@ pub(super) fn is_stuck_leaving(job: &Job, context: SchedulerContext<'_>) -> bool
         Some(_) => job.times.paused.is_some_and(is_late),
         None => job.scheduling.resized_unix_ms.is_some_and(is_late) && job.has_leaving_workers(),
     }
-}
-
-/// Whether the remaining members hold the state but are too few to save it.
-pub(super) fn cannot_save(job: &Job) -> bool {
-    let min_members = job.min_members() as usize;
-    min_members > 1
-        && job.live_workers().count() < min_members
-        && job.live_members().next().is_some()
 }
 
 /// Keeps each user's fixed-size jobs in queue order, by making no such job due before an earlier

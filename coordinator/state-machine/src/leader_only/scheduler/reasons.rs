@@ -75,6 +75,8 @@ pub enum WaitReason {
     PreviousNodes { nodes: String },
     /// The job's `slots` and those of its owner's other jobs would exceed the owner's `cap`.
     SlotCap { slots: u32, cap: u32 },
+    /// The owner's jobs, of which some are paused, store more than their share.
+    StoredBytes,
     /// A job with the same placement constraint is ahead in the queue.
     Behind {
         /// The first such job.
@@ -183,6 +185,10 @@ impl fmt::Display for WaitReason {
                 "waiting for slots on {nodes}, where the job's files are; to start the job \
                  elsewhere without those files, use `convoy drain` or `convoy forget`"
             ),
+            Self::StoredBytes => f.write_str(
+                "waiting because the unfinished jobs of its owner take too much of the \
+                 coordinators' storage: cancel some of them, or resume the paused ones",
+            ),
             Self::GrantedToOthers => {
                 f.write_str("waiting for slots: jobs ahead in the queue get the free ones")
             }
@@ -204,6 +210,9 @@ impl Plan {
     pub fn wait_reason(&self, cluster: &Cluster, job: &Job) -> Option<WaitReason> {
         if self.has_command_for(job) {
             return None;
+        }
+        if self.held_back.contains(job) {
+            return Some(WaitReason::StoredBytes);
         }
         let plan = self.job(job);
         if let Some(cap) = plan.and_then(|plan| plan.reached_cap) {

@@ -13,7 +13,7 @@ use convoy_common::scheduling::Priority;
 
 use super::SchedulerContext;
 use super::backfill::Backfill;
-use super::claims::{Claim, cannot_save, is_stuck_leaving};
+use super::claims::{Claim, is_stuck_leaving};
 use super::pools::Pools;
 use super::ungranted::{Entitlement, UngrantedSlots};
 use crate::cluster::Cluster;
@@ -122,6 +122,14 @@ pub(super) fn allocate<'a>(
         ungranted: allocator.ungranted,
         order: allocator.order,
     }
+}
+
+/// Whether the remaining members hold the state but are too few to save it.
+fn cannot_save(job: &Job) -> bool {
+    let min_members = job.min_members() as usize;
+    min_members > 1
+        && job.live_workers().count() < min_members
+        && job.live_members().next().is_some()
 }
 
 /// Groups the claims by user. The result is indexed by [`Claim::owner`].

@@ -88,7 +88,7 @@ fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
     };
     if matches!(
         reason,
-        WaitReason::SlotCap { .. } | WaitReason::PreviousNodes { .. }
+        WaitReason::SlotCap { .. } | WaitReason::PreviousNodes { .. } | WaitReason::StoredBytes
     ) {
         return reason.to_string();
     }

@@ -5,7 +5,7 @@ use convoy_common::scheduling::Priority;
 use convoy_common::user_limits::UserLimits;
 
 use crate::command::{Command, RunChange};
-use crate::rejection::Rejection;
+use crate::rejection::{LimitSource, Rejection, Resource, StorageLimit};
 use crate::usage_history::GpuSamples;
 
 pub(super) fn commands() -> Vec<Command> {
@@ -14,6 +14,12 @@ pub(super) fn commands() -> Vec<Command> {
         max_slots: Some(8),
         max_priority: Some(Priority::Normal),
         command_time_limit_s: Some(3_600),
+        ..UserLimits::default()
+    };
+    let storage_limits = UserLimits {
+        max_jobs: Some(100),
+        max_stored_bytes: Some(5_000_000),
+        ..UserLimits::default()
     };
     let samples = GpuSamples {
         count: 2,
@@ -27,6 +33,10 @@ pub(super) fn commands() -> Vec<Command> {
         Command::SetLimits {
             user: None,
             limits: Some(limits),
+        },
+        Command::SetLimits {
+            user: None,
+            limits: Some(storage_limits),
         },
         Command::RecordUsage {
             gpus: vec![(job.clone(), samples)],
@@ -49,5 +59,12 @@ pub(super) fn rejections() -> Vec<Rejection> {
             user: "a".to_owned().try_into().unwrap(),
             max: Priority::Normal,
         },
+        Rejection::Storage(StorageLimit {
+            resource: Resource::Jobs,
+            source: LimitSource::Reserve,
+            used: 3,
+            added: 1,
+            limit: 3,
+        }),
     ]
 }
