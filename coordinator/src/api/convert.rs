@@ -32,4 +32,5 @@ pub(super) use logs::{parse_query as parse_log_request, part as log_part};
 pub(super) use outgoing::{agent_directive, job_state, job_view, status, worker_directive};
 pub(super) use progress::curve;
 pub(super) use scheduling::{job_change, limits, limits_change, usage, usage_history};
+pub(super) use sizes::truncate_page;
 pub(super) use slices::{parse_losses_query, parse_query as parse_slice_request};

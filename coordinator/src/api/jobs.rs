@@ -110,7 +110,9 @@ impl Jobs for Api {
         let page = self
             .call_leader(|reply| Event::client(StateRead::ListJobs { query, reply }))
             .await?;
-        Ok(Response::new(convert::jobs(page)))
+        let mut reply = convert::jobs(page);
+        reply.more |= convert::truncate_page(&mut reply.jobs);
+        Ok(Response::new(reply))
     }
 
     async fn list_nodes(
@@ -124,7 +126,9 @@ impl Jobs for Api {
             Some(convert::node_id(after)?)
         };
         let page = self.node_page(after, None, ReadSource::Leader).await?;
-        Ok(Response::new(convert::nodes(page)))
+        let mut reply = convert::nodes(page);
+        reply.more |= convert::truncate_page(&mut reply.nodes);
+        Ok(Response::new(reply))
     }
 
     async fn job_spec(

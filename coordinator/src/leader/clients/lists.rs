@@ -18,7 +18,7 @@ use crate::leader::error::find_job;
 use crate::leader::jobs::LiveJob;
 use crate::leader::{Leader, LeaderError, WireLoad};
 
-/// Keeps a page below the message size limit, even with the longest reasons and all labels.
+/// Limits the time that a page takes. The API shortens one that does not fit into a message.
 const MAX_PAGE_ITEMS: usize = 500;
 
 /// Pages of nodes are shorter, because each node also carries its load report.
