@@ -35,7 +35,7 @@ use held_back::HeldBack;
 use reserved::Reservations;
 
 pub use fit::fits_without;
-pub(crate) use fit::{NodeFilter, free_slots};
+pub(crate) use fit::{NodeFilter, awaited_withheld_slots, free_slots};
 pub use reasons::WaitReason;
 pub use replacements::replacement_slot_count;
 pub use restore_nodes::{blocked_restore_nodes, is_state_unreachable, worker_to_relocate};

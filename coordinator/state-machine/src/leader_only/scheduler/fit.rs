@@ -9,7 +9,7 @@ use convoy_common::scheduling::GPU_LABEL;
 use super::reserved::NodeSlot;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
-use crate::node::Node;
+use crate::node::{Node, WithheldSlots};
 
 /// The node label that an admin sets if the nodes have several kinds of CPU.
 const CPU_LABEL: &str = "cpu";
@@ -187,6 +187,25 @@ pub fn fits_without(cluster: &Cluster, job: &Job, excluded: &[NodeId]) -> bool {
         .map(|(_, node)| filter.capacity_of(node))
         .sum::<u32>()
         >= job.worker_range().min_workers()
+}
+
+/// A node that withholds slots, if the job would fit with all slots that nodes withhold.
+pub(crate) fn awaited_withheld_slots<'a>(
+    cluster: &'a Cluster,
+    job: &'a Job,
+) -> Option<(&'a NodeId, &'a WithheldSlots)> {
+    let filter = NodeFilter::new(cluster, job);
+    let is_eligible = |id: &NodeId, node: &Node| node.is_in_service() && filter.allows(id, node);
+    let nodes = Vec::from_iter(cluster.nodes().filter(|(id, node)| is_eligible(id, node)));
+    let workers = nodes
+        .iter()
+        .map(|(_, node)| node.offer.slots / job.spec.slots_per_worker());
+    if workers.sum::<u32>() < job.worker_range().min_workers() {
+        return None;
+    }
+    nodes
+        .into_iter()
+        .find_map(|(id, node)| Some((id, node.offer.withheld.as_ref()?)))
 }
 
 pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<SlotIndex> {

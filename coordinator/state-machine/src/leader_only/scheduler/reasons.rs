@@ -167,13 +167,21 @@ impl fmt::Display for WaitReason {
                 workers,
                 slots_per_worker,
                 largest,
-            } => write!(
-                f,
-                "waiting for slots for {}: each needs {slots_per_worker} free slots on one node, \
-                 and the largest node has {largest} in total (see training.gpus_per_worker or \
-                 command.slots)",
-                pluralize(*workers, "worker")
-            ),
+            } => {
+                write!(
+                    f,
+                    "waiting for slots for {}: each needs {slots_per_worker} free slots on one node",
+                    pluralize(*workers, "worker")
+                )?;
+                if largest < slots_per_worker {
+                    write!(
+                        f,
+                        ", and the largest node has only {largest} (see training.gpus_per_worker \
+                         or command.slots)"
+                    )?;
+                }
+                Ok(())
+            }
             Self::SlotCap { slots, cap } => write!(
                 f,
                 "waiting for {}: this job's owner may use at most {cap} across all jobs (see \

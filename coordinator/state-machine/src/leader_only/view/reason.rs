@@ -11,7 +11,7 @@ use crate::hardware_search::HardwareSearch;
 use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::describe_members;
 use crate::records::Progress;
-use crate::scheduler::{Plan, WaitReason, blocked_restore_nodes};
+use crate::scheduler::{Plan, WaitReason, awaited_withheld_slots, blocked_restore_nodes};
 use crate::text::{first_line, pluralize, saturating_u32};
 use crate::worker_set::{WorkerSet, format_workers};
 
@@ -96,12 +96,24 @@ fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
         Some(planned) if planned.target > 0 => {
             format!("{reason}; other workers are releasing their slots")
         }
-        Some(_) | None if plan.never_fits(cluster, job) => {
-            format!(
-                "{reason}; the job can't fit on the current nodes, and does not block other jobs"
-            )
-        }
+        Some(_) | None if plan.never_fits(cluster, job) => too_large_reason(cluster, job, &reason),
         Some(_) | None => reason.to_string(),
+    }
+}
+
+/// The status of a job that needs more slots than are usable now. Withheld slots often return in
+/// seconds, as when an agent starts.
+fn too_large_reason(cluster: &Cluster, job: &Job, reason: &WaitReason) -> String {
+    match awaited_withheld_slots(cluster, job) {
+        None => format!(
+            "{reason}; the job can't fit on the current nodes, and does not block other jobs"
+        ),
+        Some(_) if matches!(reason, WaitReason::Withheld { .. }) => reason.to_string(),
+        Some((node, withheld)) => format!(
+            "{reason}; node {node} can't use {}: {}",
+            pluralize(withheld.slots, "slot"),
+            withheld.reason
+        ),
     }
 }
 
