@@ -10,29 +10,53 @@ use convoy_launch::live;
 use convoy_output::print_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
+use futures::future::join_all;
 
 use super::block_on;
-use super::queue::for_each_job;
+use super::queue::{for_each_job, report_job_result};
 use crate::arguments::CancelArguments;
 use crate::job_locator::with_run;
 use crate::not_found::explain_job_error;
 
+/// The cancellations that are in flight at once. The coordinators commit them together.
+const MAX_BATCH_JOBS: usize = 128;
+/// A batch holds at most one in this many of the remaining jobs. The order within a batch is not
+/// certain, and it matters most at the front of the queue, which is cancelled last.
+const BATCH_DIVISOR: usize = 8;
+
 /// Cancels the jobs. A job that has already ended is reported and left unchanged.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
-        let cancel = async |job: &JobId| cancel_job(arguments, job).await;
         let Some(owner) = &arguments.owner else {
+            let cancel = async |job: &JobId| cancel_job(arguments, job).await;
             return Ok(for_each_job(&arguments.jobs, cancel).await);
         };
         let jobs = JobsClient::new(arguments.control.locator.coordinators.caller()?);
-        let ids = cancellation_order(open_jobs(&jobs, owner).await?)?;
-        if ids.is_empty() {
+        let batches = cancellation_batches(open_jobs(&jobs, owner).await?)?;
+        if batches.is_empty() {
             print_line(format_args!(
                 "{owner} has no active jobs; `convoy ps` shows the owner of each job"
             ));
         }
-        Ok(for_each_job(&ids, cancel).await)
+        Ok(cancel_batches(&jobs, &batches, &arguments.reason).await)
     })
+}
+
+async fn cancel_batches(jobs: &JobsClient, batches: &[Vec<JobId>], reason: &str) -> ExitCode {
+    // The commands of one client can't overlap. These clients share a connection.
+    let new_client = |_| JobsClient::new(jobs.caller().with_new_client_id());
+    let clients = Vec::from_iter((0..MAX_BATCH_JOBS).map(new_client));
+    let mut code = ExitCode::SUCCESS;
+    for batch in batches {
+        let calls = clients.iter().zip(batch);
+        let calls = calls.map(|(client, job)| cancel_with(client, job, reason));
+        for result in join_all(calls).await {
+            if report_job_result(result, &mut code).is_break() {
+                return code;
+            }
+        }
+    }
+    code
 }
 
 async fn cancel_job(arguments: &CancelArguments, job: &JobId) -> anyhow::Result<String> {
@@ -43,11 +67,13 @@ async fn cancel_job(arguments: &CancelArguments, job: &JobId) -> anyhow::Result<
     {
         return with_run(work_dir, job, async |run| Ok(format_outcome(&run.view))).await;
     }
-    let cancel = async |jobs: &JobsClient| {
-        explain_job_error(jobs, job, jobs.cancel(job, &arguments.reason).await).await?;
-        Ok(format_outcome(&jobs.describe(job).await?))
-    };
+    let cancel = async |jobs: &JobsClient| cancel_with(jobs, job, &arguments.reason).await;
     control.with_client(job, cancel).await
+}
+
+async fn cancel_with(jobs: &JobsClient, job: &JobId, reason: &str) -> anyhow::Result<String> {
+    explain_job_error(jobs, job, jobs.cancel(job, reason).await).await?;
+    Ok(format_outcome(&jobs.describe(job).await?))
 }
 
 /// The jobs of `owner` that have not ended, in the order of their submission.
@@ -62,12 +88,23 @@ pub(super) async fn open_jobs(
 
 /// Orders the jobs so that cancelling one never lets another of them start: first the queued jobs,
 /// from the back of the queue, and then the running ones.
-fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, InvalidId> {
+fn cancellation_batches(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<Vec<JobId>>, InvalidId> {
+    let is_running = |job: &v1::JobSummary| job.workers_live > 0;
     jobs.sort_by_key(|job| {
         let position = job.scheduling.as_ref().and_then(|queue| queue.position);
-        (job.workers_live > 0, Reverse(position))
+        (is_running(job), Reverse(position))
     });
-    jobs.into_iter().map(|job| job.job_id.try_into()).collect()
+    let mut batches = Vec::new();
+    for mut remaining in jobs.chunk_by(|one, other| is_running(one) == is_running(other)) {
+        while !remaining.is_empty() {
+            let size = (remaining.len() / BATCH_DIVISOR).clamp(1, MAX_BATCH_JOBS);
+            let (batch, rest) = remaining.split_at(size);
+            let ids = batch.iter().map(|job| JobId::try_from(job.job_id.clone()));
+            batches.push(ids.collect::<Result<Vec<_>, _>>()?);
+            remaining = rest;
+        }
+    }
+    Ok(batches)
 }
 
 fn format_outcome(view: &v1::JobView) -> String {
@@ -85,5 +122,28 @@ fn format_outcome(view: &v1::JobView) -> String {
         | JobState::Failed) => {
             format!("job {job} was not cancelled; its state is still {state}: {reason}")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_queue_is_cancelled_in_few_batches_from_its_back_and_before_running_jobs() {
+        let summary = |position: u32| v1::JobSummary {
+            job_id: format!("job-{position}"),
+            workers_live: u32::from(position == 0),
+            scheduling: Some(v1::Scheduling {
+                position: (position > 0).then_some(position),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let batches = cancellation_batches((0..20_000).map(summary).collect()).unwrap();
+        assert!(batches.len() < 250, "{}", batches.len());
+        assert!(batches.iter().rev().take(10).all(|batch| batch.len() == 1));
+        let cancelled = batches.iter().flatten().map(ToString::to_string);
+        assert!(cancelled.eq((0..20_000).rev().map(|position| format!("job-{position}"))));
     }
 }

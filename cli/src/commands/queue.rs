@@ -1,6 +1,7 @@
 //! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`. Also provides
 //! `for_each_job`, which is shared by the commands that accept several job ids.
 
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -132,19 +133,28 @@ pub(super) async fn for_each_job(
 ) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for id in ids {
-        match action(id).await {
-            Ok(line) => print_line(line),
-            Err(error) => {
-                code = convoy_cli::failure::report(&error);
-                // Stop if the connection is lost: each remaining job would time out too.
-                if error
-                    .downcast_ref()
-                    .is_some_and(convoy_client::ClientError::is_connection_loss)
-                {
-                    break;
-                }
-            }
+        if report_job_result(action(id).await, &mut code).is_break() {
+            break;
         }
     }
     code
+}
+
+/// Prints the result of an action on one job, and sets `code` if it is an error. Breaks if the
+/// connection is lost, since each remaining job would time out too.
+pub(super) fn report_job_result(
+    result: anyhow::Result<String>,
+    code: &mut ExitCode,
+) -> ControlFlow<()> {
+    match result {
+        Ok(line) => print_line(line),
+        Err(error) => {
+            *code = convoy_cli::failure::report(&error);
+            let client_error = error.downcast_ref();
+            if client_error.is_some_and(convoy_client::ClientError::is_connection_loss) {
+                return ControlFlow::Break(());
+            }
+        }
+    }
+    ControlFlow::Continue(())
 }
