@@ -18,6 +18,8 @@ const NODE_HOST: u8 = 2;
 pub enum User {
     Admin,
     Member,
+    /// Exists only once a test has added and logged in this user.
+    OtherMember,
 }
 
 /// The node's `work_dir` is `work` in its host's folder, and the default dataset is in `data`.
