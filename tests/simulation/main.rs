@@ -6,6 +6,7 @@
 //! of schedules per suite, and `CONVOY_SIMULATION_BASE=N` selects different seeds.
 //! `CONVOY_SIMULATION_SECONDS=N` is the time budget of the long run.
 
+mod command_nodes;
 mod mutations;
 mod queue;
 mod record;

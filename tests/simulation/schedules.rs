@@ -1,6 +1,7 @@
 //! The simulation suites: which schedules (seeded runs with faults) are run, how many, and which
 //! situations they must cover.
 
+use crate::command_nodes::{AGENT_RESTARTS, SPOT_NOTICES};
 use crate::runner::{Suite, TimeBudget, run_suite, shrink};
 use crate::scheduler::SCHEDULER;
 use crate::scheduler::commands::COMMANDS;
@@ -407,9 +408,11 @@ fn long_schedules_keep_all_invariants() {
         THREE_COORDINATORS,
         JOBS,
     ];
-    let mut budget = TimeBudget::from_environment(2 + suites.len() as u32);
+    let mut budget = TimeBudget::from_environment(4 + suites.len() as u32);
     budget.run(&SCHEDULER);
     budget.run(&COMMANDS);
+    budget.run(&SPOT_NOTICES);
+    budget.run(&AGENT_RESTARTS);
     for suite in &suites {
         budget.run(suite);
     }
