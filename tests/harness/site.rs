@@ -57,6 +57,26 @@ impl Site {
         self.agents.remove(node);
     }
 
+    /// The process id of a node's agent.
+    #[must_use]
+    pub fn agent_pid(&self, node: &str) -> u32 {
+        self.agents[node].pid()
+    }
+
+    /// The log of a node's agent.
+    #[must_use]
+    pub fn agent_log(&self, node: &str) -> String {
+        self.agents[node].log()
+    }
+
+    pub fn kill_coordinator(&mut self) {
+        self.coordinators.kill(&[1]);
+    }
+
+    pub fn restart_coordinator(&mut self) {
+        self.coordinators.restart(1);
+    }
+
     /// The work folder of a node.
     #[must_use]
     pub fn node(&self, node: &str) -> PathBuf {

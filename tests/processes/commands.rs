@@ -1,11 +1,12 @@
 //! Tests of jobs without steps, on a cluster whose hosts have their own networks and folders.
 
 mod lab;
+mod outages;
 mod packages;
 mod torchrun;
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
-use harness::{eventually, eventually_within, signal};
+use harness::{Site, eventually, eventually_within, signal};
 
 use lab::{Lab, NODE_HOSTS, User};
 
@@ -99,6 +100,25 @@ fn command_that_exits_with_0_after_a_sigterm_to_all_its_processes_has_not_finish
         "{}",
         ended.stderr
     );
+}
+
+#[test]
+fn output_that_a_child_still_forwards_is_not_lost() {
+    let site = Site::start(&["n1"]);
+    let script = "exec > >(sleep 0.5; tee out.txt) 2>&1; echo result";
+    std::fs::write(site.laptop().join("run.sh"), script).unwrap();
+    let output = site.command("exec bash run.sh").output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "result\n");
+}
+
+#[test]
+#[ignore = "waits for a time limit"]
+fn long_time_limit_ends_a_command_that_keeps_restarting() {
+    let site = Site::start(&["n1"]);
+    site.convoy("exec -d --time-limit 3s --max-restarts 1000 false")
+        .unwrap();
+    let view = site.wait_for_job("false-1", "the end", |view| view["state"] == "failed");
+    assert_eq!(view["command"]["exit_code"], 124, "{view}");
 }
 
 #[test]

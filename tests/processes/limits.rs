@@ -174,3 +174,25 @@ fn long_jobs_that_fill_the_disk_with_logs_or_files_fail_beside_one_that_finishes
         assert_eq!(node.weights(&neighbour), weights);
     }
 }
+
+#[test]
+#[ignore = "fills a disk twice"]
+fn long_command_that_fills_the_disk_is_not_restarted_even_if_each_run_is_short() {
+    let fill_at_once = "while head -c 1M /dev/zero >> file; do sleep 0.01; done";
+    let fill_in_runs = "head -c 8M /dev/zero >> file; exit 1";
+    for (script, size) in [(fill_at_once, "400m"), (fill_in_runs, "160m")] {
+        let Some(mut node) = SharedNode::join("slots = 2") else {
+            return;
+        };
+        let mount = format!("mkdir -p work; mount -t tmpfs -o size={size} none work; exec \"$@\"");
+        node.start(&mount, |_| ());
+        if !node.has_sandbox() {
+            return;
+        }
+        node.write("fill.sh", script);
+        let job = node.run(User::Member, "convoy exec -d --max-restarts 100 sh fill.sh");
+        assert_fails_with(&node, &job, "it was filling the disk");
+        let restarts = &node.wait_for_end(&job)["command"]["restarts"];
+        assert_eq!(restarts == 0, script == fill_at_once, "{restarts}");
+    }
+}

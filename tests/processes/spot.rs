@@ -1,13 +1,16 @@
 //! Tests of spot machines: checkpoints by time, and notices from a mock of GCP's metadata service.
 
+mod commands;
+
 use std::process::Command;
 
 use convoy_stores::mock::MockBucket;
-use harness::{Daemon, Run, TestBench, binary, eventually};
+use harness::{Daemon, Run, Site, TestBench, binary, eventually};
 use serde_json::Value;
 
 use crate::ENDLESS_EPOCHS;
 use crate::inputs::start_site;
+use crate::training::free_address;
 
 const NOTICE: &str = "the cloud is about to reclaim this spot machine";
 
@@ -44,6 +47,20 @@ fn start_machine(bucket: &MockBucket, metadata: &Metadata) -> (TestBench, Run) {
     metadata.be_watched_by(&mut command);
     let run = Run::start(command, bench.folder.path());
     (bench, run)
+}
+
+/// Starts an agent that watches `metadata`, and waits until its node is alive.
+fn start_spot_node(site: &Site, node: &str, slots: u32, metadata: &Metadata) -> Daemon {
+    let mut command = Command::new(binary("convoy-agent"));
+    command
+        .args(["--coordinator", &site.endpoints(), "--node-id", node])
+        .args(["--slots", &slots.to_string(), "--untried", "--work-dir"])
+        .arg(site.node(node))
+        .env_remove("CONVOY_CACHE");
+    metadata.be_watched_by(&mut command);
+    let agent = Daemon::start(command, &site.node(node).with_extension("log"));
+    eventually("the node is alive", || site.node_state(node) == "alive");
+    agent
 }
 
 #[test]
@@ -91,15 +108,7 @@ fn run_uploads_its_last_step_after_a_notice_although_the_machine_shuts_down() {
 fn agent_hands_over_its_job_after_a_notice_and_is_forgotten() {
     let mut site = start_site(&[], ENDLESS_EPOCHS);
     let metadata = Metadata::start();
-    let mut command = Command::new(binary("convoy-agent"));
-    command
-        .args(["--coordinator", &site.endpoints(), "--node-id", "spot"])
-        .args(["--slots", "1", "--untried", "--work-dir"])
-        .arg(site.node("spot"))
-        .env_remove("CONVOY_CACHE");
-    metadata.be_watched_by(&mut command);
-    let mut agent = Daemon::start(command, &site.laptop().join("spot.log"));
-    eventually("the node is alive", || site.node_state("spot") == "alive");
+    let mut agent = start_spot_node(&site, "spot", 1, &metadata);
     site.convoy("submit photos.toml --workers 1").unwrap();
     let is_training = |job: &Value| job["workers_training"] == 1;
     site.wait_for_job("photos-1", "training", is_training);
@@ -113,4 +122,40 @@ fn agent_hands_over_its_job_after_a_notice_and_is_forgotten() {
     eventually("the node is forgotten", || {
         site.json("nodes")["nodes"].as_array().unwrap().len() == 1
     });
+}
+
+/// Trains on two nodes until the second gets a notice. Returns their exit codes and summaries.
+fn run_two_nodes_until_a_notice(flags: &str) -> [(Option<i32>, Value); 2] {
+    let metadata = Metadata::start();
+    let endpoint = free_address();
+    let benches = [TestBench::new(), TestBench::new()];
+    let start = |bench: &TestBench, is_spot: bool| {
+        let _ = bench.spec(ENDLESS_EPOCHS, |spec| spec);
+        let mut command = bench.command(&format!(
+            "run tiny.toml --nnodes 2 --nproc-per-node 1 --rdzv-endpoint {endpoint} --insecure \
+             --summary summary.json {flags}"
+        ));
+        if is_spot {
+            metadata.be_watched_by(&mut command);
+        }
+        Run::start(command, bench.folder.path())
+    };
+    let mut stable = start(&benches[0], false);
+    let spot = start(&benches[1], true);
+    stable.wait_for_line("evaluation after step");
+    metadata.give_notice();
+    let codes = [stable, spot].map(|run| run.wait().code);
+    [0, 1].map(|node| (codes[node], benches[node].summary()))
+}
+
+#[test]
+#[ignore = "trains on two nodes twice"]
+fn long_every_node_of_a_run_names_the_notice_and_can_exit_with_a_code_for_it() {
+    for (flags, codes) in [("--plain", [1, 143]), ("--spot-exit-code 75", [75, 75])] {
+        for ((code, summary), expected) in run_two_nodes_until_a_notice(flags).iter().zip(codes) {
+            assert_eq!(*code, Some(expected), "{summary}");
+            assert!(summary["reason"].to_string().contains(NOTICE), "{summary}");
+            assert_eq!(summary["spot_notice"], true);
+        }
+    }
 }

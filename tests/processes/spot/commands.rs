@@ -1,0 +1,116 @@
+//! Tests of commands on spot machines.
+
+use std::fs;
+
+use harness::{Daemon, Site, eventually};
+
+use super::{Metadata, NOTICE, start_spot_node};
+
+/// Saves a line when it is stopped. Its third run prints what the earlier ones left, and succeeds.
+const RESUMABLE: &str = r#"
+save() { echo saved >> state; ln -sf state latest; echo edited >> notes.txt; exit; }
+trap save TERM
+[ "$(wc -l < latest)" = 2 ] && exec cat latest notes.txt
+echo ready
+sleep 1000 & wait
+"#;
+
+fn submit(site: &Site, name: &str, flags: &str, script: &str) {
+    fs::write(site.laptop().join(format!("{name}.sh")), script).unwrap();
+    site.convoy(&format!("exec {flags} sh {name}.sh")).unwrap();
+}
+
+fn logs(site: &Site, job: &str) -> String {
+    let output = site.command(&format!("logs {job}")).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn wait_until_ready_on(site: &Site, job: &str, node: &str) {
+    site.wait_for_job(job, "the command to be ready", |view| {
+        let is_running = view["state"] == "running" && view["workers"][0]["node"] == node;
+        is_running && logs(site, job).contains("ready")
+    });
+}
+
+/// Waits for the agent to exit by itself, and then deletes the node's disk.
+fn reclaim(site: &Site, node: &str, mut agent: Daemon) {
+    assert_eq!(agent.wait(), Some(0), "{}", agent.last_lines());
+    fs::remove_dir_all(site.node(node)).unwrap();
+}
+
+fn fetch(site: &Site, job: &str, file: &str) -> String {
+    site.convoy(&format!("fetch {job} --out {job}")).unwrap();
+    fs::read_to_string(site.laptop().join(job).join(file)).unwrap()
+}
+
+#[test]
+fn files_of_ended_and_running_commands_survive_a_notice() {
+    let mut site = Site::start(&[]);
+    let metadata = Metadata::start();
+    let agent = start_spot_node(&site, "spot", 1, &metadata);
+    submit(&site, "ended", "--slots 1", "echo result > out.txt");
+    let saves = "trap 'echo saved > out.txt; exit' TERM; echo ready; sleep 1000 & wait";
+    submit(&site, "running", "--detach", saves);
+    wait_until_ready_on(&site, "running-2", "spot");
+    site.add_nodes(&["stable"], &[]);
+
+    metadata.give_notice();
+    reclaim(&site, "spot", agent);
+    assert_eq!(fetch(&site, "ended-1", "out.txt"), "result\n");
+    assert_eq!(fetch(&site, "running-2", "out.txt"), "saved\n");
+    let reason = site.json("describe running-2")["reason"].to_string();
+    assert!(reason.contains(NOTICE), "{reason}");
+}
+
+#[test]
+#[ignore = "waits until a command that ignores SIGTERM is killed"]
+fn long_files_survive_a_notice_although_a_command_and_the_coordinator_do_not_respond() {
+    let mut site = Site::start(&[]);
+    let metadata = Metadata::start();
+    let agent = start_spot_node(&site, "spot", 1, &metadata);
+    let ignores = "trap '' TERM; echo result > out.txt; echo ready; sleep 1000";
+    submit(&site, "deaf", "--detach", ignores);
+    wait_until_ready_on(&site, "deaf-1", "spot");
+    site.add_nodes(&["stable"], &[]);
+
+    site.kill_coordinator();
+    metadata.give_notice();
+    eventually("the command to be killed", || {
+        agent.log().contains("killing a command")
+    });
+    site.restart_coordinator();
+    reclaim(&site, "spot", agent);
+    assert_eq!(fetch(&site, "deaf-1", "out.txt"), "result\n");
+}
+
+#[test]
+#[ignore = "moves a command twice"]
+fn long_resumable_command_takes_its_folder_from_one_spot_machine_to_the_next() {
+    let mut site = Site::start(&[]);
+    let notices = [Metadata::start(), Metadata::start()];
+    let first = start_spot_node(&site, "first", 1, &notices[0]);
+    fs::write(site.laptop().join("notes.txt"), "original\n").unwrap();
+    submit(&site, "count", "--detach --resumable", RESUMABLE);
+    wait_until_ready_on(&site, "count-1", "first");
+    // The stable node receives the files, but has no free slot for the command.
+    site.add_nodes(&["stable"], &[]);
+    submit(&site, "busy", "--detach", "echo ready; sleep 1000");
+    wait_until_ready_on(&site, "busy-2", "stable");
+
+    notices[0].give_notice();
+    reclaim(&site, "first", first);
+    let second = start_spot_node(&site, "second", 1, &notices[1]);
+    wait_until_ready_on(&site, "count-1", "second");
+    let warnings = site.json("describe count-1")["warnings"].to_string();
+    assert!(!warnings.contains("moved"), "{warnings}");
+
+    site.convoy("cancel busy-2").unwrap();
+    notices[1].give_notice();
+    reclaim(&site, "second", second);
+    site.wait_for_job("count-1", "the end", |view| view["state"] == "finished");
+    assert_eq!(
+        logs(&site, "count-1"),
+        "saved\nsaved\noriginal\nedited\nedited\n"
+    );
+    assert_eq!(fetch(&site, "count-1", "state"), "saved\nsaved\n");
+}
