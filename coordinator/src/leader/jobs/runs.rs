@@ -21,6 +21,8 @@ pub(super) struct RunStage {
     run: u64,
     unstarted_workers: usize,
     since: MonotonicTime,
+    /// When this leader first decided about the job, in whichever run.
+    known_since: MonotonicTime,
 }
 
 impl LiveJob {
@@ -29,6 +31,7 @@ impl LiveJob {
         let run = cx.job.runs.number;
         let unstarted_workers = unstarted(cx.job).count();
         let stage = &mut self.run_stage;
+        let known_since = stage.as_ref().map_or(cx.now, |stage| stage.known_since);
         // `since` restarts with each run, each time that a worker starts, and with a new leader.
         stage.take_if(|stage| stage.run != run || stage.unstarted_workers != unstarted_workers);
         let since = stage
@@ -36,13 +39,14 @@ impl LiveJob {
                 run,
                 unstarted_workers,
                 since: cx.now,
+                known_since,
             })
             .since;
         // A new leader must not enforce the time limit at once. Agents first need to resend the
         // exits of workers that finished within the limit.
-        let knows_all_exits = cx.now.ms_since(since) >= ms(cx.timings.failover_grace);
+        let knows_all_exits = cx.now.ms_since(known_since) >= ms(cx.timings.failover_grace);
         let at_limit = runs::enforce_time_limit(cx.job, cx.proposals.unix_ms());
-        let decision = runs::decide(cx.cluster, cx.job)
+        let decision = runs::decide(cx.cluster, cx.job, cx.proposals.unix_ms())
             .or(at_limit.filter(|_| knows_all_exits))
             .or_else(|| evict_late_worker(cx, since));
         let Some(command) = decision else {

@@ -16,6 +16,7 @@ use crate::command::{Command, Resize, RunChange};
 use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
 use crate::node::Node;
 use crate::text::first_line;
+use crate::worker_set::limit_failure;
 
 /// From this run number on, an interruption counts as a failure instead of requeueing the job,
 /// since the command itself may be causing the interruptions.
@@ -24,7 +25,11 @@ const MAX_REQUEUED_RUNS: u64 = 100;
 /// The next change for a command job that has its slots; `None` while it runs or its workers are
 /// exiting.
 #[must_use]
-pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
+pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command> {
+    if let Some(reason) = limit_failure(job) {
+        let exit_code = None;
+        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
+    }
     if !job.has_failed_run() {
         if !job.has_processes() {
             return Some(change_run(job, RunChange::Finish));
@@ -41,35 +46,51 @@ pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
     }
     let failure = first_failure(job)?;
     let reason = failure.describe();
-    if job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_REQUEUED_RUNS {
-        return Some(requeue(job, first_line(&reason).to_owned()));
-    }
-    if let Some(command) = try_other_nodes(cluster, job, nodes_at_fault(job), &reason) {
+    let is_requeued =
+        job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_REQUEUED_RUNS;
+    if !is_requeued
+        && let Some(command) = try_other_nodes(cluster, job, nodes_at_fault(job), &reason)
+    {
         return Some(command);
     }
-    if job.has_restarts_left() {
-        return Some(change_run(job, RunChange::Restart { reason }));
+    if !is_requeued && !job.has_restarts_left() {
+        let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
+        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
     }
-    let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
-    Some(change_run(job, RunChange::Fail { reason, exit_code }))
+    if let Some(limit) = reached_time_limit(job, now_unix_ms) {
+        return Some(time_out(job, format!("{limit}; in its last run, {reason}")));
+    }
+    if is_requeued {
+        return Some(requeue(job, first_line(&reason).to_owned()));
+    }
+    Some(change_run(job, RunChange::Restart { reason }))
 }
 
 /// Ends a command at its time limit. A training job is paused instead, which saves it first.
 #[must_use]
 pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
+    let reason = reached_time_limit(job, now_unix_ms)?;
+    if job.is_command() {
+        // If no worker is live, the run has already ended, and `decide` looks at its result.
+        job.live_entries().next()?;
+        return Some(time_out(job, reason));
+    }
+    let job = job.id.clone();
+    Some(Command::PauseJob { job, reason })
+}
+
+/// The reason for ending or pausing the job, if it has used up its time.
+fn reached_time_limit(job: &Job, now_unix_ms: u64) -> Option<String> {
     if job.time_to_limit_ms(now_unix_ms)? > 0 || job.paused.is_some() {
         return None;
     }
     let limit = units::duration(Duration::from_secs(job.request.time_limit_s?));
-    let reason = format!("it reached its time limit of {limit}");
-    if job.is_command() {
-        // If no worker is live, the run has already ended, and its own result counts.
-        job.live_entries().next()?;
-        let exit_code = Some(TIME_LIMIT_EXIT_CODE);
-        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
-    }
-    let job = job.id.clone();
-    Some(Command::PauseJob { job, reason })
+    Some(format!("it reached its time limit of {limit}"))
+}
+
+fn time_out(job: &Job, reason: String) -> Command {
+    let exit_code = Some(TIME_LIMIT_EXIT_CODE);
+    change_run(job, RunChange::Fail { reason, exit_code })
 }
 
 /// Where the workers of the current run find each other. `None` unless the job is a command that

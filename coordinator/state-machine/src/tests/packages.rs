@@ -73,7 +73,7 @@ fn end_worker(scenario: &mut Scenario, id: &JobId, index: u32, cause: ExitCause)
 
 /// Applies what the leader decides about a run that has ended, and returns whether the job failed.
 fn has_failed_for_good(scenario: &mut Scenario, id: &JobId) -> bool {
-    let command = runs::decide(&scenario.cluster, scenario.cluster.job(id).unwrap()).unwrap();
+    let command = runs::decide(&scenario.cluster, scenario.cluster.job(id).unwrap(), 0).unwrap();
     let is_failure = matches!(
         command,
         Command::ChangeRun {

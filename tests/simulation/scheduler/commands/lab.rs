@@ -154,8 +154,10 @@ impl Lab {
     pub(super) fn decisions(&self) -> Vec<Command> {
         let state = &self.cluster.state;
         let decide = |job: &Job| {
-            let at_limit = runs::enforce_time_limit(job, self.cluster.unix_ms());
-            at_limit.or_else(|| runs::decide(state, Some(job).filter(|job| job.is_command())?))
+            let unix_ms = self.cluster.unix_ms();
+            let command = Some(job).filter(|job| job.is_command());
+            runs::enforce_time_limit(job, unix_ms)
+                .or_else(|| runs::decide(state, command?, unix_ms))
         };
         state.started_jobs().filter_map(decide).collect()
     }
