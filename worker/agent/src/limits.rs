@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use crate::memory;
 
 pub(crate) use cgroup::{Cgroups, OOM_COUNTER_FILES, WorkerCgroup, read_oom_kills};
-pub(crate) use disk_filling::{DiskMonitor, reserve_bytes};
+pub(crate) use disk_filling::{DiskHistories, DiskMonitor, reserve_bytes};
 
 /// A worker that allocates or writes 1 GB/s is caught within 200 MB. A poll takes tens of
 /// microseconds.

@@ -24,7 +24,7 @@ use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::{Gpus, PeerAccess};
 use crate::interface::{interface_address, interface_name};
-use crate::limits::NodeLimits;
+use crate::limits::{DiskHistories, NodeLimits};
 use crate::preflight::Preflight;
 use crate::sandbox::{NoSandbox, Sandboxes};
 use crate::worker_process::{DataPlane, WorkerContext};
@@ -245,6 +245,7 @@ fn worker_context(
         python: config.python.clone(),
         environments: config.environments.clone(),
         rendezvous: RendezvousTable::default(),
+        disk_histories: DiskHistories::default(),
         limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
         cpus_per_slot: convoy_process::cpus_per_slot(slots),

@@ -4,6 +4,7 @@
 mod launch;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -25,7 +26,7 @@ use crate::exit_cause::ExitEvidence;
 use crate::folders::Folders;
 use crate::gpus::{Gpus, PeerAccess};
 use crate::inputs::Inputs;
-use crate::limits::{NodeLimits, Violation, WorkerCgroup, wait_until_exceeded};
+use crate::limits::{DiskHistories, NodeLimits, Violation, WorkerCgroup, wait_until_exceeded};
 use crate::oom_kills::OomKills;
 use crate::preflight::{CheckFailure, Preflight};
 use crate::sandbox::{NoSandbox, Sandboxes};
@@ -61,6 +62,7 @@ pub(crate) struct WorkerContext {
     /// See [`convoy_session::SANDBOX_ALL_VARIABLE`].
     pub(crate) sandboxes_all: bool,
     pub(crate) limits: NodeLimits,
+    pub(crate) disk_histories: DiskHistories,
     /// The memory that each worker may plan to use, even if nothing enforces it.
     pub(crate) memory_share_bytes: u64,
     pub(crate) cpus_per_slot: u32,
@@ -243,31 +245,39 @@ async fn supervise(
             None => std::future::pending().await,
         }
     };
-    // Wait until the process exits or must be ended. `None` means a requested stop.
+    let first_violation = async {
+        tokio::select! {
+            violation = wait_until_exceeded(child.pid(), cgroup, context.limits.memory_mib) => {
+                violation
+            }
+            violation = disks.wait_until_filling(child.pid()) => violation,
+            fault = gpu_fault => Violation::GpuFault(fault),
+        }
+    };
+    // This never completes, so that the limits also apply during the grace period.
+    let stop_when_asked = async {
+        stop.await;
+        // A supervisor or a sandbox's launcher forwards SIGTERM to its children itself.
+        if running.supervised.is_some() {
+            child.begin_relayed_stop(SUPERVISOR_GRACE);
+        } else if running.sandbox.is_some() {
+            child.begin_relayed_stop(context.stop_grace);
+        } else {
+            child.begin_stop(context.stop_grace);
+        }
+        std::future::pending::<Infallible>().await
+    };
     let violation = tokio::select! {
         biased;
         _ = &mut running.exited => return cgroup.and_then(WorkerCgroup::violation),
-        () = stop => None,
+        never = stop_when_asked => match never {},
         never = running.log.trim_periodically() => match never {},
-        violation = wait_until_exceeded(child.pid(), cgroup, context.limits.memory_mib) => {
-            Some(violation)
-        }
-        violation = disks.wait_until_filling(child.pid()) => Some(violation),
-        fault = gpu_fault => Some(Violation::GpuFault(fault)),
+        violation = first_violation => violation,
     };
-    match violation {
-        // Use SIGKILL, because after SIGTERM the worker would keep running until its next step.
-        Some(_) => {
-            if let Err(error) = child.signal(Signal::KILL) {
-                tracing::error!(%error, "cannot kill a worker that is over a limit");
-            }
-        }
-        // A supervisor or a sandbox's launcher forwards SIGTERM to its children itself.
-        None if running.supervised.is_some() => child.begin_relayed_stop(SUPERVISOR_GRACE),
-        None if running.sandbox.is_some() => child.begin_relayed_stop(context.stop_grace),
-        None => child.begin_stop(context.stop_grace),
+    // Use SIGKILL, because after SIGTERM the worker would keep running until its next step.
+    if let Err(error) = child.signal(Signal::KILL) {
+        tracing::error!(%error, "cannot kill a worker that is over a limit");
     }
     let _ = (&mut running.exited).await;
-    // The cgroup may have reached a limit while the worker was stopping.
-    violation.or_else(|| cgroup?.violation())
+    Some(violation)
 }

@@ -5,18 +5,22 @@
 //! job is at fault if the disk is then nearly full, and the job took most of the space that was
 //! used up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
+use convoy_common::ids::JobId;
+use convoy_common::owner::OwnerToken;
 use convoy_files::folder_tree::{INODE_BYTES, allocated_bytes, used_bytes};
 use tokio::task::spawn_blocking;
 
 use super::{POLL_PERIOD, Violation};
 use crate::memory::children_of;
+use crate::sync::locked;
 
-/// A disk is nearly full below this, or below a tenth of what was free when the worker started.
+/// A disk is nearly full below this, or below a tenth of what was free when the job first started.
 const MAX_RESERVE_BYTES: u64 = 10_000_000_000;
 const RESERVE_DIVISOR: u64 = 10;
 
@@ -24,6 +28,22 @@ const RESERVE_DIVISOR: u64 = 10;
 pub(crate) fn reserve_bytes(free_bytes: u64) -> u64 {
     MAX_RESERVE_BYTES.min(free_bytes / RESERVE_DIVISOR)
 }
+
+/// The histories of this many jobs and disks are kept. The least recently started ones are dropped.
+const MAX_HISTORIES: usize = 4_096;
+
+/// Each job's samples of each disk. They outlive its workers, so that many short runs add up.
+#[derive(Debug, Default)]
+pub(crate) struct DiskHistories(Mutex<VecDeque<(JobDisk, SharedHistory)>>);
+
+#[derive(Debug, PartialEq)]
+struct JobDisk {
+    job: JobId,
+    token: OwnerToken,
+    device: u64,
+}
+
+type SharedHistory = Arc<Mutex<History>>;
 
 /// Watches the disks of a job's folders while one of its workers runs.
 #[derive(Debug, Default)]
@@ -34,7 +54,7 @@ struct Disk {
     device: u64,
     /// The job's folders on this disk; none contains another.
     folders: Vec<PathBuf>,
-    history: History,
+    history: SharedHistory,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +67,28 @@ struct Sample {
 struct History {
     first: Sample,
     last: Sample,
+}
+
+impl DiskHistories {
+    /// Makes `monitor` continue the histories of the job's earlier workers, if there were any.
+    pub(crate) fn attach(&self, monitor: &mut DiskMonitor, job: &JobId, token: OwnerToken) {
+        let mut histories = locked(&self.0);
+        for disk in &mut monitor.0 {
+            let key = JobDisk {
+                job: job.clone(),
+                token,
+                device: disk.device,
+            };
+            let index = histories.iter().position(|(other, _)| *other == key);
+            if let Some((_, earlier)) = index.and_then(|index| histories.remove(index)) {
+                disk.history = earlier;
+            }
+            if histories.len() == MAX_HISTORIES {
+                histories.pop_front();
+            }
+            histories.push_back((key, Arc::clone(&disk.history)));
+        }
+    }
 }
 
 impl DiskMonitor {
@@ -67,7 +109,7 @@ impl DiskMonitor {
                 free_bytes: free_bytes(&folders[0])?,
                 job_bytes: folders.iter().filter_map(|folder| used_bytes(folder)).sum(),
             };
-            let history = History { first, last: first };
+            let history = Arc::new(Mutex::new(History::new(first)));
             Some(Disk {
                 device,
                 folders,
@@ -80,31 +122,32 @@ impl DiskMonitor {
     /// Completes when the job of the process `pid` is filling a disk.
     pub(crate) async fn wait_until_filling(mut self, pid: u32) -> Violation {
         while !self.0.is_empty() {
-            tokio::time::sleep(POLL_PERIOD).await;
             // The monitor moves to the blocking thread, and comes back with the result. If that
             // thread panics, an empty monitor takes its place, which ends the loop.
-            let check = move || (self.0.iter_mut().find_map(|disk| disk.check(pid)), self);
+            let check = move || (self.0.iter().find_map(|disk| disk.check(pid)), self);
             self = match spawn_blocking(check).await.unwrap_or_default() {
                 (Some(violation), _) => return violation,
                 (None, monitor) => monitor,
             };
+            tokio::time::sleep(POLL_PERIOD).await;
         }
         std::future::pending().await
     }
 }
 
 impl Disk {
-    fn check(&mut self, pid: u32) -> Option<Violation> {
+    fn check(&self, pid: u32) -> Option<Violation> {
+        let mut history = locked(&self.history);
         let free_bytes = free_bytes(&self.folders[0])?;
-        if !self.history.is_sample_due(free_bytes) {
+        if !history.is_sample_due(free_bytes) {
             return None;
         }
         // If a folder can't be measured, assume that it holds all the space that was used up.
-        let gone = self.history.first.free_bytes.saturating_sub(free_bytes);
+        let gone = history.first.free_bytes.saturating_sub(free_bytes);
         let size = |folder: &PathBuf| used_bytes(folder).unwrap_or(gone);
         let sizes = Vec::from_iter(self.folders.iter().map(|folder| (size(folder), folder)));
         let named_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
-        let grown_bytes = self.history.record(Sample {
+        let grown_bytes = history.record(Sample {
             free_bytes,
             job_bytes: named_bytes + unlinked_bytes(pid, self.device),
         })?;
@@ -117,14 +160,26 @@ impl Disk {
 }
 
 impl History {
+    fn new(first: Sample) -> Self {
+        Self { first, last: first }
+    }
+
     fn is_sample_due(&self, free_bytes: u64) -> bool {
         free_bytes < self.last.free_bytes / 2 || free_bytes / 2 > self.last.free_bytes
     }
 
-    /// Records a sample. If the job is at fault, returns how many bytes it has grown since the
-    /// first sample.
+    /// Records a sample, unless the job is at fault. Then it returns how many bytes the job has
+    /// grown since the first sample, and a resumed job is stopped again until space is freed.
     fn record(&mut self, now: Sample) -> Option<u64> {
-        let last = std::mem::replace(&mut self.last, now);
+        let grown_bytes = self.growth_if_at_fault(now);
+        if grown_bytes.is_none() {
+            self.last = now;
+        }
+        grown_bytes
+    }
+
+    fn growth_if_at_fault(&self, now: Sample) -> Option<u64> {
+        let last = self.last;
         let reserve = reserve_bytes(self.first.free_bytes);
         // `taken` is the space used up since the last sample. If space was freed, nobody is at
         // fault.
@@ -170,8 +225,7 @@ mod tests {
             free_bytes,
             job_bytes,
         });
-        let first = samples.next().unwrap();
-        let mut history = History { first, last: first };
+        let mut history = History::new(samples.next().unwrap());
         let stop = samples.find(|sample| {
             history.is_sample_due(sample.free_bytes) && history.record(*sample).is_some()
         });

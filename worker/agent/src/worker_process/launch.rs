@@ -226,7 +226,10 @@ async fn monitor_disks(
     if is_alone && !assignment.is_confined {
         return DiskMonitor::default();
     }
-    run_on_thread(move || DiskMonitor::new(&folders)).await
+    let mut monitor = run_on_thread(move || DiskMonitor::new(&folders)).await;
+    let (job, token) = (&assignment.worker.job, assignment.owner.token);
+    context.disk_histories.attach(&mut monitor, job, token);
+    monitor
 }
 
 /// Stages the job's inputs, and acquires the worker's folders, Python and GPUs.
