@@ -82,7 +82,10 @@ fn restart_comes_after_the_end_of_all_old_processes_and_finds_their_files() {
     let ended = lab.await_end(&job);
     assert_eq!(ended["state"], "finished", "{}", ended["reason"]);
     assert_eq!(ended["command"]["restarts"], 1);
-    assert_eq!(lab.run(User::Admin, "logs run-1 --worker 1"), "state of 1");
+    assert_eq!(
+        lab.run(User::Admin, "logs run-1 --worker 1"),
+        "state of 1\nconvoy: stopping the processes that the command left running"
+    );
 }
 
 #[test]

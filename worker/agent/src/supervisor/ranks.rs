@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{io, thread};
 
 use convoy_common::command::{RankFailure, STOP_GRACE};
+use convoy_output::eprint_line;
 use convoy_process::{ExitDescription, Signal, signal_process};
 use rustix::io::Errno;
 use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, wait};
@@ -21,6 +22,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// How long the ranks get to exit by themselves before they are signalled. The rank that raised the
 /// original exception may exit later than the peers that failed because of it.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// How long the children of ranks that have all exited get to follow them. One such as `tee` may
+/// still have output to write.
+const CHILDREN_TIME: Duration = Duration::from_secs(5);
 /// If a rank kept running this long after printing a traceback, that exception is assumed to have
 /// been handled and is not reported as the cause.
 const MAX_TRACEBACK_AGE: Duration = Duration::from_secs(15);
@@ -97,10 +101,11 @@ impl Ranks {
         // once more for it, so that a stop is not reported as a failure.
         is_stopped = is_stopped || stop_requests.recv_timeout(POLL_PERIOD).is_ok();
         let has_succeeded = !is_stopped && !self.has_any_failed();
-        if !has_succeeded {
+        if !is_stopped && self.have_all_ended() {
+            self.wait_for_leftovers();
+        } else {
             self.wait_for_children(SETTLE_TIME);
         }
-        // Stop whatever still runs. Even after a success, the ranks may have left children behind.
         let signalled_at = SystemTime::now();
         signal_descendants(Signal::TERM);
         self.wait_for_children(STOP_GRACE);
@@ -131,6 +136,14 @@ impl Ranks {
     /// so the ranks must then be killed without delay.
     fn is_orphaned(&self) -> bool {
         parent_id() != self.parent
+    }
+
+    /// Waits for the processes that the ranks have left behind, and says so if some remain.
+    fn wait_for_leftovers(&mut self) {
+        self.wait_for_children(CHILDREN_TIME);
+        if self.reap() {
+            eprint_line("convoy: stopping the processes that the command left running");
+        }
     }
 
     fn wait_for_children(&mut self, timeout: Duration) {
