@@ -43,7 +43,7 @@ pub(super) struct Inputs {
     repairs: Repairs,
     unreported: UnreportedNodes,
     departures: BTreeMap<NodeId, Departure>,
-    /// The drained nodes that have no workers left.
+    /// The nodes whose disks are about to go away.
     evacuations: BTreeMap<NodeId, Evacuation>,
     /// For each disconnected node, the inputs that it held when its last session ended.
     last_held: BTreeMap<NodeId, BTreeSet<Digest>>,

@@ -3,9 +3,10 @@
 //! inputs of ended jobs, and each job's *files*, which are its loss files and its script's output
 //! files.
 //!
-//! An *evacuation* begins when the node's last worker has exited, so that its files no longer
-//! change. It starts over with each drain, each new leader, and each new session of a node that it
-//! relies on. Starting over is cheap, because agents skip the files that they already have.
+//! An *evacuation* begins with the drain. A job's files are copied once its last worker on the node
+//! has exited, so that they no longer change. The evacuation starts over with each drain, each new
+//! leader, and each new session of a node that it relies on. Starting over is cheap, because agents
+//! skip the files that they already have.
 //!
 //! **Invariant:** while the node's agent can serve its files, a copy counts only if it was made or
 //! checked in this evacuation. Otherwise, the copies recorded in the replicated state count.
@@ -174,7 +175,7 @@ impl Inputs {
     pub(super) fn update_evacuations(&mut self, round: Round<'_>) {
         let mut previous = std::mem::take(&mut self.evacuations);
         for (id, node) in round.cluster.nodes() {
-            if node.needs_evacuation() && !round.cluster.has_workers_on(id) {
+            if node.needs_evacuation() {
                 let evacuation = previous.remove(id);
                 let evacuation = evacuation.unwrap_or_else(|| self.begin_evacuation(id, round));
                 self.evacuations.insert(id.clone(), evacuation);
@@ -191,7 +192,8 @@ impl Inputs {
         let is_known = held.is_some_and(|held| held.len() < MAX_REPORTED_INPUTS);
         let needs_evacuation = cluster.node(node).is_some_and(Node::needs_evacuation);
         let mut inputs = BTreeMap::<Digest, Vec<JobId>>::new();
-        let mut jobs = BTreeSet::new();
+        // A worker that is still starting may yet write files.
+        let mut jobs = BTreeSet::from_iter(busy_jobs(node, cluster).into_iter().cloned());
         for job in cluster.jobs() {
             // If the job's list of nodes is incomplete, ask this node anyway. If it has no files of
             // the job, its agent reports that.
@@ -228,7 +230,8 @@ impl Inputs {
         }
     }
 
-    /// The inputs and job files of `evacuation` that still have to be copied.
+    /// What `evacuation` can copy now. A spot machine may be gone before all is copied, so the
+    /// order matters: open jobs need their files to continue, and users still have their uploads.
     fn missing_copies<'a>(
         &'a self,
         node: &'a NodeId,
@@ -245,11 +248,15 @@ impl Inputs {
         let can_check = self.copies_job_files(node);
         let jobs = evacuation.jobs.iter().filter_map(|id| cluster.job(id));
         let jobs = jobs.filter(move |job| can_check || !job.are_files_copied_from(node, cluster));
-        let files = jobs.map(|job| RepairSubject::JobFiles {
+        let busy = busy_jobs(node, cluster);
+        let jobs = jobs.filter(move |job| !busy.contains(&job.id));
+        let open = jobs.clone().filter(|job| !job.phase.is_over());
+        let ended = jobs.filter(|job| job.phase.is_over());
+        let files = open.chain(ended).map(|job| RepairSubject::JobFiles {
             job: job.id.clone(),
             node: node.clone(),
         });
-        inputs.copied().map(RepairSubject::Input).chain(files)
+        files.chain(inputs.copied().map(RepairSubject::Input))
     }
 
     /// Whether an evacuation still needs the running copy of `subject`.
@@ -290,8 +297,8 @@ impl Inputs {
         self.repairs = repairs;
     }
 
-    /// Orders the node's missing copies. Returns what can't be copied, or `None` while copies or
-    /// agents' reports are still pending.
+    /// Orders the node's missing copies. Returns what can't be copied, or `None` while the node has
+    /// workers, or copies or agents' reports are still pending.
     fn plan_evacuation(
         &self,
         node: &NodeId,
@@ -326,7 +333,10 @@ impl Inputs {
                 }
             }
         }
-        (pending == 0 && !self.awaits_reports(evacuation, round)).then_some(at_risk)
+        let is_complete = pending == 0
+            && !round.cluster.has_workers_on(node)
+            && !self.awaits_reports(evacuation, round);
+        is_complete.then_some(at_risk)
     }
 
     /// Whether some agent may be about to report its store, as after a change of leader.
@@ -361,4 +371,14 @@ impl Inputs {
         let mut holders = self.holders_of(id);
         holders.any(|holder| self.is_staying(holder, round.cluster, round.sessions))
     }
+}
+
+/// The jobs that may still write files on `node`.
+fn busy_jobs<'a>(node: &NodeId, cluster: &'a Cluster) -> BTreeSet<&'a JobId> {
+    // The evicted workers of a lost node keep their slots, but don't count.
+    if !cluster.has_workers_on(node) {
+        return BTreeSet::new();
+    }
+    let holders = cluster.holders_on(node);
+    holders.map(|(_, worker)| &worker.job).collect()
 }

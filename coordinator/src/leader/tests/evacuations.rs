@@ -299,8 +299,8 @@ fn uploads_of_ended_jobs_are_copied_without_evicting_each_other() {
 
     site.connect("n2", store(&[]));
     site.complete_repair("n2");
-    assert_eq!(site.agents["n2"].orders.pinned, store(&[1, 2]).held);
     site.complete_repair("n2");
+    assert_eq!(site.agents["n2"].orders.pinned, store(&[1, 2]).held);
     site.complete_repair("n2");
     assert!(site.describe("n1").view.is_drained);
     assert_eq!(site.agents["n2"].orders, InputOrders::default());
