@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,18 @@ impl SpotCloud {
 
     /// The reason that a node reports when it leaves the cluster after a termination notice.
     pub const NOTICE: &str = "the cloud is about to reclaim this spot machine";
+
+    /// The longest time between a notice and the reclaim on any cloud.
+    pub const MAX_NOTICE: Duration = Self::Aws.notice_period();
+
+    /// The time between a notice and the reclaim that the cloud promises.
+    #[must_use]
+    pub const fn notice_period(self) -> Duration {
+        match self {
+            Self::Aws => Duration::from_secs(120),
+            Self::Azure | Self::Gcp => Duration::from_secs(30),
+        }
+    }
 }
 
 impl fmt::Display for SpotCloud {

@@ -17,9 +17,6 @@ use crate::Environment;
 use crate::client::{Client, read_body};
 use crate::error::{AttemptError, one_line};
 
-/// The longest time between a notice and the reclaim on any cloud, which is that of AWS.
-pub const MAX_NOTICE: Duration = Duration::from_secs(120);
-
 /// The environment variable that overrides the address of the metadata service.
 const URL_VARIABLE: &str = "CONVOY_METADATA_URL";
 /// All three clouds use this address.

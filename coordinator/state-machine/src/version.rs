@@ -181,7 +181,7 @@ impl ClusterVersion {
 
 /// The features of version 8, which is not released.
 impl ClusterVersion {
-    /// A command that has never run can return to the queue, even if it is not resumable.
+    /// A command whose workers did not start can return to the queue, even if it is not resumable.
     pub const REQUEUED_COMMANDS: Self = Self(8);
     /// A node's offer says whether its agent accepts large messages.
     pub const LARGE_AGENT_MESSAGES: Self = Self(8);

@@ -14,7 +14,7 @@ use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use convoy_session::agent::{
-    Assignment, Drain, ExitReport, Roster, RosterAction, StartedWorker, parse_desired,
+    Assignment, CommandStop, Drain, ExitReport, Roster, RosterAction, StartedWorker, parse_desired,
 };
 use convoy_state_machine::time::MonotonicTime;
 use convoy_wire::inputs as wire;
@@ -166,8 +166,7 @@ impl Simulation {
         self.trace(format!("node {node} gets a notice from {cloud}"));
         let now = self.now();
         let agent = self.nodes[node].agent();
-        agent.drain.raise_timeout(Duration::from_secs(120));
-        agent.drain.start(SpotCloud::NOTICE, now);
+        agent.drain.on_spot_notice(cloud, now);
         agent.report_leaving();
         if !agent.processes.is_empty() {
             self.recorder.cover("notices beside running commands", 1);
@@ -181,6 +180,7 @@ impl Simulation {
         while let Some(directive) = self.next_directive(node) {
             self.on_directive(node, directive)?;
         }
+        self.stop_commands_for_drain(node);
         self.end_processes(node)?;
         self.copy_files(node);
         self.send_reports(node);
@@ -305,6 +305,20 @@ impl Simulation {
             master_port: Some(1),
         });
         self.perform(node, actions)
+    }
+
+    fn stop_commands_for_drain(&mut self, node: usize) {
+        let now = self.now();
+        let agent = self.nodes[node].agent();
+        let Some(stop) = agent.drain.command_stop(now) else {
+            return;
+        };
+        for worker in Vec::from_iter(agent.processes.keys().cloned()) {
+            self.stop_process(node, &worker);
+        }
+        if stop == CommandStop::Kill {
+            self.nodes[node].hasten_commands(self.now_ms);
+        }
     }
 
     /// Most commands save and exit soon after SIGTERM. The others ignore it.

@@ -2,29 +2,30 @@
 //! It feeds events to the [`Roster`], the list of this node's workers, which decides what to start
 //! and stop, and performs the resulting actions.
 
+mod commands;
 mod directives;
 mod health;
 mod input_reports;
-mod lease;
 mod listeners;
 mod recovery;
 mod reports;
 mod shutdown;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
+use convoy_common::config::SpotCloud;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
+use convoy_common::scheduling::EPHEMERAL_LABEL;
 use convoy_process::{Child, ShutdownSignal};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{
-    Assignment, Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker,
-};
+use convoy_session::agent::{Drain, ExitReport, RecentCopies, Roster, StartedWorker};
 use convoy_stores::Cancellation;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -36,7 +37,7 @@ use crate::load::{Meter, NodeLoad, SAMPLE_PERIOD};
 use crate::node_health::{NodeHealth, WithheldSlots};
 use crate::settings::Settings;
 use crate::status::{AgentStatus, SharedStatus};
-use crate::worker_process::{WorkerContext, run_worker};
+use crate::worker_process::WorkerContext;
 
 use input_reports::InputState;
 pub(crate) use listeners::Listeners;
@@ -68,7 +69,7 @@ enum Event {
     /// A termination signal arrived; see [`Agent::handle_signal`].
     Signal(ShutdownSignal),
     /// The cloud is about to reclaim this machine.
-    SpotNotice,
+    SpotNotice(SpotCloud),
     Shutdown(ShutdownCause),
 }
 
@@ -92,7 +93,7 @@ struct Agent {
     /// Limits concurrent log reads.
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
-    has_spot_notice: bool,
+    last_command_exit: Option<Instant>,
     copies: RecentCopies,
     /// Shared by the uploads that began since the last cancellation.
     upload_cancellation: Cancellation,
@@ -151,6 +152,8 @@ pub(crate) async fn run(
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
     let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
     listeners.start_renewal(&context.endpoints);
+    let is_ephemeral = hello.labels.contains_key(EPHEMERAL_LABEL.0);
+    let drain = Drain::new(drain_timeout, Instant::now()).with_ephemeral_disk(is_ephemeral);
     let link = Link::start(context.endpoints.clone(), hello, coordinator_timeout);
     let agent = Agent {
         context,
@@ -171,8 +174,8 @@ pub(crate) async fn run(
         hello: link.hello(),
         events,
         log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
-        drain: Drain::new(drain_timeout, Instant::now()),
-        has_spot_notice: false,
+        drain,
+        last_command_exit: None,
         copies: RecentCopies::default(),
         upload_cancellation: Cancellation::default(),
         shutdown: None,
@@ -201,6 +204,7 @@ async fn handle_events(
             shutdown = agent.drain_timeout() => Event::Shutdown(shutdown),
         };
         agent.handle(event).await;
+        agent.stop_commands_for_drain();
         agent.shut_down_if_drained().await;
         if agent.roster.is_empty()
             && let Some(shutdown) = agent.shutdown.take()
@@ -230,32 +234,9 @@ impl Agent {
         match event {
             Event::Link(event) => self.handle_link_event(event).await,
             Event::WorkerStarted(started, process) => {
-                tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
-                self.shared_status
-                    .update(|status| status.workers_started += 1);
-                self.processes.insert(started.worker.clone(), process);
-                self.pids.insert(started.worker.clone(), started.pid);
-                let actions = self.roster.on_started(started);
-                self.perform(actions).await;
+                self.on_worker_started(started, process).await
             }
-            Event::WorkerExited(exit_report) => {
-                tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
-                self.processes.remove(&exit_report.worker);
-                self.pids.remove(&exit_report.worker);
-                self.supervisors.remove(&exit_report.worker);
-                self.shared_status
-                    .update(|status| status.record_exit(&exit_report));
-                // Stopping a worker removes its sender. If the sender is still there, the agent did
-                // not request this exit.
-                let was_unrequested = self.stop_senders.remove(&exit_report.worker).is_some();
-                if was_unrequested {
-                    self.on_unrequested_exit(&exit_report);
-                    // If its GPU has failed, the leader must not place the replacement there.
-                    self.update_withheld_slots().await;
-                }
-                let actions = self.roster.on_exited(exit_report);
-                self.perform(actions).await;
-            }
+            Event::WorkerExited(exit_report) => self.on_worker_exited(exit_report).await,
             Event::LogRead { report, permit } => {
                 self.report_log_read(report);
                 drop(permit);
@@ -286,7 +267,7 @@ impl Agent {
             Event::HealthChecked(result) => self.on_health_checked(result).await,
             Event::DisksChecked(disk_status) => self.on_disks_checked(disk_status).await,
             Event::Signal(signal) => self.handle_signal(signal).await,
-            Event::SpotNotice => self.handle_spot_notice().await,
+            Event::SpotNotice(cloud) => self.handle_spot_notice(cloud).await,
             Event::Shutdown(shutdown) => self.start_shutdown(shutdown).await,
         }
     }
@@ -326,74 +307,10 @@ impl Agent {
         }
     }
 
-    async fn perform(&mut self, actions: Vec<RosterAction>) {
-        for action in actions {
-            match action {
-                RosterAction::Start(assignment) => self.spawn_worker(assignment),
-                RosterAction::Stop(worker) => {
-                    tracing::info!(%worker, "stopping");
-                    // Dropping the sender is the stop signal.
-                    self.stop_senders.remove(&worker);
-                }
-                RosterAction::ReportStarted(started) => {
-                    self.report(self.roster.start_report(&started)).await
-                }
-                RosterAction::ReportExited(exit_report) => {
-                    self.report(self.roster.exit_report(exit_report)).await
-                }
-            }
-        }
-    }
-
     /// Runs `work` on a blocking thread, and sends the resulting event to the loop.
     fn spawn_blocking(&self, work: impl FnOnce(&WorkerContext) -> Event + Send + 'static) {
         let (context, events) = (Arc::clone(&self.context), self.events.clone());
         // The send fails only if the agent has exited.
         tokio::task::spawn_blocking(move || drop(events.send(work(&context))));
-    }
-
-    /// Whether the worker's job has been assigned every slot of this node.
-    fn has_whole_node(&self, assignment: &Assignment) -> bool {
-        let desired = self.roster.desired().iter();
-        let workers = desired.filter(|other| other.worker.job == assignment.worker.job);
-        let spec = self.context.unresolved_spec(&assignment.spec_json);
-        let slots_each = spec.map_or(0, |spec| spec.training.gpus_per_worker());
-        workers.count() * slots_each as usize == self.context.limits.slots as usize
-    }
-
-    fn spawn_worker(&mut self, assignment: Assignment) {
-        // A sandboxed worker that gets access to all of the node's GPUs must later be restarted
-        // between two steps to give it up. A job that runs an arbitrary command has no steps, so
-        // it never gets that access.
-        let may_use_whole_node = self.leader_restarts_workers
-            && assignment.rendezvous.is_none()
-            && self.has_whole_node(&assignment);
-        // Only a job that runs an arbitrary command has a rendezvous.
-        if assignment.rendezvous.is_some() {
-            self.supervisors.insert(assignment.worker.clone());
-        }
-        let (stop, stopped) = oneshot::channel();
-        self.stop_senders.insert(assignment.worker.clone(), stop);
-        let context = Arc::clone(&self.context);
-        let (events, inputs) = (self.events.clone(), Arc::clone(&self.input_state.inputs));
-        tokio::spawn(async move {
-            // The send can't fail: the loop runs until every worker has exited.
-            let send = |event| drop(events.send(event));
-            let exit_report = run_worker(
-                &context,
-                &inputs,
-                &assignment,
-                may_use_whole_node,
-                stopped,
-                |started, process| send(Event::WorkerStarted(started, process)),
-            )
-            .await;
-            if exit_report.has_failed() {
-                // Check before reporting the exit, so that the leader does not blame the job for a
-                // bad disk.
-                health::check_disks(&context, &events).await;
-            }
-            send(Event::WorkerExited(exit_report));
-        });
     }
 }

@@ -8,6 +8,6 @@ mod roster;
 mod wire;
 
 pub use copies::RecentCopies;
-pub use drain::Drain;
+pub use drain::{CommandStop, Drain};
 pub use roster::{Assignment, ExitReport, Roster, RosterAction, StartedWorker};
 pub use wire::parse_desired;

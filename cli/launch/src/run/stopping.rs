@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use convoy_cli::{Interrupt, Interrupts};
-use convoy_stores::spot::MAX_NOTICE;
+use convoy_common::config::SpotCloud;
 
 /// Shorter than the 30 s after which Slurm and Kubernetes kill a process that they have signalled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
@@ -12,7 +12,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a graceful stop may take before the workers are killed, as on a second Ctrl-C.
 pub(super) fn stop_timeout(interrupt: Interrupt) -> Duration {
     match interrupt {
-        Interrupt::SpotNotice => MAX_NOTICE,
+        Interrupt::SpotNotice => SpotCloud::MAX_NOTICE,
         Interrupt::Keyboard | Interrupt::Terminate | Interrupt::HangUp | Interrupt::Planned => {
             STOP_TIMEOUT
         }

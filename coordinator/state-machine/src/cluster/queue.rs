@@ -122,11 +122,9 @@ impl Cluster {
                 .get(worker)
                 .is_some_and(|entry| entry.released.is_none())
         };
-        let has_no_work_to_lose =
-            self.version >= ClusterVersion::REQUEUED_COMMANDS && job.has_never_run();
         ensure_resize_is_current(
             job,
-            (job.is_preemptible() || has_no_work_to_lose)
+            job.can_be_requeued(self.version)
                 && job.size() > 0
                 && !workers.is_empty()
                 && workers.iter().all(is_current),

@@ -7,8 +7,9 @@ use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, NodeId, WorkerId};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, JobPhase, WorkerProcess};
+use super::{ExitReport, Job, JobPhase, WorkerProcess};
 use crate::limits::MAX_NODES;
+use crate::version::ClusterVersion;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandRuns {
@@ -46,6 +47,24 @@ impl Job {
         self.spec.command().is_none_or(|policy| policy.is_resumable)
     }
 
+    /// Whether the job can return to the queue without losing its work, or running twice.
+    pub(crate) fn can_be_requeued(&self, version: ClusterVersion) -> bool {
+        self.is_preemptible()
+            || (version >= ClusterVersion::REQUEUED_COMMANDS && self.has_unstarted_run())
+    }
+
+    fn has_unstarted_run(&self) -> bool {
+        self.have_all_ended(|exit| exit.cause() == ExitCause::NotStarted)
+    }
+
+    /// Whether the job has workers, and all have exited in a way that `matches`.
+    fn have_all_ended(&self, matches: impl Fn(&ExitReport) -> bool) -> bool {
+        let mut processes = self.workers.values().map(|worker| &worker.process);
+        !self.workers.is_empty()
+            && processes
+                .all(|process| matches!(process, WorkerProcess::Ended(exit) if matches(exit)))
+    }
+
     pub(crate) fn is_command_running(&self) -> bool {
         let mut workers = self.workers.values();
         self.has_current_run() && workers.all(|worker| worker.process != WorkerProcess::Assigned)
@@ -79,11 +98,7 @@ impl Job {
 
     /// Whether the job is a command whose workers have all ended without a process, in every run.
     pub(crate) fn has_never_run(&self) -> bool {
-        let is_unstarted = |process: &WorkerProcess| matches!(process, WorkerProcess::Ended(report) if report.cause() == ExitCause::NotStarted);
-        let mut workers = self.workers.values();
-        self.is_command()
-            && self.runs.past_workers.is_empty()
-            && workers.all(|worker| is_unstarted(&worker.process))
+        self.is_command() && self.runs.past_workers.is_empty() && self.has_unstarted_run()
     }
 
     pub(crate) fn has_restarts_left(&self) -> bool {

@@ -46,8 +46,9 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
     }
     let failure = first_failure(job)?;
     let reason = failure.describe();
-    let is_requeued =
-        job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_REQUEUED_RUNS;
+    let is_requeued = job.can_be_requeued(cluster.version())
+        && failure.is_interruption(cluster)
+        && job.runs.number < MAX_REQUEUED_RUNS;
     if !is_requeued
         && let Some(command) = try_other_nodes(cluster, job, nodes_at_fault(job), &reason)
     {
@@ -210,9 +211,13 @@ impl Failure<'_> {
         }
     }
 
-    /// Whether the worker was ended by its agent, or with its node.
-    fn is_interruption(&self) -> bool {
-        self.report.cause() == ExitCause::Killed
+    /// Whether the worker was ended by its agent or with its node, or did not start because its
+    /// node began to drain.
+    fn is_interruption(&self, cluster: &Cluster) -> bool {
+        let cause = self.report.cause();
+        let node = cluster.node(&self.worker.node);
+        let is_in_service = node.is_some_and(Node::is_in_service);
+        cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !is_in_service)
     }
 
     /// One sentence, followed by the last lines of output.

@@ -50,7 +50,7 @@ pub(super) fn watch_for_spot_notice(
         return Ok(());
     };
     let on_warning = |warning| tracing::warn!("{warning}");
-    let on_notice = move || drop(events.send(Event::SpotNotice));
+    let on_notice = move || drop(events.send(Event::SpotNotice(cloud)));
     spot::watch(cloud, on_warning, on_notice).context("cannot watch for spot interruption notices")
 }
 
@@ -63,17 +63,16 @@ impl Agent {
         match signal {
             ShutdownSignal::Interrupt => self.start_shutdown(ShutdownCause::orderly(reason)).await,
             // A spot notice is followed by a shutdown signal, which must not cut the drain short.
-            ShutdownSignal::Terminate | ShutdownSignal::HangUp if self.has_spot_notice => {}
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp if self.drain.has_spot_notice() => {}
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => self.start_drain(reason).await,
         }
     }
 
     /// Drains until the spot machine is expected to be reclaimed.
-    pub(super) async fn handle_spot_notice(&mut self) {
-        self.has_spot_notice = true;
-        if self.drain.reason().is_none() && self.shutdown.is_none() {
-            self.drain.raise_timeout(spot::MAX_NOTICE);
-            self.start_drain(SpotCloud::NOTICE.to_owned()).await;
+    pub(super) async fn handle_spot_notice(&mut self, cloud: SpotCloud) {
+        if self.shutdown.is_none() {
+            self.drain.on_spot_notice(cloud, Instant::now());
+            self.announce_drain(SpotCloud::NOTICE.to_owned()).await;
         }
     }
 
@@ -82,6 +81,10 @@ impl Agent {
         if !self.drain.start(&reason, Instant::now()) {
             return self.start_shutdown(ShutdownCause::orderly(reason)).await;
         }
+        self.announce_drain(reason).await;
+    }
+
+    async fn announce_drain(&mut self, reason: String) {
         tracing::info!(reason, "draining: waiting for jobs to move off this node");
         self.shared_status
             .update(|status| status.shutdown_reason = Some(reason));
@@ -103,8 +106,8 @@ impl Agent {
 
     /// Shuts down once a drain has removed all workers.
     pub(super) async fn shut_down_if_drained(&mut self) {
-        // The argument says whether the node still has workers.
-        let reason = self.drain.exit_reason(!self.roster.is_empty());
+        let is_in_use = !self.roster.is_empty() || self.may_have_unread_output();
+        let reason = self.drain.exit_reason(is_in_use);
         if let Some(reason) = reason.map(str::to_owned) {
             self.start_shutdown(ShutdownCause::orderly(reason)).await;
         }

@@ -1,7 +1,11 @@
-//! Graceful shutdown of an agent: decides how long it waits for jobs to move off its node.
+//! Graceful shutdown of an agent: decides how long it waits for jobs to move off its node, and when
+//! it stops commands so that their files can still be copied.
 
 use std::ops::Add;
 use std::time::Duration;
+
+use convoy_common::command::STOP_GRACE;
+use convoy_common::config::SpotCloud;
 
 /// How long a draining agent waits without a coordinator. Long enough for a restart or an election,
 /// but bounded, because no coordinator returns after the whole cluster is shut down.
@@ -19,6 +23,26 @@ pub struct Drain<T> {
     /// True until a coordinator releases the agent, since this node may hold the only copy of a
     /// job's state.
     is_needed: bool,
+    /// Whether the node's disk goes away with its agent.
+    is_ephemeral: bool,
+    has_spot_notice: bool,
+    /// Set once a drain of an ephemeral node has started.
+    command_deadlines: Option<CommandDeadlines<T>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CommandDeadlines<T> {
+    terminate_at: T,
+    kill_at: T,
+}
+
+/// How the agent must end the commands that still run on its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandStop {
+    /// With SIGTERM, so that they can save.
+    Terminate,
+    /// With SIGKILL, because the remaining time is needed to copy their files.
+    Kill,
 }
 
 impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
@@ -30,6 +54,18 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
             disconnected_since: Some(now),
             request: None,
             is_needed: true,
+            is_ephemeral: false,
+            has_spot_notice: false,
+            command_deadlines: None,
+        }
+    }
+
+    /// Sets whether the node's disk goes away with its agent.
+    #[must_use]
+    pub fn with_ephemeral_disk(self, is_ephemeral: bool) -> Self {
+        Self {
+            is_ephemeral,
+            ..self
         }
     }
 
@@ -46,18 +82,48 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
         }
     }
 
-    /// Raises the timeout of a future drain to at least `timeout`.
-    pub fn raise_timeout(&mut self, timeout: Duration) {
-        self.timeout = self.timeout.max(timeout);
-    }
-
     /// Starts draining. Returns false if a drain has already started or the timeout is zero.
     pub fn start(&mut self, reason: &str, now: T) -> bool {
-        let starts = self.request.is_none() && !self.timeout.is_zero();
-        if starts {
-            self.request = Some((reason.to_owned(), now + self.timeout));
+        if self.request.is_some() || self.timeout.is_zero() {
+            return false;
         }
-        starts
+        self.request = Some((reason.to_owned(), now + self.timeout));
+        if self.is_ephemeral {
+            // Commands get a third of the time each to finish, to save and to be copied.
+            let third = self.timeout / 3;
+            self.command_deadlines = Some(CommandDeadlines {
+                terminate_at: now + third,
+                kill_at: now + 2 * third,
+            });
+        }
+        true
+    }
+
+    /// Drains until the machine is reclaimed, even if a signal has started a shorter drain.
+    /// Commands are stopped at once, and at least half of the notice period is left for copying.
+    pub fn on_spot_notice(&mut self, cloud: SpotCloud, now: T) {
+        self.has_spot_notice = true;
+        let timeout = self.timeout.max(SpotCloud::MAX_NOTICE);
+        self.request = Some((SpotCloud::NOTICE.to_owned(), now + timeout));
+        self.command_deadlines = Some(CommandDeadlines {
+            terminate_at: now,
+            kill_at: now + STOP_GRACE.min(cloud.notice_period() / 2),
+        });
+    }
+
+    #[must_use]
+    pub fn has_spot_notice(&self) -> bool {
+        self.has_spot_notice
+    }
+
+    /// How commands must be ended now, or `None` while they may run.
+    #[must_use]
+    pub fn command_stop(&self, now: T) -> Option<CommandStop> {
+        let deadlines = self.command_deadlines?;
+        if now >= deadlines.kill_at {
+            return Some(CommandStop::Kill);
+        }
+        (now >= deadlines.terminate_at).then_some(CommandStop::Terminate)
     }
 
     /// Why the agent is draining, or `None` if it is not.
@@ -88,7 +154,9 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
     #[must_use]
     pub fn deadline(&self) -> Option<T> {
         let (_, deadline) = self.request.as_ref()?;
-        Some(match self.disconnected_since {
+        // After a notice, only a coordinator that returns in time can save the node's files.
+        let disconnected_since = self.disconnected_since.filter(|_| !self.has_spot_notice);
+        Some(match disconnected_since {
             Some(since) => (since + DISCONNECT_TIMEOUT).min(*deadline),
             None => *deadline,
         })
@@ -114,6 +182,29 @@ mod tests {
         assert_eq!(drain.deadline(), Some(start + DISCONNECT_TIMEOUT));
         drain.session_opened();
         assert_eq!(drain.deadline(), Some(start + MINUTE));
+    }
+
+    #[test]
+    fn only_an_ephemeral_node_stops_its_commands_before_the_drain_ends() {
+        let stops = |is_ephemeral| {
+            let mut drain = Drain::new(MINUTE, Duration::ZERO).with_ephemeral_disk(is_ephemeral);
+            drain.start("it was told to", Duration::ZERO);
+            [19, 20, 40].map(|seconds| drain.command_stop(Duration::from_secs(seconds)))
+        };
+        assert_eq!(stops(false), [None; 3]);
+        let expected = [None, Some(CommandStop::Terminate), Some(CommandStop::Kill)];
+        assert_eq!(stops(true), expected);
+    }
+
+    #[test]
+    fn notice_after_a_signal_stops_commands_at_once_and_waits_for_a_coordinator() {
+        let start = Duration::ZERO;
+        let mut drain = Drain::new(MINUTE, start);
+        drain.start("it was told to", start);
+        drain.on_spot_notice(SpotCloud::Gcp, start);
+        assert_eq!(drain.command_stop(start), Some(CommandStop::Terminate));
+        assert_eq!(drain.command_stop(MINUTE / 4), Some(CommandStop::Kill));
+        assert_eq!(drain.deadline(), Some(2 * MINUTE));
     }
 
     #[test]
