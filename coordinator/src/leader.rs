@@ -79,8 +79,8 @@ pub(crate) use error::LeaderError;
 pub(crate) use event::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, ClusterInfo,
     CoordinatorRequest, DesiredWorker, DetachReason, Event, LiveRequest, ReplaceProgress, Reply,
-    SliceWritten, StateChange, StateRead, Submission, WorkerAttach, WorkerDirective, WorkerHello,
-    WorkerReport, WriteRequest,
+    SliceWritten, StateChange, StateRead, Submission, WorkerAttach, WorkerDirective, WorkerExit,
+    WorkerHello, WorkerReport, WriteRequest,
 };
 use inputs::Inputs;
 use jobs::LiveJob;

@@ -117,11 +117,11 @@ impl<S: Side> LinkTask<S> {
         let mut failures = 0;
         loop {
             let remaining = self.timeout.saturating_sub(last_contact.elapsed());
-            let hello = self.hello.borrow().clone();
+            let hello = || self.hello.borrow().clone();
             let opened = tokio::select! {
                 biased;
                 _ = &mut self.closing => return,
-                opened = Session::<S>::open(&self.endpoints, hello, remaining) => opened,
+                opened = Session::<S>::open_with(&self.endpoints, hello, remaining) => opened,
             };
             let mut session = match opened {
                 Ok(session) => session,

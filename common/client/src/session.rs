@@ -66,9 +66,18 @@ impl<S: Side> Session<S> {
         hello: S::Hello,
         limit: Duration,
     ) -> Result<Self, ClientError> {
+        Self::open_with(endpoints, move || hello.clone(), limit).await
+    }
+
+    /// Like [`Self::open`], with a new hello for each attempt, since the search may take minutes.
+    pub(crate) async fn open_with(
+        endpoints: &Endpoints,
+        hello: impl Fn() -> S::Hello,
+        limit: Duration,
+    ) -> Result<Self, ClientError> {
         let operation = Operation::background(S::OPERATION);
         let open = |address| {
-            Self::open_at(endpoints, address, hello.clone()).map_err(|attempt_error| {
+            Self::open_at(endpoints, address, hello()).map_err(|attempt_error| {
                 match attempt_error {
                     // Retry if this process was accepted before: credentials are rotated host by
                     // host, and jobs must survive a temporary mismatch.

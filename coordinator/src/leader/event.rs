@@ -5,6 +5,7 @@ mod clients;
 mod coordinators;
 mod desired_worker;
 mod reply;
+mod worker_exit;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) use clients::{
 pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
 pub(crate) use desired_worker::DesiredWorker;
 pub(crate) use reply::Reply;
+pub(crate) use worker_exit::WorkerExit;
 
 /// An input to the leader loop.
 #[derive(Debug)]
@@ -151,6 +153,8 @@ pub(crate) struct AgentHello {
     pub(crate) verifies_copies: bool,
     /// Whether the agent supports [`AgentDirective::CancelUpload`].
     pub(crate) cancels_uploads: bool,
+    /// The exits that this agent or its predecessor could not report.
+    pub(crate) command_exits: Vec<WorkerExit>,
 }
 
 #[derive(Clone, Debug)]

@@ -53,7 +53,16 @@ impl<L: Log> Leader<L> {
     }
 
     /// Proposes the node's registration. The session opens once that is applied.
-    pub(super) fn register(&mut self, attach: AgentAttach) {
+    pub(super) fn register(&mut self, mut attach: AgentAttach) {
+        let agent = &attach.hello.agent;
+        let registered = self.cluster.node(&agent.node);
+        let is_restarted = registered.is_some_and(|node| node.incarnation != agent.incarnation);
+        for exit in std::mem::take(&mut attach.hello.command_exits) {
+            // Otherwise the agent is about to send its full report, with the end of the log.
+            if is_restarted || !self.is_placed_on(&exit.worker, &agent.node) {
+                self.record_unreported_exit(&agent.node, exit);
+            }
+        }
         let command = Command::RegisterNode {
             agent: attach.hello.agent.clone(),
             offer: attach.hello.offer.clone(),

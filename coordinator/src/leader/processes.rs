@@ -2,15 +2,15 @@
 //! that record this in the replicated state.
 
 use convoy_common::exit::ExitCause;
-use convoy_common::ids::WorkerRef;
+use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_state_machine::command::{AgentRef, Command};
 use convoy_state_machine::job::ExitReport;
 use convoy_state_machine::runs::record_master_port;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::Leader;
 use super::proposals::Waiter;
 use super::sessions::Peer;
+use super::{Leader, WorkerExit};
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
@@ -36,6 +36,24 @@ impl<L: Log> Leader<L> {
             log_path,
         };
         self.proposals.propose(command, Waiter::Nobody);
+    }
+
+    /// Proposes an exit from an agent's hello. It must be committed before the registration, which
+    /// marks the workers of an earlier agent as killed, and lets the job start again on this node.
+    pub(super) fn record_unreported_exit(&mut self, node: &NodeId, exit: WorkerExit) {
+        let Ok((job, assigned)) = self.cluster.current_worker(&exit.worker) else {
+            return;
+        };
+        let Some(registered) = self.cluster.node(node) else {
+            return;
+        };
+        if job.is_command() && assigned.node == *node && exit.token == Some(job.token()) {
+            let agent = AgentRef {
+                node: node.clone(),
+                incarnation: registered.incarnation,
+            };
+            self.on_worker_exited(agent, exit.worker, exit.exit_report);
+        }
     }
 
     pub(super) fn on_worker_exited(

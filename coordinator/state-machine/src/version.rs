@@ -188,6 +188,10 @@ impl ClusterVersion {
     /// Jobs record their size. Users have limits on open jobs and on their bytes, and ended jobs
     /// are also dropped by size.
     pub const STORAGE_LIMITS: Self = Self(8);
+    /// A command's success counts even if it is reported after the job was queued again.
+    pub const LATE_SUCCESSES: Self = Self(8);
+    /// The exit reports of workers whose agent restarted name no incarnations.
+    pub const AGENT_RESTART_TEXT: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -14,7 +14,8 @@ use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use convoy_session::agent::{
-    Assignment, CommandStop, Drain, ExitReport, Roster, RosterAction, StartedWorker, parse_desired,
+    Assignment, CommandExits, CommandStop, Drain, ExitReport, Roster, RosterAction, StartedWorker,
+    parse_desired,
 };
 use convoy_state_machine::time::MonotonicTime;
 use convoy_wire::inputs as wire;
@@ -32,6 +33,8 @@ pub(super) struct Node {
     is_spot: bool,
     /// By job and by the node that wrote them. The node's own are in the working folder.
     files: BTreeMap<(JobId, NodeId), Files>,
+    /// The agent keeps these on disk.
+    exits: CommandExits,
     agent: Option<Agent>,
 }
 
@@ -104,6 +107,7 @@ impl Node {
             advertised_host: "127.0.0.1".to_owned(),
             copies_address: format!("{}:1", self.id),
             labels: label.into_iter().collect(),
+            command_exits: Some(self.exits.0.clone()),
             ..v1::AgentHello::default()
         };
         let report = Some(Report::Hello(hello));
@@ -141,6 +145,7 @@ impl Simulation {
             id: format!("n{node}").try_into().unwrap(),
             is_spot,
             files: BTreeMap::new(),
+            exits: CommandExits::default(),
             agent: None,
         });
         self.start_agent(node);
@@ -237,6 +242,9 @@ impl Simulation {
     }
 
     fn on_directive(&mut self, node: usize, directive: Directive) -> CheckResult {
+        if let Directive::Desired(desired) = &directive {
+            self.nodes[node].exits.drop_confirmed(desired);
+        }
         let agent = self.nodes[node].agent();
         let mut actions = Vec::new();
         if let Directive::Welcome(welcome) = directive {
@@ -356,7 +364,10 @@ impl Simulation {
                 cause,
                 ..ExitReport::not_started(worker, "it ended".to_owned())
             };
-            let actions = self.nodes[node].agent().roster.on_exited(exit);
+            let Node { agent, exits, .. } = &mut self.nodes[node];
+            let roster = &mut agent.as_mut().unwrap().roster;
+            exits.record(roster, &exit);
+            let actions = roster.on_exited(exit);
             self.perform(node, actions)?;
         }
         Ok(())

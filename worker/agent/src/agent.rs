@@ -32,6 +32,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::chaos::{Chaos, Processes};
 use crate::cluster_file::ClusterFile;
+use crate::commands::ExitsFile;
 use crate::inputs::Inputs;
 use crate::load::{Meter, NodeLoad, SAMPLE_PERIOD};
 use crate::node_health::{NodeHealth, WithheldSlots};
@@ -117,6 +118,7 @@ struct Agent {
     listeners: Listeners,
     /// `None` inside `convoy run`, which creates a new cluster each time.
     cluster_file: Option<ClusterFile>,
+    exits_file: ExitsFile,
 }
 
 /// Runs the agent until a signal or the coordinator stops it and all its workers have exited. Fails
@@ -151,6 +153,7 @@ pub(crate) async fn run(
     shutdown::watch_for_spot_notice(spot, events.clone())?;
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
     let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
+    let exits_file = recovery::load_exits(&context, &mut hello);
     listeners.start_renewal(&context.endpoints);
     let is_ephemeral = hello.labels.contains_key(EPHEMERAL_LABEL.0);
     let drain = Drain::new(drain_timeout, Instant::now()).with_ephemeral_disk(is_ephemeral);
@@ -182,6 +185,7 @@ pub(crate) async fn run(
         shared_status,
         listeners,
         cluster_file,
+        exits_file,
     };
     handle_events(agent, link, inbox, signals).await
 }

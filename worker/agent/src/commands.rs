@@ -2,6 +2,7 @@
 //! *supervisor* process, which runs the command once per local rank. The *rendezvous* tells the
 //! workers where to find each other: the host and port of worker 0.
 
+mod exits_file;
 mod master_port;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use crate::gpus::GpuLease;
 use crate::interface::interface_name;
 use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
 use crate::worker_process::{DataPlane, WorkerContext};
+pub(crate) use exits_file::ExitsFile;
 use master_port::MasterPort;
 
 /// How long a supervisor may take to stop: a little longer than the grace period of its ranks.

@@ -178,8 +178,9 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,
-        // Set once it has been loaded from disk.
+        // These are set once they have been loaded from disk.
         epoch: None,
+        command_exits: None,
     }
 }
 

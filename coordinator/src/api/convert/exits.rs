@@ -1,5 +1,6 @@
 //! Parses an agent's report that a worker process has started or exited.
 
+use convoy_common::limits::MAX_SLOTS;
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
 use convoy_state_machine::job::ExitReport;
@@ -8,7 +9,7 @@ use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
 
-use crate::leader::AgentReport;
+use crate::leader::{AgentReport, WorkerExit};
 
 pub(super) fn parse_started(wire: v1::WorkerStarted) -> Result<AgentReport, Status> {
     Ok(AgentReport::Started {
@@ -21,7 +22,24 @@ pub(super) fn parse_started(wire: v1::WorkerStarted) -> Result<AgentReport, Stat
 }
 
 pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
+    let exit = parse_exit(wire)?;
     Ok(AgentReport::Exited {
+        worker: exit.worker,
+        token: exit.token,
+        exit_report: exit.exit_report,
+    })
+}
+
+/// Only a worker that holds a slot has an unconfirmed exit, so any further ones are ignored.
+pub(super) fn parse_command_exits(
+    wire: Option<v1::CommandExits>,
+) -> Result<Vec<WorkerExit>, Status> {
+    let exits = wire.unwrap_or_default().exits.into_iter();
+    exits.take(MAX_SLOTS as usize).map(parse_exit).collect()
+}
+
+fn parse_exit(wire: v1::WorkerExited) -> Result<WorkerExit, Status> {
+    Ok(WorkerExit {
         worker: parse_worker_ref(wire.worker.as_ref())?,
         token: wire.owner_token.map(OwnerToken),
         exit_report: ExitReport {

@@ -374,7 +374,7 @@ impl Inputs {
 }
 
 /// The jobs that may still write files on `node`.
-fn busy_jobs<'a>(node: &NodeId, cluster: &'a Cluster) -> BTreeSet<&'a JobId> {
+fn busy_jobs<'a>(node: &'a NodeId, cluster: &'a Cluster) -> BTreeSet<&'a JobId> {
     // The evicted workers of a lost node keep their slots, but don't count.
     if !cluster.has_workers_on(node) {
         return BTreeSet::new();

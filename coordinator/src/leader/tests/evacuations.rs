@@ -330,7 +330,10 @@ fn repair_that_failed_under_the_last_leader_is_withdrawn_before_it_is_ordered_ag
     site.add_ended_job(1);
     site.connect("n1", store(&[1]));
     site.set_drained("n1", true);
-    let subject = RepairSubject::Input(Digest([1; 32]));
+    let subject = RepairSubject::JobFiles {
+        job: job_id("talk-1"),
+        node: node("n1"),
+    };
     let mut report = store(&[]);
     report.failed = Some((subject.clone(), "it is full".to_owned()));
     site.connect("n2", report);

@@ -147,8 +147,11 @@ impl Cluster {
         }
         retired.insert(old);
         // Workers exit with their agent, so a new incarnation proves that the old ones are gone.
-        let description =
-            format!("ended with its agent: agent incarnation {old} was replaced by {incarnation}");
+        let description = if self.version >= ClusterVersion::AGENT_RESTART_TEXT {
+            "it was killed when its agent restarted".to_owned()
+        } else {
+            format!("ended with its agent: agent incarnation {old} was replaced by {incarnation}")
+        };
         self.end_workers_on(&node, &description);
         if self.version >= ClusterVersion::HARDWARE_MOVES {
             // The node may now be another machine or run another release, so jobs that excluded it

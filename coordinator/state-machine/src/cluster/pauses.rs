@@ -43,7 +43,7 @@ impl Cluster {
             job.evict_all(reason);
             self.jobs.set_phase(id, JobPhase::Waiting);
         }
-        Ok(Outcome::Done)
+        self.finish_if_succeeded_in_queue(id)
     }
 
     /// Resumes from the newest state, or from step 0 if `from_start` is set. `may_move` also lets a

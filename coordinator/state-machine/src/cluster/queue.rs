@@ -138,7 +138,7 @@ impl Cluster {
             let workers = BTreeSet::from_iter(workers);
             job.release(|worker| workers.contains(&worker), reason);
         }
-        Ok(Outcome::Done)
+        self.finish_if_succeeded_in_queue(id)
     }
 
     /// Queues a job again before it has trained, and temporarily excludes the nodes to avoid.

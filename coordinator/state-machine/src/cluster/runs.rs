@@ -3,20 +3,23 @@
 //!
 //! **Invariant:** a run begins only when every process of the previous one has ended.
 
-use convoy_common::ids::{JobId, StepIndex};
+use convoy_common::ids::{JobId, StepIndex, WorkerRef};
 
 use super::Cluster;
 use crate::command::{CommandResult, Outcome, RunChange};
-use crate::job::JobPhase;
+use crate::job::{ExitReport, JobPhase, WorkerProcess};
 use crate::limits::MAX_SUMMARY_REASON_BYTES;
-use crate::text::{first_line, truncate_text};
+use crate::text::{first_line, truncate_exit_report, truncate_text};
+use crate::version::ClusterVersion;
 
 impl Cluster {
     pub(super) fn change_run(&mut self, id: &JobId, run: u64, change: RunChange) -> CommandResult {
         let job = self.open_job(id)?;
         let is_possible = match change {
             RunChange::Stop => job.has_failed_run(),
-            RunChange::Restart { .. } => !job.has_processes() && job.has_restarts_left(),
+            RunChange::Restart { .. } => {
+                !job.has_processes() && job.has_restarts_left() && !job.has_succeeded()
+            }
             RunChange::SetMasterPort(_) | RunChange::Fail { .. } => true,
             RunChange::Finish => !job.has_processes() && !job.has_failed_run(),
         };
@@ -39,16 +42,49 @@ impl Cluster {
                 job.runs.exit_code = exit_code;
                 self.fail_job(id, reason)
             }
-            RunChange::Finish => {
-                job.runs.exit_code = Some(0);
-                let phase = JobPhase::Finished {
-                    evaluation: None,
-                    checkpoint: StepIndex(0),
-                };
-                self.jobs.set_phase(id, phase);
-                Ok(Outcome::Done)
-            }
+            RunChange::Finish => self.finish_command(id),
         }
+    }
+
+    fn finish_command(&mut self, id: &JobId) -> CommandResult {
+        self.job_mut(id)?.runs.exit_code = Some(0);
+        let phase = JobPhase::Finished {
+            evaluation: None,
+            checkpoint: StepIndex(0),
+        };
+        self.jobs.set_phase(id, phase);
+        Ok(Outcome::Done)
+    }
+
+    /// Finishes a command that was paused, preempted or restarted before its success was known.
+    pub(super) fn finish_if_succeeded_in_queue(&mut self, id: &JobId) -> CommandResult {
+        let job = self.require_job(id)?;
+        let is_due = job.phase == JobPhase::Waiting && job.has_succeeded();
+        if self.version < ClusterVersion::LATE_SUCCESSES || !is_due {
+            return Ok(Outcome::Done);
+        }
+        self.job_mut(id)?.paused = None;
+        self.finish_command(id)
+    }
+
+    /// Handles a further report about a worker that has ended. It counts only if the worker of an
+    /// open command was given up with its node, and turns out to have succeeded.
+    pub(super) fn accept_late_success(
+        &mut self,
+        worker: &WorkerRef,
+        exit_report: ExitReport,
+    ) -> CommandResult {
+        let (job, assigned) = self.current_worker(worker)?;
+        let has_failed = matches!(&assigned.process, WorkerProcess::Ended(exit) if !exit.clean);
+        let is_open_command = job.is_command() && !job.phase.is_over();
+        let is_correction = is_open_command && has_failed && exit_report.clean;
+        if self.version < ClusterVersion::LATE_SUCCESSES || !is_correction {
+            return Ok(Outcome::Unchanged);
+        }
+        if let Some(assigned) = self.job_mut(&worker.job)?.workers.get_mut(&worker.worker) {
+            assigned.process = WorkerProcess::Ended(truncate_exit_report(exit_report));
+        }
+        self.finish_if_succeeded_in_queue(&worker.job)
     }
 
     /// Restarts the job in the same slots if possible, and otherwise leaves it in the queue.

@@ -270,7 +270,7 @@ impl Cluster {
         }
         let assigned = self.check_agent_runs_worker(agent, worker)?;
         if !assigned.holds_slot() {
-            return Ok(Outcome::Unchanged);
+            return self.accept_late_success(worker, exit_report);
         }
         let mut exit_report = exit_report;
         let is_live = assigned.is_live();
@@ -293,7 +293,7 @@ impl Cluster {
         self.mark_if_planned_exit(worker);
         self.jobs
             .end_worker(worker, truncate_exit_report(exit_report));
-        Ok(Outcome::Done)
+        self.finish_if_succeeded_in_queue(&worker.job)
     }
 
     /// Counts the loss of a worker, unless it was asked to leave.

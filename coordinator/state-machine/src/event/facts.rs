@@ -54,6 +54,9 @@ pub(crate) fn from_command(
     command: &Command,
     outcome: &Outcome,
 ) -> Option<EventContent> {
+    if let Some(job) = jobs::finished_in_queue(cluster, command) {
+        return job_ended(cluster, job);
+    }
     Some(match command {
         Command::SubmitJob { workers, .. } => {
             let Outcome::Submitted(job) = outcome else {

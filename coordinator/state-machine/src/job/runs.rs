@@ -57,6 +57,11 @@ impl Job {
         self.have_all_ended(|exit| exit.cause() == ExitCause::NotStarted)
     }
 
+    /// Whether the job is a command whose workers have all succeeded.
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.is_command() && self.have_all_ended(|exit| exit.clean)
+    }
+
     /// Whether the job has workers, and all have exited in a way that `matches`.
     fn have_all_ended(&self, matches: impl Fn(&ExitReport) -> bool) -> bool {
         let mut processes = self.workers.values().map(|worker| &worker.process);

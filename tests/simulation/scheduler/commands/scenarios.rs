@@ -366,3 +366,40 @@ fn large_job_is_not_overtaken_behind_a_command_that_is_held_back() {
     let endless = lab.exec("a", 1, json!({}), plain());
     assert_eq!(lab.states([&held_back, &large, &endless]), [Waiting; 3]);
 }
+
+#[test]
+fn success_counts_although_the_command_was_paused_before_it_was_known() {
+    for is_reported_first in [false, true] {
+        let mut lab = Lab::new(&[2]);
+        let job = lab.exec("a", 2, json!({"resumable": true}), plain());
+        let workers = lab.workers(&job);
+        let (before, after) = workers.split_at(if is_reported_first { 2 } else { 1 });
+        for worker in before {
+            lab.exit(worker, Exit::Success);
+        }
+        lab.apply(Command::PauseJob {
+            job: job.clone(),
+            reason: "lunch".to_owned(),
+        });
+        for worker in after {
+            lab.exit(worker, Exit::Success);
+        }
+        assert_eq!(lab.states([&job]), [PhaseName::Finished]);
+    }
+}
+
+#[test]
+fn success_on_a_node_that_was_given_up_counts_when_the_node_returns() {
+    let mut lab = Lab::new(&[1]);
+    let job = lab.exec("a", 1, json!({"max_restarts": 1}), plain());
+    let worker = lab.workers(&job).remove(0);
+    lab.apply(Command::NodeLost {
+        agent: ModelCluster::agent(node(0)),
+        reason: "it is silent".to_owned(),
+    });
+    lab.exit(&worker, Exit::Stopped);
+    lab.settle();
+    assert_eq!(lab.states([&job]), [Waiting]);
+    lab.exit(&worker, Exit::Success);
+    assert_eq!(lab.states([&job]), [PhaseName::Finished]);
+}

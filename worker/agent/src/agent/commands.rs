@@ -65,6 +65,16 @@ impl Agent {
         {
             exit_report.description = format!("it was stopped because {reason}");
         }
+        self.exits_file.exits.record(&self.roster, exit_report);
+        self.save_command_exits().await;
+    }
+
+    /// Passes the unconfirmed exits on to the next agent and to the next session.
+    pub(super) async fn save_command_exits(&mut self) {
+        self.exits_file.save().await;
+        let exits = self.exits_file.exits.0.clone();
+        self.hello
+            .send_modify(|hello| hello.command_exits = Some(exits));
     }
 
     /// Why this agent is ending all commands, if it is.

@@ -51,6 +51,8 @@ impl Agent {
     }
 
     async fn handle_desired_workers(&mut self, desired: v1::DesiredWorkers) {
+        self.exits_file.exits.drop_confirmed(&desired);
+        self.save_command_exits().await;
         match parse_desired(desired) {
             // `may_exit` is the leader's permission for a draining agent to exit.
             Ok((desired, departing, may_exit)) => {

@@ -6,6 +6,7 @@ use convoy_proto::v1;
 
 use super::{Agent, Event};
 use crate::cluster_file::ClusterFile;
+use crate::commands::ExitsFile;
 use crate::newest_checkpoint;
 use crate::worker_process::WorkerContext;
 
@@ -26,6 +27,16 @@ pub(super) fn load_cluster_file(
     };
     hello.epoch = Some(context.endpoints.epoch().0);
     Ok(file)
+}
+
+/// Loads the exits that an earlier agent process could not report, and adds them to `hello`.
+pub(super) fn load_exits(context: &WorkerContext, hello: &mut v1::AgentHello) -> ExitsFile {
+    if context.folders.is_under_convoy_run {
+        return ExitsFile::default();
+    }
+    let file = ExitsFile::load(&context.work_dir, &hello.node_id);
+    hello.command_exits = Some(file.exits.0.clone());
+    file
 }
 
 impl Agent {

@@ -230,6 +230,12 @@ impl Roster {
         self.processes.is_empty()
     }
 
+    /// Whether the worker's process belongs to an earlier job with the same id.
+    pub(super) fn is_superseded(&self, worker: &WorkerRef) -> bool {
+        let process = self.processes.get(worker);
+        process.is_some_and(|process| process.is_superseded)
+    }
+
     pub(super) fn token(&self, job: &JobId) -> Option<OwnerToken> {
         self.tokens.get(job).copied()
     }

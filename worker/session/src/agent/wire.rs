@@ -56,8 +56,12 @@ impl Roster {
     /// The message for [`super::RosterAction::ReportExited`].
     #[must_use]
     pub fn exit_report(&self, exit_report: ExitReport) -> Report {
+        Report::WorkerExited(self.exit_message(exit_report))
+    }
+
+    pub(super) fn exit_message(&self, exit_report: ExitReport) -> v1::WorkerExited {
         let log_path = exit_report.log_path.unwrap_or_default();
-        Report::WorkerExited(v1::WorkerExited {
+        v1::WorkerExited {
             worker: Some(worker_ref(&exit_report.worker)),
             pid: exit_report.pid.unwrap_or(0),
             how: exit_report.description,
@@ -67,6 +71,6 @@ impl Roster {
             rank_failure: exit_report.rank_failure.map(rank_failure),
             log_path: log_path.to_string_lossy().into_owned(),
             owner_token: self.token(&exit_report.worker.job).map(|token| token.0),
-        })
+        }
     }
 }

@@ -7,7 +7,7 @@ use convoy_common::metrics::Metrics;
 
 use super::{EventContent, summary};
 use crate::Cluster;
-use crate::command::{Fence, Outcome, RunChange};
+use crate::command::{Command, Fence, Outcome, RunChange};
 use crate::event::{EventSubject, Fact};
 use crate::job::{ExitReport, Job, JobPhase};
 use crate::limits::MAX_EVENT_METRICS;
@@ -75,6 +75,18 @@ pub(super) fn run_changed(
         }
         RunChange::Fail { .. } | RunChange::Finish => job_ended(cluster, id),
     }
+}
+
+/// The command job that `command` has finished because its success came to light in the queue.
+pub(super) fn finished_in_queue<'a>(cluster: &Cluster, command: &'a Command) -> Option<&'a JobId> {
+    let may_finish = matches!(
+        command,
+        Command::WorkerEnded { .. } | Command::ResizeJob { .. } | Command::PauseJob { .. }
+    );
+    let id = command.job().filter(|_| may_finish)?;
+    let job = cluster.job(id)?;
+    let is_finished = matches!(job.phase, JobPhase::Finished { .. });
+    (job.is_command() && is_finished).then_some(id)
 }
 
 pub(super) fn worker_ended(
