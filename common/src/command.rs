@@ -39,6 +39,9 @@ pub struct Rendezvous {
     pub master_host: String,
     /// `None` until the agent of worker 0 has reserved a port.
     pub master_port: Option<u16>,
+    /// Counts the job's runs from 1. It is 0 if an older build sent or passed on the rendezvous.
+    #[serde(default)]
+    pub run: u64,
 }
 
 /// The first failure among the ranks of one worker.

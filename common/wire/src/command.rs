@@ -12,6 +12,7 @@ pub fn rendezvous(rendezvous: Rendezvous) -> v1::Rendezvous {
         restarts: rendezvous.restarts,
         master_host: rendezvous.master_host,
         master_port: rendezvous.master_port.map(u32::from),
+        run: rendezvous.run,
     }
 }
 
@@ -23,6 +24,7 @@ pub fn parse_rendezvous(wire: v1::Rendezvous) -> Rendezvous {
         restarts: wire.restarts,
         master_host: wire.master_host,
         master_port: parse_port(wire.master_port),
+        run: wire.run,
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod output;
 mod ranks;
+mod success_markers;
 mod variables;
 mod working_folder;
 
@@ -120,6 +121,10 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
         .command
         .as_ref()
         .context("internal error: the job spec has no command to run")?;
+    if success_markers::has_job_succeeded(plan) {
+        eprint_line("convoy: the command has already succeeded, so it does not run again");
+        return Ok(Outcome::Succeeded);
+    }
     working_folder::fill(plan)?;
 
     let (sender, stop_requests) = mpsc::channel();
@@ -147,5 +152,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
             .start(rank.name(), process)
             .context("cannot start a process")?;
     }
-    Ok(ranks.supervise(&stop_requests))
+    // On a full disk, the exit code still reports the success.
+    let on_success = || drop(success_markers::write(plan));
+    Ok(ranks.supervise(&stop_requests, on_success))
 }

@@ -112,6 +112,7 @@ pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
         restarts: job.runs.restarts,
         master_host: master.offer.advertised_host.clone(),
         master_port: job.runs.master_port.or(unused_port),
+        run: job.runs.number,
     })
 }
 

@@ -90,8 +90,12 @@ impl Ranks {
     }
 
     /// Waits until all ranks have exited, one has failed, or a stop is requested. Then stops all
-    /// remaining descendants, and returns once none is left.
-    pub(super) fn supervise(mut self, stop_requests: &Receiver<()>) -> Outcome {
+    /// remaining descendants, and returns once none is left. Calls `on_success` before that wait.
+    pub(super) fn supervise(
+        mut self,
+        stop_requests: &Receiver<()>,
+        on_success: impl FnOnce(),
+    ) -> Outcome {
         let mut is_stopped = false;
         while !is_stopped && !self.have_all_ended() && !self.has_any_failed() {
             is_stopped = stop_requests.recv_timeout(POLL_PERIOD).is_ok() || self.is_orphaned();
@@ -101,6 +105,9 @@ impl Ranks {
         // once more for it, so that a stop is not reported as a failure.
         is_stopped = is_stopped || stop_requests.recv_timeout(POLL_PERIOD).is_ok();
         let has_succeeded = !is_stopped && !self.has_any_failed();
+        if has_succeeded {
+            on_success();
+        }
         if !is_stopped && self.have_all_ended() {
             self.wait_for_leftovers();
         } else {
