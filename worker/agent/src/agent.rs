@@ -21,7 +21,6 @@ use convoy_common::config::SpotCloud;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
-use convoy_common::scheduling::EPHEMERAL_LABEL;
 use convoy_process::{Child, ShutdownSignal};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
@@ -142,9 +141,7 @@ pub(crate) async fn run(
     } = settings;
     let shared_status = SharedStatus::new(AgentStatus::new(hello.node_id.clone(), slots));
     listeners.serve_metrics(&shared_status).await?;
-    if let Ok(sandboxes) = &context.sandboxes {
-        sandboxes.remove_leftovers();
-    }
+    recovery::remove_leftovers(&context);
     let (chaos, context) = with_chaos(allow_chaos, context).await?;
     health::watch_gpus(&context, gpu_busy_mib)?;
     let inputs = Inputs::new(Arc::clone(&context), hello.node_id.clone().try_into()?);
@@ -155,8 +152,7 @@ pub(crate) async fn run(
     let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
     let exits_file = recovery::load_exits(&context, &mut hello);
     listeners.start_renewal(&context.endpoints);
-    let is_ephemeral = hello.labels.contains_key(EPHEMERAL_LABEL.0);
-    let drain = Drain::new(drain_timeout, Instant::now()).with_ephemeral_disk(is_ephemeral);
+    let drain = shutdown::new_drain(drain_timeout, &hello);
     let link = Link::start(context.endpoints.clone(), hello, coordinator_timeout);
     let agent = Agent {
         context,

@@ -4,13 +4,14 @@
 
 mod exits_file;
 mod master_port;
+mod process_marker;
 
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use anyhow::Context;
 use convoy_cleanup::OpenFolder;
@@ -18,7 +19,7 @@ use convoy_common::command::{Rendezvous, STOP_GRACE};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_inputs::StagedCode;
-use convoy_process::{Signal, sibling_binary, signal_process};
+use convoy_process::sibling_binary;
 use convoy_session::agent::{Assignment, ExitReport};
 use tokio::sync::watch;
 
@@ -30,17 +31,16 @@ use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
 use crate::worker_process::{DataPlane, WorkerContext};
 pub(crate) use exits_file::ExitsFile;
 use master_port::MasterPort;
+pub(crate) use process_marker::kill_orphans;
+use process_marker::{MARKER_VARIABLE, ProcessMarker};
 
 /// How long a supervisor may take to stop: a little longer than the grace period of its ranks.
 pub(crate) const SUPERVISOR_GRACE: Duration = STOP_GRACE.saturating_add(Duration::from_secs(5));
 
-/// All processes of one worker inherit this, so that they can be found without their supervisor.
-const MARKER_VARIABLE: &str = "CONVOY_PROCESS_MARKER";
 const GLOO_INTERFACE_VARIABLE: &str = "GLOO_SOCKET_IFNAME";
 /// The size limit of a supervisor's failure report, far above any real one. It is needed because
 /// the job can write that file too.
 const MAX_REPORT_BYTES: u64 = 64 << 10;
-const KILL_PERIOD: Duration = Duration::from_millis(100);
 
 /// The newest rendezvous that the leader has sent for each worker of this node.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ impl SupervisedCommand {
         command
             .args([SUPERVISOR_ARGUMENT, &serde_json::to_string(&self.plan)?])
             .stdin(Stdio::null())
-            .env(MARKER_VARIABLE, self.marker())
+            .env(MARKER_VARIABLE, self.marker().to_string())
             .envs(network_environment(plane, gpu.is_some()))
             .envs(gpu.into_iter().flat_map(GpuLease::environment));
         // By default Gloo uses the address of the host's name, which is often loopback.
@@ -138,15 +138,12 @@ impl SupervisedCommand {
     /// supervisor's failure report, if any. Call it when the supervisor has ended. If the
     /// supervisor was killed, its ranks died with it, but their children may not have.
     pub(crate) fn finish(self) -> Option<FailureReport> {
-        let entry = format!("{MARKER_VARIABLE}={}", self.marker());
-        while kill_marked_processes(entry.as_bytes()) > 0 {
-            thread::sleep(KILL_PERIOD);
-        }
+        self.marker().kill_processes();
         take_report(&self.plan.job_folder, &self.plan.report_name())
     }
 
-    fn marker(&self) -> String {
-        format!("{}-{}", std::process::id(), self.plan.worker.incarnation)
+    fn marker(&self) -> ProcessMarker {
+        ProcessMarker::new(self.plan.worker.incarnation)
     }
 }
 
@@ -164,21 +161,6 @@ impl FailureReport {
             }
         }
     }
-}
-
-/// Kills the processes that have `entry` in their environment, and returns their number.
-fn kill_marked_processes(entry: &[u8]) -> usize {
-    let folders = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = folders.filter_map(|folder| folder.file_name().to_str()?.parse().ok());
-    let is_marked = |pid: &u32| {
-        let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        variables
-            .split(|byte| *byte == 0)
-            .any(|variable| variable == entry)
-    };
-    pids.filter(is_marked)
-        .filter(|pid| signal_process(*pid, Signal::KILL).is_ok())
-        .count()
 }
 
 fn take_report(job_folder: &Path, name: &Path) -> Option<FailureReport> {

@@ -1,14 +1,22 @@
 //! The agent's part in recovering a cluster. It saves the coordinators' addresses and the *cluster
 //! epoch*, which rises with each recovery from a backup, and finds local checkpoints for the new
-//! leader.
+//! leader. It also takes over what an earlier agent process has left on the node.
 
 use convoy_proto::v1;
 
 use super::{Agent, Event};
 use crate::cluster_file::ClusterFile;
-use crate::commands::ExitsFile;
+use crate::commands::{ExitsFile, kill_orphans};
 use crate::newest_checkpoint;
 use crate::worker_process::WorkerContext;
+
+/// Removes the processes and sandboxes that an earlier agent process has left.
+pub(super) fn remove_leftovers(context: &WorkerContext) {
+    kill_orphans();
+    if let Ok(sandboxes) = &context.sandboxes {
+        sandboxes.remove_leftovers();
+    }
+}
 
 /// Loads what an earlier agent process saved about the cluster. Called before the first session.
 pub(super) fn load_cluster_file(

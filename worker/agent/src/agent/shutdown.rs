@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_common::config::SpotCloud;
+use convoy_common::scheduling::EPHEMERAL_LABEL;
 use convoy_process::{ShutdownSignal, force_exit_after};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_session::agent::Drain;
 use convoy_stores::spot;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -38,6 +40,13 @@ impl ShutdownCause {
             failed: true,
         }
     }
+}
+
+/// The state of an agent that is not draining yet.
+pub(super) fn new_drain(timeout: Duration, hello: &v1::AgentHello) -> Drain<Instant> {
+    let (label, value) = EPHEMERAL_LABEL;
+    let is_ephemeral = hello.labels.get(label).is_some_and(|own| own == value);
+    Drain::new(timeout, Instant::now()).with_ephemeral_disk(is_ephemeral)
 }
 
 /// Sends [`Event::SpotNotice`] when the cloud announces an interruption. Does nothing without a
