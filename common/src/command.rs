@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::NodeId;
+use crate::inputs::InputSource;
+
 /// The time between SIGTERM and SIGKILL for ranks, as in torchrun.
 pub const STOP_GRACE: Duration = Duration::from_secs(30);
 
@@ -42,6 +45,18 @@ pub struct Rendezvous {
     /// Counts the job's runs from 1. It is 0 if an older build sent or passed on the rendezvous.
     #[serde(default)]
     pub run: u64,
+    /// What the agent must fetch before this worker starts.
+    #[serde(skip)]
+    pub earlier_files: Option<EarlierFiles>,
+}
+
+/// Where to fetch the working folder of a worker that has moved to another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlierFiles {
+    /// The node on which the files were written.
+    pub origin: NodeId,
+    /// The origin, or the node that has the copy from its drain.
+    pub holder: InputSource,
 }
 
 /// The first failure among the ranks of one worker.

@@ -6,7 +6,7 @@ mod packages;
 mod torchrun;
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
-use harness::{Site, eventually, eventually_within, signal};
+use harness::{Site, eventually_within, signal};
 
 use lab::{Lab, NODE_HOSTS, User};
 
@@ -181,11 +181,8 @@ fn long_limits_preemption_and_drains_apply_to_commands() {
     lab.run(User::Admin, &format!("pause {job}"));
     lab.run(User::Admin, &format!("drain {}", node.as_str().unwrap()));
     lab.run(User::Admin, &format!("resume {job}"));
-    eventually("the job to move", || {
-        lab.describe(&job)["warnings"]
-            .to_string()
-            .contains("moved from node")
-    });
+    lab.await_output(&job, "saved\nsaved\nready", 1);
+    assert_ne!(lab.describe(&job)["workers"][0]["node"], node);
     lab.run(User::Admin, &format!("fetch {job} --out files"));
     assert_eq!(lab.read("files/state"), "saved\nsaved\n");
 }

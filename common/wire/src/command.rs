@@ -1,7 +1,8 @@
 //! Protobuf conversions for *commands*: jobs that run an arbitrary program instead of Convoy's
 //! training steps. Agents and the leading coordinator exchange these messages.
 
-use convoy_common::command::{RankFailure, Rendezvous};
+use convoy_common::command::{EarlierFiles, RankFailure, Rendezvous};
+use convoy_common::inputs::InputSource;
 use convoy_proto::v1;
 
 #[must_use]
@@ -13,6 +14,7 @@ pub fn rendezvous(rendezvous: Rendezvous) -> v1::Rendezvous {
         master_host: rendezvous.master_host,
         master_port: rendezvous.master_port.map(u32::from),
         run: rendezvous.run,
+        earlier_files: rendezvous.earlier_files.map(earlier_files),
     }
 }
 
@@ -25,7 +27,26 @@ pub fn parse_rendezvous(wire: v1::Rendezvous) -> Rendezvous {
         master_host: wire.master_host,
         master_port: parse_port(wire.master_port),
         run: wire.run,
+        earlier_files: wire.earlier_files.and_then(parse_earlier_files),
     }
+}
+
+fn earlier_files(files: EarlierFiles) -> v1::EarlierFiles {
+    v1::EarlierFiles {
+        origin_node_id: files.origin.to_string(),
+        holder_node_id: files.holder.node.to_string(),
+        holder_address: files.holder.address,
+    }
+}
+
+fn parse_earlier_files(wire: v1::EarlierFiles) -> Option<EarlierFiles> {
+    Some(EarlierFiles {
+        origin: wire.origin_node_id.try_into().ok()?,
+        holder: InputSource {
+            node: wire.holder_node_id.try_into().ok()?,
+            address: wire.holder_address,
+        },
+    })
 }
 
 /// A number outside the range of ports counts as absent.

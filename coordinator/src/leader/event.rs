@@ -1,27 +1,25 @@
 //! The events that the leader loop handles, and the directives (instructions) that it sends to
 //! agents and workers. The `api` module converts these plain Rust types from and to protobuf.
 
+mod agent_hello;
 mod clients;
 mod coordinators;
 mod desired_worker;
 mod reply;
-mod worker_exit;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use convoy_common::ids::{
-    Attempt, ClusterEpoch, Generation, JobId, NodeId, Position, Rank, ReplicaId, StepIndex,
-    WorkerId, WorkerRef,
+    Attempt, Generation, JobId, NodeId, Position, Rank, ReplicaId, StepIndex, WorkerId, WorkerRef,
 };
 use convoy_common::inputs::{InputOrders, InputReport};
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::owner::{JobOwner, OwnerToken};
 use convoy_common::stacks::ProcessStack;
-use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::ExitReport;
 use convoy_state_machine::membership::{FormationPlan, NextGeneration, WorkerState};
-use convoy_state_machine::node::{NodeOffer, WithheldSlots};
+use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::records::{
     Checkpoint, CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress,
@@ -36,13 +34,13 @@ use super::{
 };
 use crate::command_log::LogEvent;
 
+pub(crate) use agent_hello::{AgentHello, WorkerExit};
 pub(crate) use clients::{
     ClientRequest, LiveRequest, StateChange, StateRead, Submission, WriteRequest,
 };
 pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
 pub(crate) use desired_worker::DesiredWorker;
 pub(crate) use reply::Reply;
-pub(crate) use worker_exit::WorkerExit;
 
 /// An input to the leader loop.
 #[derive(Debug)]
@@ -137,24 +135,6 @@ pub(crate) struct AgentAttach {
     pub(crate) session: SessionId,
     pub(crate) outbound: DirectiveSender<AgentDirective>,
     pub(crate) reply: Reply<()>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct AgentHello {
-    pub(crate) agent: AgentRef,
-    pub(crate) offer: NodeOffer,
-    /// Whether the agent supports and allows [`AgentDirective::InjectFault`].
-    pub(crate) allows_chaos: bool,
-    /// The highest cluster epoch that the agent has seen. `None` from older builds.
-    pub(crate) epoch: Option<ClusterEpoch>,
-    /// Whether the agent supports [`AgentDirective::Clean`].
-    pub(crate) supports_cleanup: bool,
-    /// Whether the agent supports [`AgentDirective::VerifyCopies`].
-    pub(crate) verifies_copies: bool,
-    /// Whether the agent supports [`AgentDirective::CancelUpload`].
-    pub(crate) cancels_uploads: bool,
-    /// The exits that this agent or its predecessor could not report.
-    pub(crate) command_exits: Vec<WorkerExit>,
 }
 
 #[derive(Clone, Debug)]

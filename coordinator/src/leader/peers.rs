@@ -117,6 +117,7 @@ impl<L: Log> Leader<L> {
             supports_cleanup: hello.supports_cleanup,
             verifies_copies: hello.verifies_copies,
             cancels_uploads: hello.cancels_uploads,
+            restores_files: hello.restores_files,
             offer,
             load: None,
             restarts_workers,

@@ -64,6 +64,7 @@ pub(super) struct AgentSession {
     pub(super) supports_cleanup: bool,
     pub(super) verifies_copies: bool,
     pub(super) cancels_uploads: bool,
+    pub(super) restores_files: bool,
     /// The agent's full offer. At older cluster versions the replicated state stores only part of
     /// it.
     pub(super) offer: NodeOffer,

@@ -23,6 +23,7 @@ mod failed_installations;
 pub mod hardware_search;
 mod job_files;
 pub mod membership;
+pub mod moved_commands;
 pub mod poll;
 pub mod runs;
 pub mod scheduler;

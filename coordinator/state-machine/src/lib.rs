@@ -54,6 +54,6 @@ pub use cluster::Cluster;
 pub use command::{Command, CommandResult, Envelope, Outcome};
 pub use leader_only::{
     actions, backups, cause, changed_code, copies, digest_mismatch, hardware_search, membership,
-    poll, runs, scheduler, slices, time, view,
+    moved_commands, poll, runs, scheduler, slices, time, view,
 };
 pub use rejection::Rejection;

@@ -188,6 +188,8 @@ impl ClusterVersion {
     /// Jobs record their size. Users have limits on open jobs and on their bytes, and ended jobs
     /// are also dropped by size.
     pub const STORAGE_LIMITS: Self = Self(8);
+    /// Commands record in which run each worker last started.
+    pub const PAST_RUNS: Self = Self(8);
     /// A command's success counts even if it is reported after the job was queued again.
     pub const LATE_SUCCESSES: Self = Self(8);
     /// The exit reports of workers whose agent restarted name no incarnations.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use convoy_common::command::EarlierFiles;
 use convoy_common::config::SpotCloud;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
@@ -290,6 +291,9 @@ impl Simulation {
         let worker = &assignment.worker;
         self.trace(format!("{worker} starts on node {node}"));
         let rendezvous = assignment.rendezvous.as_ref().unwrap();
+        if let Some(source) = &rendezvous.earlier_files {
+            self.restore_files(node, &worker.job, source);
+        }
         let history = self.jobs.entry(worker.job.clone()).or_default();
         history.workers = rendezvous.workers;
         if history.has_succeeded() {
@@ -313,6 +317,17 @@ impl Simulation {
             master_port: Some(1),
         });
         self.perform(node, actions)
+    }
+
+    fn restore_files(&mut self, node: usize, job: &JobId, source: &EarlierFiles) {
+        let mut nodes = self.nodes.iter();
+        let holder = nodes.find(|other| other.id == source.holder.node).unwrap();
+        let folder = (job.clone(), source.origin.clone());
+        let files = holder.files.get(&folder).cloned().unwrap_or_default();
+        let has_files = !files.is_empty();
+        self.nodes[node].working_folder(job).extend(files);
+        self.recorder
+            .cover("commands that continued with their files", has_files.into());
     }
 
     fn stop_commands_for_drain(&mut self, node: usize) {

@@ -15,17 +15,20 @@ use std::{env, fs};
 
 use anyhow::Context;
 use convoy_cleanup::OpenFolder;
-use convoy_common::command::{Rendezvous, STOP_GRACE};
+use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_inputs::StagedCode;
 use convoy_process::sibling_binary;
 use convoy_session::agent::{Assignment, ExitReport};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use crate::copies::Restoration;
 use crate::environment::network_environment;
 use crate::folders::JobFolders;
 use crate::gpus::GpuLease;
+use crate::inputs::Inputs;
 use crate::interface::interface_name;
 use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
 use crate::worker_process::{DataPlane, WorkerContext};
@@ -41,6 +44,9 @@ const GLOO_INTERFACE_VARIABLE: &str = "GLOO_SOCKET_IFNAME";
 /// The size limit of a supervisor's failure report, far above any real one. It is needed because
 /// the job can write that file too.
 const MAX_REPORT_BYTES: u64 = 64 << 10;
+/// The attempts to fetch a command's earlier files outlast a restart of the agent that has them.
+const RESTORE_ATTEMPTS: u32 = 15;
+const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The newest rendezvous that the leader has sent for each worker of this node.
 #[derive(Debug, Default)]
@@ -53,6 +59,10 @@ impl RendezvousTable {
         };
         self.0
             .send_replace(assignments.iter().filter_map(entry).collect());
+    }
+
+    fn earlier_files(&self, worker: &WorkerRef) -> Option<EarlierFiles> {
+        self.0.borrow().get(worker)?.earlier_files.clone()
     }
 
     /// Waits until worker 0 has started, and returns its port. If worker 0 fails to start, the
@@ -77,6 +87,7 @@ pub(crate) struct SupervisedCommand {
 impl SupervisedCommand {
     pub(crate) async fn prepare(
         context: &WorkerContext,
+        inputs: &Inputs,
         assignment: &Assignment,
         folders: &JobFolders,
         code: &StagedCode,
@@ -84,18 +95,9 @@ impl SupervisedCommand {
     ) -> anyhow::Result<Self> {
         let worker = &assignment.worker;
         let rendezvous = assignment.rendezvous.clone();
-        let mut rendezvous =
+        let rendezvous =
             rendezvous.context("internal error: the coordinator sent no rendezvous settings")?;
-        let mut master_port = None;
-        // Worker 0 chooses the port, and the others learn it through the leader.
-        if worker.worker == WorkerId(0) {
-            let reserved = MasterPort::reserve(context.data_plane.ports.clone())?;
-            rendezvous.master_port = Some(reserved.number);
-            master_port = Some(reserved);
-        } else {
-            rendezvous.master_port = context.rendezvous.wait_for_port(worker).await;
-        }
-        let plan = Plan {
+        let mut plan = Plan {
             worker: worker.clone(),
             rendezvous,
             spec_file: folders.spec_file(),
@@ -104,6 +106,16 @@ impl SupervisedCommand {
             code_list: code.list_file(),
             python,
         };
+        restore_earlier_files(context, inputs, assignment, &plan).await?;
+        let mut master_port = None;
+        // Worker 0 chooses the port, and the others learn it through the leader.
+        if worker.worker == WorkerId(0) {
+            let reserved = MasterPort::reserve(context.data_plane.ports.clone())?;
+            plan.rendezvous.master_port = Some(reserved.number);
+            master_port = Some(reserved);
+        } else {
+            plan.rendezvous.master_port = context.rendezvous.wait_for_port(worker).await;
+        }
         Ok(Self { plan, master_port })
     }
 
@@ -160,6 +172,42 @@ impl FailureReport {
                 exit_report.cause = ExitCause::Killed;
             }
         }
+    }
+}
+
+/// Fetches the files of a worker that has moved here. Fails rather than let it start without them.
+async fn restore_earlier_files(
+    context: &WorkerContext,
+    inputs: &Inputs,
+    assignment: &Assignment,
+    plan: &Plan,
+) -> anyhow::Result<()> {
+    let Some(mut source) = plan.rendezvous.earlier_files.clone() else {
+        return Ok(());
+    };
+    let job = &assignment.worker.job;
+    let task = inputs.staging_task(job);
+    let _only_writer = task.working_folder.lock().await;
+    let restoration = Restoration {
+        context,
+        assignment,
+        plan,
+        progress: &task.progress,
+    };
+    let mut attempts = 0;
+    loop {
+        // The files move on if the node that has them is drained meanwhile.
+        let newest = context.rendezvous.earlier_files(&assignment.worker);
+        source = newest.unwrap_or(source);
+        let result = restoration.run(&source).await;
+        attempts += 1;
+        if result.is_ok() || attempts == RESTORE_ATTEMPTS {
+            let holder = &source.holder.node;
+            return result.with_context(|| {
+                format!("cannot fetch the files of its last run from node {holder} (`convoy resume {job}` tries again)")
+            });
+        }
+        sleep(RESTORE_RETRY_DELAY).await;
     }
 }
 

@@ -7,8 +7,10 @@
 
 pub(crate) mod bucket;
 mod download;
+mod earlier_files;
 mod job_files;
 mod job_folder;
+mod remote_folder;
 mod serving;
 mod verification;
 
@@ -30,6 +32,7 @@ use tokio::sync::Mutex;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
+pub(crate) use earlier_files::Restoration;
 pub(crate) use job_files::copy_job_files;
 pub(crate) use job_folder::find as find_job_folder;
 pub(crate) use serving::CheckpointServer;

@@ -88,6 +88,8 @@ pub(crate) struct StagingTask {
     proposed: Mutex<convoy_common::inputs::Pins>,
     /// Workers that start together share one result.
     staged: tokio::sync::OnceCell<Arc<StagedInputs>>,
+    /// Held while files are fetched into a command's working folder, which its workers share.
+    pub(crate) working_folder: tokio::sync::Mutex<()>,
 }
 
 impl Drop for StagingTask {

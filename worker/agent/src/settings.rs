@@ -175,6 +175,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         cleans: true,
         verifies_copies: true,
         cancels_uploads: true,
+        restores_files: true,
         // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,

@@ -26,6 +26,7 @@ use convoy_process::{PARENT_PID_FLAG, Signal, die_with_parent, listen_for_shutdo
 use serde::{Deserialize, Serialize};
 
 use ranks::{Outcome, Ranks};
+pub(crate) use working_folder::fill as fill_working_folder;
 
 use crate::tied_process;
 
@@ -34,7 +35,7 @@ pub(crate) const SUPERVISOR_ARGUMENT: &str = "supervise";
 
 /// The settings that the agent passes to a supervisor. They must contain no secret, because they
 /// are on the command line, which any user can read with `ps`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) worker: WorkerRef,
     pub(crate) rendezvous: Rendezvous,
@@ -124,6 +125,9 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     if success_markers::has_job_succeeded(plan) {
         eprint_line("convoy: the command has already succeeded, so it does not run again");
         return Ok(Outcome::Succeeded);
+    }
+    if plan.rendezvous.is_continued && !plan.working_folder().is_dir() {
+        eprint_line("convoy: this node has no files of the command's earlier runs");
     }
     working_folder::fill(plan)?;
 

@@ -101,6 +101,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         supports_cleanup: hello.cleans,
         verifies_copies: hello.verifies_copies,
         cancels_uploads: hello.cancels_uploads,
+        restores_files: hello.restores_files,
         command_exits: super::exits::parse_command_exits(hello.command_exits)?,
     })
 }

@@ -84,6 +84,7 @@ pub(super) fn read_folder(read: FolderRead) -> v1::ReadLog {
         }
         FolderPart::Outputs(part) => {
             let folder = Some(v1::JobFolder {
+                lists_links: false,
                 job_id,
                 spec_json,
                 owner_token: read.owner.token.0,

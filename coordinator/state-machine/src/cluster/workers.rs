@@ -31,9 +31,10 @@ impl Cluster {
         slots: &[(NodeId, SlotIndex)],
     ) -> CommandResult {
         self.check_placement(id, slots)?;
+        let version = self.version;
         let job = self.job_mut(id)?;
         if job.is_command() {
-            job.begin_run(slots.iter().map(|(node, _)| node));
+            job.begin_run(slots.iter().map(|(node, _)| node), version);
         }
         // The job may have had more workers before it was paused.
         let is_surplus = |worker: WorkerId| worker.0 as usize >= slots.len();

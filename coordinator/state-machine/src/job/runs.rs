@@ -33,6 +33,9 @@ pub struct CommandRuns {
 pub struct PastWorker {
     pub incarnation: Incarnation,
     pub node: NodeId,
+    /// The number of the run. `None` before [`ClusterVersion::PAST_RUNS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<u64>,
 }
 
 impl Job {
@@ -119,8 +122,13 @@ impl Job {
 
     /// Starts the bookkeeping of a new run. Call it before the run's workers are assigned to
     /// `nodes`.
-    pub(crate) fn begin_run<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeId>) {
+    pub(crate) fn begin_run<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a NodeId>,
+        version: ClusterVersion,
+    ) {
         let runs = &mut self.runs;
+        let last_run = (version >= ClusterVersion::PAST_RUNS).then_some(runs.number);
         runs.number += 1;
         runs.master_port = None;
         // A pid of 0 means that the worker's process is not known to have started.
@@ -128,6 +136,7 @@ impl Job {
             let past = PastWorker {
                 incarnation: worker.incarnation,
                 node: worker.node.clone(),
+                run: last_run,
             };
             runs.past_workers.insert(*id, past);
         }

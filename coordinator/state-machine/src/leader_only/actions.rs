@@ -69,7 +69,7 @@ pub fn desired_workers<'a>(
                 owner: job.owner_on(node),
                 is_confined: job.is_confined(),
                 user: job.owner_name(),
-                rendezvous: crate::runs::rendezvous(cluster, job),
+                rendezvous: crate::runs::rendezvous(cluster, job, worker.worker),
             });
         }
     }

@@ -11,6 +11,7 @@ use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_common::units;
 
 use super::failed_installations::try_other_nodes;
+use super::moved_commands::earlier_files;
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize, RunChange};
 use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
@@ -94,10 +95,9 @@ fn time_out(job: &Job, reason: String) -> Command {
     change_run(job, RunChange::Fail { reason, exit_code })
 }
 
-/// Where the workers of the current run find each other. `None` unless the job is a command that
-/// has slots.
+/// What `worker` needs to join the current run. `None` unless the job is a command that has slots.
 #[must_use]
-pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
+pub fn rendezvous(cluster: &Cluster, job: &Job, worker: WorkerId) -> Option<Rendezvous> {
     if !job.has_current_run() {
         return None;
     }
@@ -113,6 +113,7 @@ pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
         master_host: master.offer.advertised_host.clone(),
         master_port: job.runs.master_port.or(unused_port),
         run: job.runs.number,
+        earlier_files: earlier_files(cluster, job, worker),
     })
 }
 

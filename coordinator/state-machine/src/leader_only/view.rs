@@ -234,7 +234,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         rollback_reason: generation.and_then(|newest| newest.restored.clone()),
         comparable_until: job.comparable_until(),
         is_untrained_continuation: job.is_untrained_continuation(),
-        warnings: warnings(job, live),
+        warnings: warnings(cluster, job, live),
         cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
         recovery_point: RecoveryPoint::new(job, live.uploaded),
         lost_checkpoints: job.lost_checkpoints(),
@@ -246,7 +246,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
 }
 
 /// The job's warnings, starting with the most serious.
-fn warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
+fn warnings(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Vec<String> {
     let mut lost = job.lost_checkpoints().into_values();
     let newest_lost = lost.next_back().map(|newest| match lost.len() {
         0 => newest,
@@ -254,7 +254,7 @@ fn warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     });
     let all = newest_lost.into_iter().chain(write_warnings(job, live));
     let all = all.chain(crate::changed_code::warnings(job));
-    let all = all.chain(command::warnings(job));
+    let all = all.chain(command::warnings(cluster, job));
     all.chain(live.warnings.iter().cloned()).collect()
 }
 

@@ -10,38 +10,27 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, anyhow, ensure};
-use convoy_access::grpc::AuthenticatedChannel;
+use anyhow::{Context, ensure};
 use convoy_cleanup::names::DRAINED_NODES_FOLDER;
-use convoy_cleanup::open_folder::{MAX_ENTRIES, OpenFolder};
-use convoy_client::agents;
+use convoy_cleanup::open_folder::OpenFolder;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{CopiedJobFiles, InputSource, JobFilesOrder};
-use convoy_common::output_files::MAX_PATH_BYTES;
 use convoy_common::units::size;
 use convoy_files::CreateOutcome;
 use convoy_files::folder_tree::INODE_BYTES;
 use convoy_proto::v1;
-use convoy_proto::v1::copies_client::CopiesClient;
-use tonic::Streaming;
-use tonic::transport::Channel;
 
-use super::download::{check_space_for_copy, receive, within_timeout};
+use super::download::check_space_for_copy;
 use super::job_folder::describe;
+use super::remote_folder::RemoteFolder;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
-
-/// The job's folder on the drained node.
-struct RemoteFolder {
-    client: CopiesClient<AuthenticatedChannel<Channel>>,
-    folder: v1::JobFolder,
-}
 
 /// The job's folder on this node.
 struct LocalFolder {
@@ -57,15 +46,13 @@ pub(crate) async fn copy_job_files(
     source: &InputSource,
     order: &JobFilesOrder,
 ) -> anyhow::Result<CopiedJobFiles> {
-    let channel = agents::connect(&source.address, context.endpoints.credentials()).await;
-    let mut remote = RemoteFolder {
-        client: CopiesClient::new(channel.map_err(|reason| anyhow!(reason))?),
-        folder: v1::JobFolder {
-            job_id: job.to_string(),
-            spec_json: order.spec_json.to_string(),
-            owner_token: order.owner.token.0,
-        },
+    let folder = v1::JobFolder {
+        job_id: job.to_string(),
+        spec_json: order.spec_json.to_string(),
+        owner_token: order.owner.token.0,
+        lists_links: !order.is_confined,
     };
+    let mut remote = RemoteFolder::connect(context, source, folder).await?;
     let files = remote.list().await?;
     let mut copied = CopiedJobFiles {
         order_id: order.id,
@@ -76,7 +63,7 @@ pub(crate) async fn copy_job_files(
         return Ok(copied);
     }
     let local = Arc::new(LocalFolder::claim(context, job, &source.node, order).await?);
-    if remote.is_same_folder(&local).await? {
+    if is_same_folder(&mut remote, &local).await? {
         return Ok(copied);
     }
     if files.iter().any(|file| !is_loss_file(path_of(file))) {
@@ -86,56 +73,28 @@ pub(crate) async fn copy_job_files(
     let checked = Arc::clone(&local);
     for file in run_on_thread(move || checked.missing(files)).await? {
         let failure = format!("cannot copy {:?} of job {job}", path_of(&file));
-        let parts = remote.read(&file.path).await.context(failure.clone())?;
         let local = Arc::clone(&local);
-        let store = move |parts: &mut dyn Iterator<Item = Vec<u8>>| local.store(&file, parts);
-        receive(parts, store).await.context(failure)?;
+        let fetch = remote.fetch(file, move |file, parts| local.store(file, parts));
+        fetch.await.context(failure)?;
     }
     Ok(copied)
 }
 
-impl RemoteFolder {
-    async fn list(&mut self) -> anyhow::Result<Vec<v1::JobFile>> {
-        let response = within_timeout(self.client.list_job_files(self.folder.clone())).await?;
-        let mut entries = response.into_inner();
-        let mut files = Vec::new();
-        while let Some(file) = within_timeout(entries.message()).await? {
-            let is_within_limits = files.len() < MAX_ENTRIES && file.path.len() <= MAX_PATH_BYTES;
-            ensure!(
-                is_within_limits,
-                "the job has too many files to copy, or a file path that is too long"
-            );
-            files.push(file);
-        }
-        Ok(files)
-    }
-
-    async fn read(&mut self, path: &[u8]) -> anyhow::Result<Streaming<v1::SlicePart>> {
-        let wanted = v1::JobFileWanted {
-            folder: Some(self.folder.clone()),
-            path: path.to_vec(),
-        };
-        Ok(within_timeout(self.client.read_job_file(wanted))
-            .await?
-            .into_inner())
-    }
-
-    /// Whether both nodes use the same folder, as on a file server. This creates a file here and
-    /// checks whether the other node sees it.
-    async fn is_same_folder(&mut self, local: &Arc<LocalFolder>) -> anyhow::Result<bool> {
-        let folder = local.folder.path();
-        let create = move || {
-            let mut builder = tempfile::Builder::new();
-            builder
-                .prefix(".")
-                .suffix(".convoy.tmp")
-                .tempfile_in(folder)
-        };
-        let probe = run_on_thread(create).await;
-        let probe = probe.with_context(|| format!("cannot write to {}", local.path.display()))?;
-        let name = probe.path().file_name().unwrap_or_default();
-        Ok(self.read(name.as_bytes()).await.is_ok())
-    }
+/// Whether both nodes use the same folder, as on a file server. This creates a file here and
+/// checks whether the other node sees it.
+async fn is_same_folder(remote: &mut RemoteFolder, local: &LocalFolder) -> anyhow::Result<bool> {
+    let folder = local.folder.path();
+    let create = move || {
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix(".")
+            .suffix(".convoy.tmp")
+            .tempfile_in(folder)
+    };
+    let probe = run_on_thread(create).await;
+    let probe = probe.with_context(|| format!("cannot write to {}", local.path.display()))?;
+    let name = probe.path().file_name().unwrap_or_default();
+    Ok(remote.read(name.as_bytes()).await.is_ok())
 }
 
 impl LocalFolder {
@@ -197,12 +156,12 @@ impl LocalFolder {
     }
 
     fn has(&self, file: &v1::JobFile) -> bool {
-        let target = self.target(file);
-        let opened = self.folder.open_file(&target);
-        let Ok(metadata) = opened.and_then(|copy| copy.metadata()) else {
+        let Ok(copy) = describe(&self.folder, &self.target(file)) else {
             return false;
         };
-        let copy = describe(&target, &metadata);
+        if !file.link_target.is_empty() {
+            return copy.link_target == file.link_target;
+        }
         copy.bytes == file.bytes && copy.modified_unix_s == file.modified_unix_s
     }
 
@@ -211,28 +170,39 @@ impl LocalFolder {
         file: &v1::JobFile,
         parts: &mut dyn Iterator<Item = Vec<u8>>,
     ) -> anyhow::Result<()> {
-        let target = self.target(file);
-        let name = target.file_name().context("the path has no file name")?;
-        // `true` creates the folders that are missing.
-        let folder = self.folder.descend(&target.with_file_name(""), true)?;
-        let path = folder.path().join(name);
-        rename_earlier_version(&path)?;
-        let outcome =
-            convoy_files::create_new(&path, |writer| write_parts(writer, parts, file.bytes))?;
-        ensure!(
-            outcome == CreateOutcome::New,
-            "another process created the file during the copy"
-        );
-        let copy = folder.open_file(name.as_ref())?;
-        // Keep the source's mode, but let only the owner write, and always let the owner read and
-        // write. Ignore errors, since some file systems don't support permissions.
-        let _ = copy.set_permissions(Permissions::from_mode(file.mode & 0o755 | 0o600));
-        let modified = UNIX_EPOCH.checked_add(Duration::from_secs(file.modified_unix_s));
-        Ok(copy.set_modified(modified.context("the file's modification time is invalid")?)?)
+        store_file(&self.folder, &self.target(file), file, parts)
     }
 }
 
-fn path_of(file: &v1::JobFile) -> &Path {
+/// Writes `file` to the path `target` below `root`, with its mode and modification time.
+pub(super) fn store_file(
+    root: &OpenFolder,
+    target: &Path,
+    file: &v1::JobFile,
+    parts: &mut dyn Iterator<Item = Vec<u8>>,
+) -> anyhow::Result<()> {
+    let name = target.file_name().context("the path has no file name")?;
+    // `true` creates the folders that are missing.
+    let folder = root.descend(&target.with_file_name(""), true)?;
+    let path = folder.path().join(name);
+    rename_earlier_version(&path)?;
+    if !file.link_target.is_empty() {
+        return Ok(symlink(OsStr::from_bytes(&file.link_target), &path)?);
+    }
+    let outcome = convoy_files::create_new(&path, |writer| write_parts(writer, parts, file.bytes))?;
+    ensure!(
+        outcome == CreateOutcome::New,
+        "another process created the file during the copy"
+    );
+    let copy = folder.open_file(name.as_ref())?;
+    // Keep the source's mode, but let only the owner write, and always let the owner read and
+    // write. Ignore errors, since some file systems don't support permissions.
+    let _ = copy.set_permissions(Permissions::from_mode(file.mode & 0o755 | 0o600));
+    let modified = UNIX_EPOCH.checked_add(Duration::from_secs(file.modified_unix_s));
+    Ok(copy.set_modified(modified.context("the file's modification time is invalid")?)?)
+}
+
+pub(super) fn path_of(file: &v1::JobFile) -> &Path {
     Path::new(OsStr::from_bytes(&file.path))
 }
 
@@ -251,6 +221,16 @@ fn rename_earlier_version(path: &Path) -> io::Result<()> {
     let mut renamed = path.as_os_str().to_owned();
     renamed.push(format!(".~{}-{}~", earlier.mtime(), earlier.len()));
     fs::rename(path, renamed)
+}
+
+/// Whether `path` has the name that [`rename_earlier_version`] gives.
+pub(super) fn is_earlier_version(path: &Path) -> bool {
+    let name = path.to_string_lossy();
+    let suffix = name
+        .strip_suffix('~')
+        .and_then(|name| name.rsplit_once(".~"));
+    let numbers = suffix.and_then(|(_, numbers)| numbers.split_once('-'));
+    numbers.is_some_and(|(time, size)| time.parse::<u64>().is_ok() && size.parse::<u64>().is_ok())
 }
 
 /// Fails unless the parts have exactly `bytes` bytes.
@@ -289,6 +269,7 @@ mod tests {
             bytes,
             modified_unix_s,
             mode: 0o4600,
+            link_target: Vec::new(),
         }
     }
 

@@ -8,8 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use convoy_cleanup::names::is_copied_by_drains;
-use convoy_cleanup::open_folder::{MAX_ENTRIES, too_many_entries};
-use convoy_cleanup::{OutputFolder, is_unchanged_code};
+use convoy_cleanup::open_folder::{MAX_ENTRIES, WalkEntry, too_many_entries};
+use convoy_cleanup::{OpenFolder, OutputFolder, is_unchanged_code};
+use convoy_common::command::WORKING_FOLDER;
+use convoy_common::output_files::split_drained;
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
 use convoy_wire::parse_job_id;
@@ -30,31 +32,47 @@ pub(crate) fn find(
     Ok(OutputFolder::find(&root, &job, token, &work_roots)?)
 }
 
-/// The loss files and output files.
-pub(super) fn list(source: &OutputFolder) -> io::Result<Vec<v1::JobFile>> {
+/// The loss files and output files. With `lists_links`, also the symbolic links that a command has
+/// made, since it may find its newest checkpoint through one.
+pub(super) fn list(source: &OutputFolder, lists_links: bool) -> io::Result<Vec<v1::JobFile>> {
     let mut files = Vec::new();
     let mut walk = source.folder.walk(Path::new(""), |_| true);
     for _ in 0..=MAX_ENTRIES {
-        let Some(entry) = walk.next_entry()? else {
+        let Some(WalkEntry { path, metadata }) = walk.next_entry()? else {
             return Ok(files);
         };
-        if entry.metadata.is_file()
-            && is_copied_by_drains(&entry.path, source.is_work_folder)
-            && !is_unchanged_code(&entry.path, &entry.metadata)
+        let (_, original) = split_drained(&path);
+        if lists_links && metadata.is_symlink() && original.starts_with(WORKING_FOLDER) {
+            files.push(describe(&source.folder, &path)?);
+        } else if metadata.is_file()
+            && is_copied_by_drains(&path, source.is_work_folder)
+            && !is_unchanged_code(&path, &metadata)
         {
-            files.push(describe(&entry.path, &entry.metadata));
+            files.push(list_entry(&path, &metadata));
         }
     }
     Err(too_many_entries())
 }
 
-/// Builds the list entry for the file at `path`.
-pub(super) fn describe(path: &Path, metadata: &Metadata) -> v1::JobFile {
+/// Builds the list entry for the file or link at `path` in `folder`.
+pub(super) fn describe(folder: &OpenFolder, path: &Path) -> io::Result<v1::JobFile> {
+    folder.with_entry(path, false, |entry| {
+        let metadata = entry.symlink_metadata()?;
+        let mut file = list_entry(path, &metadata);
+        if metadata.is_symlink() {
+            file.link_target = entry.read_link()?.as_os_str().as_bytes().to_vec();
+        }
+        Ok(file)
+    })
+}
+
+fn list_entry(path: &Path, metadata: &Metadata) -> v1::JobFile {
     v1::JobFile {
         path: path.as_os_str().as_bytes().to_vec(),
         bytes: metadata.len(),
         modified_unix_s: u64::try_from(metadata.mtime()).unwrap_or(0),
         mode: metadata.mode(),
+        link_target: Vec::new(),
     }
 }
 
@@ -62,8 +80,6 @@ pub(super) fn describe(path: &Path, metadata: &Metadata) -> v1::JobFile {
 mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
-
-    use convoy_cleanup::OpenFolder;
 
     use super::*;
 
@@ -82,7 +98,12 @@ mod tests {
             folder: OpenFolder::open(&job).unwrap(),
             is_work_folder: false,
         };
-        let paths = Vec::from_iter(list(&source).unwrap().into_iter().map(|file| file.path));
+        let paths = Vec::from_iter(
+            list(&source, true)
+                .unwrap()
+                .into_iter()
+                .map(|file| file.path),
+        );
         assert_eq!(paths, [b"plots/file"]);
         source.folder.open_file("plots/file".as_ref()).unwrap();
         let absolute = other.join("file").display().to_string();

@@ -152,7 +152,7 @@ impl Copies for CopyService {
     ) -> Result<Response<Self::ListJobFilesStream>, Status> {
         let context = Arc::clone(&self.context);
         let list = move || match job_folder::find(&context, request.get_ref())? {
-            Some(source) => anyhow::Ok(job_folder::list(&source)?),
+            Some(source) => anyhow::Ok(job_folder::list(&source, request.get_ref().lists_links)?),
             None => Ok(Vec::new()),
         };
         let files = run_on_thread(list).await.map_err(unreadable)?;

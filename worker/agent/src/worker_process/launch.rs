@@ -129,7 +129,7 @@ pub(super) async fn launch(
     let Program {
         mut command,
         supervised,
-    } = Program::new(context, assignment, &resources).await?;
+    } = Program::new(context, inputs, assignment, &resources).await?;
     let limits = (context.limits).for_worker(folders.spec.slots_per_worker());
     if sandboxes.is_some() || context.limits.cgroups.is_some() {
         command.env(PROCESS_LIMIT_VARIABLE, limits.processes.to_string());

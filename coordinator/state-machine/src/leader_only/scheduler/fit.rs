@@ -9,6 +9,7 @@ use convoy_common::scheduling::GPU_LABEL;
 use super::reserved::NodeSlot;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
+use crate::moved_commands::will_nodes_return;
 use crate::node::{Node, WithheldSlots};
 
 /// The node label that an admin sets if the nodes have several kinds of CPU.
@@ -103,12 +104,7 @@ impl<'a> NodeFilter<'a> {
             keeps_nodes: true,
             ..self
         };
-        let mut nodes = job
-            .workers
-            .values()
-            .map(|worker| self.cluster.node(&worker.node));
-        let will_all_return = nodes.all(|node| node.is_some_and(|node| !node.needs_evacuation()));
-        (will_all_return && !job.may_change_nodes()).then_some(filter)
+        (will_nodes_return(self.cluster, job) && !job.may_change_nodes()).then_some(filter)
     }
 
     /// Whether the node meets the job's constraints, whether or not it accepts workers now.

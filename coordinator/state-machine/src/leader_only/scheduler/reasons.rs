@@ -12,6 +12,7 @@ use super::fit::{NodeFilter, fits_in_message};
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
+use crate::moved_commands::home_nodes;
 use crate::node::Node;
 use crate::text::{pluralize, saturating_u32};
 
@@ -245,9 +246,7 @@ impl Plan {
         let available = filter.available_slots(|node_slot| !self.reserved.is_firm(node_slot));
         let free = saturating_u32(available.len());
         if free < wanted && filter.keeps_nodes {
-            let nodes = short_list(BTreeSet::from_iter(
-                job.workers.values().map(|worker| &worker.node),
-            ));
+            let nodes = short_list(BTreeSet::from_iter(home_nodes(job)));
             return Some(WaitReason::PreviousNodes { nodes });
         }
         if free < wanted {

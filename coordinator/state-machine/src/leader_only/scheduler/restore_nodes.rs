@@ -7,6 +7,7 @@ use super::replacements::replacement_slots;
 use super::reserved::Reservations;
 use crate::cluster::Cluster;
 use crate::job::Job;
+use crate::moved_commands::awaited_node;
 use crate::node::Node;
 
 /// The restore nodes, one of which must get the job's next worker. Empty if every node can read the
@@ -33,8 +34,12 @@ pub fn is_state_unreachable(job: &Job) -> bool {
     job.has_lost_state() || !required_nodes(job).is_empty()
 }
 
-/// Whether the state or all restore nodes are lost, so that slots elsewhere would be useless.
+/// Whether the state or all restore nodes are lost, or a command's files are out of reach, so that
+/// slots elsewhere would be useless.
 pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
+    if job.is_command() {
+        return awaited_node(cluster, job).is_some();
+    }
     let restore_nodes = required_nodes(job);
     let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
     job.has_lost_state() || (!restore_nodes.is_empty() && !restore_nodes.iter().any(is_alive))

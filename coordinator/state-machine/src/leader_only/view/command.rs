@@ -6,6 +6,7 @@ use convoy_common::units::{duration, short_list};
 
 use crate::cluster::Cluster;
 use crate::job::Job;
+use crate::moved_commands;
 use crate::node::Node;
 use crate::spec::RestartPolicy;
 use crate::text::pluralize;
@@ -32,8 +33,11 @@ impl CommandView {
 /// The status message of a command job that has not ended. Returns `None` for other jobs, and while
 /// the job only waits for slots.
 pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
-    if job.phase.is_over() || !(job.has_current_run() || job.awaits_end_of_run()) {
+    if job.phase.is_over() {
         return None;
+    }
+    if !job.has_current_run() && !job.awaits_end_of_run() {
+        return files_wait(cluster, job);
     }
     let holders = job.workers.values().filter(|worker| worker.holds_slot());
     let mut nodes = Vec::from_iter(holders.map(|worker| &worker.node));
@@ -73,8 +77,21 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
     Some(format!("{verb} with {slots} on {}", short_list(nodes)))
 }
 
-/// Warns about the last restart, and about a worker that moved to another node.
-pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
+fn files_wait(cluster: &Cluster, job: &Job) -> Option<String> {
+    let node = moved_commands::awaited_node(cluster, job)?;
+    if cluster.node(node).is_some_and(Node::is_alive) {
+        return Some(format!(
+            "waiting for its files to be copied from node {node}"
+        ));
+    }
+    Some(format!(
+        "waiting for node {node}, which has its files and is unreachable; after `convoy forget \
+         {node}`, it starts without them"
+    ))
+}
+
+/// Warns about the last restart, and about a worker that moved without its files.
+pub(super) fn warnings(cluster: &Cluster, job: &Job) -> impl Iterator<Item = String> {
     let runs = &job.runs;
     let restart = runs
         .restart_reason
@@ -86,12 +103,7 @@ pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
                 runs.restarts, policy.max_restarts
             )
         });
-    let moved = runs.past_workers.iter().find_map(|(id, past)| {
-        let old = &past.node;
-        let new = &job.workers.get(id)?.node;
-        let consequence =
-            "so the files that it wrote earlier are missing, unless both nodes share the folder";
-        (old != new).then(|| format!("worker {id} moved from node {old} to {new}, {consequence}"))
-    });
-    restart.into_iter().chain(moved)
+    restart
+        .into_iter()
+        .chain(moved_commands::warning(cluster, job))
 }

@@ -139,7 +139,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
             first.step, first.summary
         )
     });
-    let warnings = warnings(job, live).into_iter().chain(not_finite);
+    let warnings = warnings(cluster, job, live).into_iter().chain(not_finite);
     let warnings = warnings.take(MAX_SUMMARY_WARNINGS);
     let capacity = stall::capacity(job, live);
     let training = training_workers(job);

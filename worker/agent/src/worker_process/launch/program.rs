@@ -20,6 +20,7 @@ use super::{LaunchError, Resources};
 use crate::commands::SupervisedCommand;
 use crate::environment::network_environment;
 use crate::gpus::GpuLease;
+use crate::inputs::Inputs;
 use crate::preflight::{Check, GPU_FLAG};
 use crate::worker_process::{DataPlane, WorkerContext};
 
@@ -32,11 +33,12 @@ pub(super) struct Program {
 impl Program {
     pub(super) async fn new(
         context: &WorkerContext,
+        inputs: &Inputs,
         assignment: &Assignment,
         resources: &Resources,
     ) -> Result<Self, LaunchError> {
         if resources.folders.spec.command.is_some() {
-            let program = Self::for_command(context, assignment, resources);
+            let program = Self::for_command(context, inputs, assignment, resources);
             return program.await.map_err(LaunchError::Supervisor);
         }
         Ok(Self {
@@ -49,6 +51,7 @@ impl Program {
     /// through the spec file, which the supervisor reads.
     async fn for_command(
         context: &WorkerContext,
+        inputs: &Inputs,
         assignment: &Assignment,
         Resources {
             staged,
@@ -67,7 +70,8 @@ impl Program {
             .context("internal error: the job's code was not copied to this node")?;
         let executable = python.executable.clone();
         let supervised =
-            SupervisedCommand::prepare(context, assignment, folders, code, executable).await?;
+            SupervisedCommand::prepare(context, inputs, assignment, folders, code, executable)
+                .await?;
         Ok(Self {
             command: supervised.command(&context.data_plane, gpu.as_ref())?,
             supervised: Some(supervised),
