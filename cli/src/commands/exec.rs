@@ -151,10 +151,7 @@ impl CommandSubmission<'_> {
 async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<ExitCode> {
     let mut output = std::pin::pin!(logs::follow_command(job));
     let interrupt = tokio::select! {
-        result = &mut output => {
-            result?;
-            return Ok(report_end(&job.jobs.describe(&job.id).await?));
-        }
+        view = &mut output => return Ok(report_end(&view?)),
         interrupt = interrupts.next() => interrupt,
     };
     // Losing the terminal must not cancel the job.
@@ -165,7 +162,7 @@ async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<
     let cancel = async {
         job.jobs.cancel(&job.id, interrupt.reason()).await?;
         eprint_line(format_args!("cancelled job {}", job.id));
-        output.await
+        output.await.map(drop)
     };
     tokio::select! {
         result = cancel => result?,

@@ -3,6 +3,7 @@
 
 mod command_status;
 mod files;
+mod outage;
 mod packages;
 mod printer;
 mod selector;
@@ -19,6 +20,7 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 use tokio::time::{Instant, sleep};
 
+use self::outage::Outage;
 use self::printer::{LineBuffer, Printer};
 use self::selector::WorkerSelector;
 use super::block_on;
@@ -56,17 +58,19 @@ pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the output of a command job (a job that runs an arbitrary program) until the job ends.
-/// While the job is waiting, prints the reason.
-pub(super) async fn follow_command(located: &LocatedJob) -> anyhow::Result<()> {
-    let reader = JobLogReader {
+/// While the job is waiting, prints the reason. Returns the view of the ended job.
+pub(super) async fn follow_command(located: &LocatedJob) -> anyhow::Result<v1::JobView> {
+    let mut reader = JobLogReader {
         located,
         jobs: &located.jobs,
         job: &located.id,
         selector: WorkerSelector::All,
         start: LogFrom::Offset(0),
         logs: Vec::new(),
+        outage: Outage::default(),
+        wait_reason: String::new(),
     };
-    reader.follow(located.view.clone()).await.map(drop)
+    reader.follow(located.view.clone()).await
 }
 
 struct JobLogReader<'a> {
@@ -77,6 +81,9 @@ struct JobLogReader<'a> {
     /// Where reading begins in each log.
     start: LogFrom,
     logs: Vec<WorkerLog>,
+    outage: Outage,
+    /// The last printed reason why the selected workers are missing.
+    wait_reason: String,
 }
 
 /// The read position in the log of one worker process. Each restart of a worker is a new
@@ -86,6 +93,8 @@ struct WorkerLog {
     next: LogFrom,
     line: LineBuffer,
     state: ReadState,
+    /// Whether the log's agent may still be reconnecting, so that a failed read is no error.
+    awaits_agent: bool,
 }
 
 enum ReadState {
@@ -107,13 +116,16 @@ impl<'a> JobLogReader<'a> {
                 .tail
                 .map_or(LogFrom::Offset(0), LogFrom::LastLines),
             logs: Vec::new(),
+            outage: Outage::default(),
+            wait_reason: String::new(),
         }
     }
 
     async fn read(mut self, follow: bool) -> anyhow::Result<ExitCode> {
         let view = self.located.view.clone();
         if follow {
-            return self.follow(view).await;
+            self.follow(view).await?;
+            return Ok(self.exit_code());
         }
         self.add_new_workers(&view).map_err(anyhow::Error::msg)?;
         let mut printer = Printer::for_stdout(self.logs.len() > 1);
@@ -156,73 +168,107 @@ impl<'a> JobLogReader<'a> {
                     next: self.start,
                     line: LineBuffer::default(),
                     state: ReadState::Open,
+                    awaits_agent: false,
                 });
             }
         }
         Ok(())
     }
 
-    async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<ExitCode> {
-        let (mut last_refresh, mut last_reason) = (Instant::now(), String::new());
-        let mut printer: Option<Printer> = None;
-        let is_command = view.command.is_some();
+    /// Prints new output until the job has ended, and returns the job's last view.
+    async fn follow(&mut self, mut view: v1::JobView) -> anyhow::Result<v1::JobView> {
+        let mut last_refresh = Instant::now();
+        let mut printer = None;
         let mut status = command_status::CommandStatus::default();
         // A command job may restart or end within seconds, so its state is checked more often.
-        let refresh_interval = if is_command {
-            LOG_POLL_INTERVAL
-        } else {
-            JOB_POLL_INTERVAL
+        let refresh_interval = match view.command {
+            Some(_) => LOG_POLL_INTERVAL,
+            None => JOB_POLL_INTERVAL,
         };
         loop {
-            if is_command {
+            if view.command.is_some() {
                 status.print_changes(&view);
             }
-            // `is_over` refers to the job. `has_stopped` refers to the local run that hosts the
-            // job, and can be true although the job is unfinished.
-            let is_over = JobState::from(view.state()).has_ended();
+            // The local run that hosts the job may stop although the job is unfinished.
             let has_stopped = self.located.has_stopped();
-            match self.add_new_workers(&view) {
-                Ok(()) => {}
-                // `status` has already printed why the command is waiting.
-                Err(_) if is_command && view.workers.is_empty() => {}
-                Err(reason) if is_over => anyhow::bail!(reason),
-                // The selected workers may still appear, so print each new reason and keep waiting.
-                Err(reason) => {
-                    if reason != last_reason {
-                        eprint_line(&reason);
-                        last_reason = reason;
-                    }
-                }
-            }
-            // Whether lines get a worker prefix is decided once, when the first workers appear.
-            let follows_all = is_command && self.selector == WorkerSelector::All;
-            let prefix_lines = self.logs.len() > 1 || (follows_all && view.workers.len() > 1);
-            let has_grown = match (&mut printer, self.logs.is_empty()) {
-                // No worker has been seen yet.
-                (None, true) => false,
-                (printer, _) => {
-                    let printer = printer.get_or_insert_with(|| Printer::for_stdout(prefix_lines));
-                    self.poll_logs(printer).await?
-                }
+            self.follow_new_workers(&view)?;
+            let has_grown = match self.poll_logs(&view, &mut printer).await {
+                Ok(has_grown) => has_grown,
+                Err(error) => self.wait_for_coordinators(error).await.map(|_| true)?,
             };
+            let is_over = JobState::from(view.state()).has_ended();
             let is_complete = is_over && self.logs.iter().all(|log| !log.is_open());
             if is_complete || (has_stopped && !has_grown) {
-                return Ok(self.exit_code());
+                return Ok(view);
             }
             if !has_grown {
                 sleep(LOG_POLL_INTERVAL).await;
             }
             if last_refresh.elapsed() >= refresh_interval {
-                view = self.describe_job().await?;
+                view = match self.describe_job().await {
+                    Ok(view) => view,
+                    Err(error) => self.wait_for_coordinators(error).await?,
+                };
                 last_refresh = Instant::now();
             }
         }
     }
 
+    /// If `error` means an outage, waits for its end and returns the job's view.
+    async fn wait_for_coordinators(
+        &mut self,
+        mut error: anyhow::Error,
+    ) -> anyhow::Result<v1::JobView> {
+        // The coordinator of a local run does not come back.
+        if self.located.work_dir.is_some() {
+            return Err(error);
+        }
+        loop {
+            self.outage.on_error(error)?;
+            sleep(LOG_POLL_INTERVAL).await;
+            match self.describe_job().await {
+                Ok(view) => {
+                    self.outage.on_response();
+                    return Ok(view);
+                }
+                Err(next) => error = next,
+            }
+        }
+    }
+
+    /// Like [`Self::add_new_workers`], but waits for selected workers that may still appear.
+    fn follow_new_workers(&mut self, view: &v1::JobView) -> anyhow::Result<()> {
+        let Err(reason) = self.add_new_workers(view) else {
+            return Ok(());
+        };
+        // The command's status has already said why it is waiting.
+        if view.command.is_some() && view.workers.is_empty() {
+            return Ok(());
+        }
+        anyhow::ensure!(!JobState::from(view.state()).has_ended(), reason);
+        if reason != self.wait_reason {
+            eprint_line(&reason);
+            self.wait_reason = reason;
+        }
+        Ok(())
+    }
+
     /// Prints one chunk of each log. Returns whether any log has grown.
-    async fn poll_logs(&mut self, printer: &mut Printer) -> anyhow::Result<bool> {
+    async fn poll_logs(
+        &mut self,
+        view: &v1::JobView,
+        printer: &mut Option<Printer>,
+    ) -> anyhow::Result<bool> {
+        if self.logs.is_empty() {
+            return Ok(false);
+        }
+        // Whether lines get a worker prefix is decided once, when the first workers appear.
+        let follows_all = view.command.is_some() && self.selector == WorkerSelector::All;
+        let prefix_lines = self.logs.len() > 1 || (follows_all && view.workers.len() > 1);
+        let printer = printer.get_or_insert_with(|| Printer::for_stdout(prefix_lines));
         let mut has_grown = false;
         for log in &mut self.logs {
+            log.awaits_agent = self.outage.is_recent();
             has_grown |= log.print_chunk(self.jobs, printer).await?;
             if !log.is_open() {
                 printer.finish(log.worker.worker.0, &mut log.line)?;
@@ -281,6 +327,7 @@ impl WorkerLog {
                 self.state = ReadState::Open;
                 Ok(Some(chunk))
             }
+            Err(ClientError::Rejected { .. }) if self.awaits_agent => Ok(None),
             Err(ClientError::Rejected { message, .. }) => {
                 self.fail(message);
                 Ok(None)
