@@ -80,6 +80,7 @@ pub struct Interrupts {
     sender: mpsc::UnboundedSender<Request>,
     requests: mpsc::UnboundedReceiver<Request>,
     history: History,
+    has_deferred_notice: bool,
 }
 
 enum Request {
@@ -109,6 +110,7 @@ impl Interrupts {
             sender,
             requests,
             history: History::default(),
+            has_deferred_notice: false,
         })
     }
 
@@ -121,6 +123,13 @@ impl Interrupts {
     /// Waits for the next interrupt. A burst of signals counts as one, except for repeated Ctrl-C.
     /// Cancel safe.
     pub async fn next(&mut self) -> Interrupt {
+        if std::mem::take(&mut self.has_deferred_notice) {
+            return Interrupt::SpotNotice;
+        }
+        self.receive().await
+    }
+
+    async fn receive(&mut self) -> Interrupt {
         while let Some(request) = self.requests.recv().await {
             if let Some(interrupt) = self.history.record(request) {
                 return interrupt;
@@ -128,6 +137,18 @@ impl Interrupts {
         }
         // Not reached, since `self` has a sender.
         pending().await
+    }
+
+    /// Like [`Self::next`], but keeps a spot notice for a later call. A node that other nodes are
+    /// waiting for has time to finish its start, so that it can then leave in order. Cancel safe.
+    pub async fn next_signal(&mut self) -> Interrupt {
+        loop {
+            let interrupt = self.receive().await;
+            if interrupt != Interrupt::SpotNotice {
+                return interrupt;
+            }
+            self.has_deferred_notice = true;
+        }
     }
 
     /// Like [`Self::next`], for a run that is already saving or uploading its job. A spot notice or
@@ -191,9 +212,31 @@ mod tests {
                 sender,
                 requests,
                 history: History::default(),
+                has_deferred_notice: false,
             };
             assert_eq!(interrupts.next_while_saving().await, Interrupt::Keyboard);
         }
+    }
+
+    #[tokio::test]
+    async fn notice_during_the_start_is_kept_for_later_and_ctrl_c_is_not() {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let shutdown = signal(ShutdownSignal::Terminate);
+        for request in [
+            Request::SpotNotice,
+            shutdown,
+            signal(ShutdownSignal::Interrupt),
+        ] {
+            assert!(sender.send(request).is_ok());
+        }
+        let mut interrupts = Interrupts {
+            sender,
+            requests,
+            history: History::default(),
+            has_deferred_notice: false,
+        };
+        assert_eq!(interrupts.next_signal().await, Interrupt::Keyboard);
+        assert_eq!(interrupts.next().await, Interrupt::SpotNotice);
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub(super) async fn run(
     let started = tokio::select! {
         started = start_or_start_over(&mut prepared, launch, admission, &screen) => started,
         // A local run waits for no other node; its follower handles the interrupt.
-        interrupt = interrupts.next(), if !is_local => return Ok(interrupt.exit_code().into()),
+        interrupt = interrupts.next_signal(), if !is_local => return Ok(interrupt.exit_code().into()),
     };
     let job = prepared.job().clone();
     let mut node = started.map_err(|error| {
@@ -183,7 +183,7 @@ async fn follow(
         };
         tokio::select! {
             submitted = submitted => submitted?,
-            interrupt = interrupts.next() => return Ok(RunResult::before_start(interrupt)),
+            interrupt = interrupts.next_signal() => return Ok(RunResult::before_start(interrupt)),
         }
     }
     if node.is_founder() {
