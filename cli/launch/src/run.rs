@@ -21,6 +21,7 @@ mod preflight;
 mod report;
 mod run_result;
 mod script_warnings;
+mod spot_notice;
 mod stopping;
 mod submission;
 mod uploads;
@@ -184,6 +185,7 @@ pub async fn follow_cluster_job(
     screen.close();
     let reporter = Reporter {
         summary_file: None,
+        spot_exit_code: None,
         is_verbose: style.verbose,
         started,
     };

@@ -67,6 +67,7 @@ async fn run_in_allocation(
     let admission =
         match allocation::join_rendezvous(&launch, proposal, interrupts, |_| Ok(1)).await? {
             RendezvousOutcome::Admitted(admission) => admission,
+            RendezvousOutcome::Interrupted(interrupt) => return Ok(interrupt.exit_code().into()),
             RendezvousOutcome::Exit(code) => return Ok(code),
         };
     let mut folder = tempfile::tempdir().context("cannot create a temporary folder")?;

@@ -83,8 +83,9 @@ impl JoinProposal {
 
 pub enum RendezvousOutcome {
     Admitted(Box<Admission>),
-    /// This node must exit: it was interrupted, other tasks got all its GPUs, or the host aborted
-    /// the start and printed the reason.
+    Interrupted(Interrupt),
+    /// This node must exit: other tasks got all its GPUs, or the host aborted the start and printed
+    /// the reason.
     Exit(ExitCode),
 }
 
@@ -191,7 +192,7 @@ pub async fn join_rendezvous(
                 convoy_output::eprint_line(interrupt.reason());
             }
             launch.clean_up();
-            Ok(RendezvousOutcome::Exit(interrupt.exit_code().into()))
+            Ok(RendezvousOutcome::Interrupted(interrupt))
         }
     }
 }

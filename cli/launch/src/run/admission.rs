@@ -100,6 +100,9 @@ pub(super) async fn by_rendezvous(
     let admission =
         match allocation::join_rendezvous(&launch, proposal, &mut interrupts, reserve).await? {
             RendezvousOutcome::Admitted(admission) => admission,
+            RendezvousOutcome::Interrupted(interrupt) => {
+                return Ok(ControlFlow::Break(options.exit_code(interrupt).into()));
+            }
             RendezvousOutcome::Exit(code) => return Ok(ControlFlow::Break(code)),
         };
     let (setup, roster) = (

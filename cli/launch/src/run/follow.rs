@@ -10,13 +10,12 @@ use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::{JobWatch, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
 use super::run_result::{RunResult, outcome, resume_hint};
-use super::stopping::{is_signal, next_interrupt, stop_timeout};
+use super::stopping::{PendingStop, all_workers_exited, is_signal, next_interrupt, stop_timeout};
 use super::worker_host::{StopScope, WorkerHost};
 
 /// Timeout for fetching the job's state after the agent has exited.
@@ -24,6 +23,8 @@ const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often a node of a multi-node run checks the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const STOPPED_BY_OTHERS: &str = "stopped by another node, or by `convoy pause`";
 
 /// Everything that can happen while a job runs.
 enum Event {
@@ -33,25 +34,6 @@ enum Event {
     StopTimedOut,
     Poll,
     AgentExited(ExitDescription),
-}
-
-/// A graceful stop in progress.
-#[derive(Clone, Copy)]
-struct PendingStop {
-    interrupt: Interrupt,
-    /// When to stop waiting and kill.
-    deadline: Instant,
-    /// `Cancelled` or `Interrupted`.
-    outcome: Outcome,
-    scope: StopScope,
-}
-
-impl PendingStop {
-    /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
-    /// state instead.
-    fn is_done(&self, view: &v1::JobView) -> bool {
-        self.outcome == Outcome::Interrupted && all_workers_exited(view)
-    }
 }
 
 pub(crate) struct JobFollower<'a> {
@@ -181,11 +163,9 @@ impl<'a> JobFollower<'a> {
         let is_paused = self.view.state() == v1::JobState::Paused && all_workers_exited(&self.view);
         // Another node of the allocation may have paused the job.
         if self.host.rendezvous_node().is_some() && is_paused {
-            let reason = self
-                .stop
-                .map_or("stopped by another node, or by `convoy pause`", |stop| {
-                    stop.interrupt.reason()
-                });
+            let own_reason = self.stop.map(|stop| stop.interrupt.reason().to_owned());
+            let reason = own_reason.or_else(|| self.host.spot_notice(&self.view));
+            let reason = reason.as_deref().unwrap_or(STOPPED_BY_OTHERS);
             return Some((
                 Outcome::Interrupted,
                 format!("{reason}; {}", resume_hint(&self.view)),
@@ -375,7 +355,10 @@ impl<'a> JobFollower<'a> {
 
     fn into_result(self, outcome: Outcome, reason: String) -> RunResult {
         let interrupt = self.stop.map(|stop| stop.interrupt);
+        let has_notice =
+            interrupt == Some(Interrupt::SpotNotice) || self.host.spot_notice(&self.view).is_some();
         RunResult {
+            is_spot_notice: has_notice && outcome != Outcome::Finished,
             view: self.view,
             outcome,
             reason,
@@ -384,11 +367,6 @@ impl<'a> JobFollower<'a> {
             is_node_only: false,
         }
     }
-}
-
-fn all_workers_exited(view: &v1::JobView) -> bool {
-    let mut workers = view.workers.iter();
-    workers.all(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited))
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {

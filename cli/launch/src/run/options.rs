@@ -1,9 +1,11 @@
 //! The flags of `convoy run`, apart from those that name the spec.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use clap::Args;
+use convoy_cli::Interrupt;
 use convoy_cli::arguments::{DEFAULT_WORK_DIR, RendezvousFlags, job_id};
 use convoy_common::config::SpotCloud;
 use convoy_common::ids::JobId;
@@ -38,6 +40,10 @@ pub struct RunOptions {
     /// this machine. CLOUD is aws, azure or gcp.
     #[arg(long, value_name = "CLOUD")]
     pub spot: Option<SpotCloud>,
+    /// Exit with this code if a spot notice stops the run, also on the nodes that got no notice.
+    /// Without it, they exit with 1.
+    #[arg(long, value_name = "CODE")]
+    pub spot_exit_code: Option<NonZeroU8>,
     /// With --nnodes: mark this machine as one that may vanish. It then runs a coordinator only if
     /// all machines are ephemeral. Implied by --spot.
     #[arg(long)]
@@ -87,6 +93,14 @@ impl RunOptions {
     /// bucket, because the local run could be far behind that job.
     pub(super) fn may_resume_locally(&self) -> bool {
         self.may_resume() && !self.names_stored_job
+    }
+
+    /// The exit code after an interrupt of this node.
+    pub(super) fn exit_code(&self, interrupt: Interrupt) -> u8 {
+        let chosen = self
+            .spot_exit_code
+            .filter(|_| interrupt == Interrupt::SpotNotice);
+        chosen.map_or(interrupt.exit_code(), u8::from)
     }
 
     pub(super) fn is_ephemeral(&self) -> bool {

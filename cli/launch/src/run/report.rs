@@ -2,6 +2,7 @@
 //! chooses the exit code.
 
 use std::env::current_dir;
+use std::num::NonZeroU8;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -21,6 +22,7 @@ use super::run_result::RunResult;
 #[derive(Clone, Copy)]
 pub(super) struct Reporter<'a> {
     pub(super) summary_file: Option<&'a Path>,
+    pub(super) spot_exit_code: Option<NonZeroU8>,
     pub(super) is_verbose: bool,
     /// The command's start time.
     pub(super) started: Instant,
@@ -31,6 +33,7 @@ impl<'a> Reporter<'a> {
     pub(super) fn new(options: &'a RunOptions) -> Self {
         Self {
             summary_file: options.summary.as_deref(),
+            spot_exit_code: options.spot_exit_code,
             is_verbose: options.verbose,
             started: Instant::now(),
         }
@@ -58,13 +61,13 @@ impl<'a> Reporter<'a> {
         if result.outcome == Outcome::Failed {
             eprint_line(format_args!("error: {}", result.reason));
         }
-        written.map(|()| exit_code(result).into())
+        written.map(|()| exit_code(result, self.spot_exit_code).into())
     }
 
     /// Only writes the result, for a Slurm task that shares its output with the printing task.
     pub(super) fn silent_result(self, job: JobId, result: &RunResult) -> anyhow::Result<ExitCode> {
         self.write(&self.summary(job, result))?;
-        Ok(exit_code(result).into())
+        Ok(exit_code(result, self.spot_exit_code).into())
     }
 
     /// Reports the stored summary of a run that had already finished.
@@ -93,6 +96,7 @@ impl<'a> Reporter<'a> {
         let elapsed = self.started.elapsed();
         RunSummary {
             audit: result.audit.clone(),
+            spot_notice: result.is_spot_notice,
             ..summary::summarise(Some(job), result.outcome, message, &result.view, elapsed)
         }
     }
@@ -112,9 +116,12 @@ impl<'a> Reporter<'a> {
     }
 }
 
-fn exit_code(result: &RunResult) -> u8 {
+fn exit_code(result: &RunResult, spot_exit_code: Option<NonZeroU8>) -> u8 {
     if result.outcome == Outcome::Finished {
         return 0;
+    }
+    if let Some(code) = spot_exit_code.filter(|_| result.is_spot_notice) {
+        return code.get();
     }
     result
         .interrupt
@@ -132,13 +139,14 @@ mod tests {
             reason: String::new(),
             audit: None,
             interrupt,
+            is_spot_notice: false,
             is_node_only: false,
         }
     }
 
     #[test]
     fn only_a_finished_job_has_exit_code_0() {
-        let code = |outcome, interrupt| exit_code(&run_result(outcome, interrupt));
+        let code = |outcome, interrupt| exit_code(&run_result(outcome, interrupt), None);
         assert_eq!(code(Outcome::Finished, None), 0);
         assert_eq!(
             code(Outcome::Finished, Some(Interrupt::Keyboard)),

@@ -15,6 +15,8 @@ pub(crate) struct RunResult {
     pub(crate) audit: Option<String>,
     /// The interrupt that stopped the run, if any.
     pub(crate) interrupt: Option<Interrupt>,
+    /// A spot notice, on this node or another, stopped the run before it had finished.
+    pub(crate) is_spot_notice: bool,
     /// The run ended only for this process; the job may continue on other nodes.
     pub(crate) is_node_only: bool,
 }
@@ -28,6 +30,7 @@ impl RunResult {
             reason: interrupt.reason().to_owned(),
             audit: None,
             interrupt: Some(interrupt),
+            is_spot_notice: false,
             is_node_only: true,
         }
     }

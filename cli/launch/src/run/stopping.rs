@@ -3,11 +3,41 @@
 
 use std::time::Duration;
 
+use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_common::config::SpotCloud;
+use convoy_common::worker_stage::WorkerStage;
+use convoy_proto::v1;
+use tokio::time::Instant;
+
+use super::worker_host::StopScope;
 
 /// Shorter than the 30 s after which Slurm and Kubernetes kill a process that they have signalled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A graceful stop in progress.
+#[derive(Clone, Copy)]
+pub(super) struct PendingStop {
+    pub(super) interrupt: Interrupt,
+    /// When to stop waiting and kill.
+    pub(super) deadline: Instant,
+    /// `Cancelled` or `Interrupted`.
+    pub(super) outcome: Outcome,
+    pub(super) scope: StopScope,
+}
+
+impl PendingStop {
+    /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
+    /// state instead.
+    pub(super) fn is_done(&self, view: &v1::JobView) -> bool {
+        self.outcome == Outcome::Interrupted && all_workers_exited(view)
+    }
+}
+
+pub(super) fn all_workers_exited(view: &v1::JobView) -> bool {
+    let mut workers = view.workers.iter();
+    workers.all(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited))
+}
 
 /// How long a graceful stop may take before the workers are killed, as on a second Ctrl-C.
 pub(super) fn stop_timeout(interrupt: Interrupt) -> Duration {

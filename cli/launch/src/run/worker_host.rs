@@ -12,6 +12,7 @@ use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 
+use super::spot_notice;
 use crate::allocation::{AllocationNode, LocalAgent};
 
 /// How long a multi-node job may wait for nodes. Slurm never replaces a lost node, so under Slurm
@@ -89,9 +90,18 @@ impl WorkerHost<'_> {
             {
                 return Ok(StopScope::Node);
             }
+            Self::Node(node) if interrupt == Interrupt::SpotNotice => {
+                spot_notice::announce(node, job).await;
+                jobs.pause(job, reason).await?
+            }
             Self::Node(_) | Self::Cluster => jobs.pause(job, reason).await?,
         }
         Ok(StopScope::Job)
+    }
+
+    /// Names the spot notice that has paused a multi-node job, if one has.
+    pub(super) fn spot_notice(&self, view: &v1::JobView) -> Option<String> {
+        spot_notice::describe(self.rendezvous_node()?, view)
     }
 
     /// Whether the job is waiting for nodes. A multi-node job whose workers are still loading does

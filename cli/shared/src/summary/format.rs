@@ -22,6 +22,9 @@ pub struct RunSummary {
     pub outcome: Outcome,
     /// Explains the outcome in one sentence.
     pub reason: String,
+    /// Whether a spot notice, on any of its nodes, stopped the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spot_notice: bool,
     /// Completed epochs.
     pub epochs: u32,
     /// Epochs in the spec, or 0 if unknown. A job with `training.patience` may stop earlier.
@@ -113,6 +116,7 @@ mod tests {
             job: Some(JobId::try_from("fashion-1".to_owned()).unwrap()),
             outcome: Outcome::Cancelled,
             reason: "interrupted from the keyboard".to_owned(),
+            spot_notice: false,
             epochs: 3,
             max_epochs: 5,
             steps: 1404,
