@@ -95,11 +95,7 @@ pub(crate) fn run(
         return run.test_changes(commit, steps);
     }
     if !options.area.is_empty() {
-        let mut selections = Selection::areas(&options.area);
-        for selection in &mut selections {
-            selection.may_be_empty = false;
-        }
-        return run.test(&selections, steps);
+        return run.test(&Selection::areas(&options.area), steps);
     }
     if !options.names.is_empty() {
         return run.test(&Selection::parse_all(workspace, &options.names)?, steps);
@@ -164,7 +160,8 @@ impl TestRun<'_> {
         let mut selections = vec![Selection::suite(Suite::Tidy)];
         let scopes = announce(changes.scopes(self.workspace), Scope::name);
         selections.extend(scopes.into_iter().map(Selection::scope));
-        selections.extend(Selection::areas(&announce_areas(&changes)));
+        let areas = Selection::areas(&announce_areas(&changes));
+        selections.extend(areas.into_iter().map(Selection::allow_empty));
         self.lint_and_test(&selections, steps)?;
         if !changes.long_steps(LongStep::value_variants()).is_empty() {
             eprint_line(format_args!(
@@ -175,16 +172,11 @@ impl TestRun<'_> {
     }
 
     fn test_long(&self, named_steps: &[LongStep], steps: &mut Steps) -> Result<()> {
-        let mut long_steps = named_steps.to_vec();
+        let is_narrowed = !named_steps.is_empty() || !self.options.area.is_empty();
+        let mut long_steps = LongStep::chosen(named_steps, &self.options.area);
         let mut areas = self.options.area.clone();
         if areas.is_empty() {
             areas = Area::all().to_vec();
-        } else if !long_steps.contains(&LongStep::ProcessTests) {
-            long_steps.push(LongStep::ProcessTests);
-        }
-        let is_narrowed = !long_steps.is_empty();
-        if !is_narrowed {
-            long_steps = LongStep::value_variants().to_vec();
         }
         if let Some(commit) = &self.options.since {
             let changes = Changes::since(self.workspace, commit)?;

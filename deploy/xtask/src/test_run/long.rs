@@ -72,6 +72,18 @@ pub(super) fn run(
 }
 
 impl LongStep {
+    /// The steps that `--long STEP... --area AREA...` asks for: all of them if it names nothing.
+    pub(super) fn chosen(named_steps: &[Self], named_areas: &[Area]) -> Vec<Self> {
+        let mut steps = named_steps.to_vec();
+        if !named_areas.is_empty() && !steps.contains(&Self::ProcessTests) {
+            steps.push(Self::ProcessTests);
+        }
+        if steps.is_empty() {
+            return Self::value_variants().to_vec();
+        }
+        steps
+    }
+
     pub(super) fn name(self) -> String {
         argument_name(&self)
     }
@@ -185,6 +197,17 @@ fn prepare_launcher(run: &TestRun<'_>, needs: &[Need], steps: &mut Steps) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn named_area_selects_the_process_tests_once_and_no_other_step() {
+        use LongStep::{Fuzz, ProcessTests};
+        assert_eq!(LongStep::chosen(&[], &[]), LongStep::value_variants());
+        assert_eq!(LongStep::chosen(&[Fuzz], &[]), [Fuzz]);
+        assert_eq!(LongStep::chosen(&[], &[Area::Data]), [ProcessTests]);
+        for named in [&[Fuzz][..], &[Fuzz, ProcessTests]] {
+            assert_eq!(LongStep::chosen(named, &[Area::Data]), [Fuzz, ProcessTests]);
+        }
+    }
 
     #[test]
     fn nightly_workflow_runs_every_step() {

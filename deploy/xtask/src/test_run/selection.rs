@@ -159,9 +159,13 @@ impl Selection {
 
     /// All tests of `scope` but the slow ones. Some crates have none.
     pub(super) fn scope(scope: Scope) -> Self {
+        Self::new(&scope.name(), vec![scope], None).allow_empty()
+    }
+
+    pub(super) fn allow_empty(self) -> Self {
         Self {
             may_be_empty: true,
-            ..Self::new(&scope.name(), vec![scope], None)
+            ..self
         }
     }
 
@@ -172,7 +176,7 @@ impl Selection {
         suites.retain(|suite| areas.iter().any(|area| area.suite() == *suite));
         let selection = |suite| Self {
             areas: Some(areas.to_vec()),
-            ..Self::scope(Scope::Suite(suite))
+            ..Self::suite(suite)
         };
         suites.into_iter().map(selection).collect()
     }
