@@ -402,6 +402,7 @@ fn long_schedules_keep_all_invariants() {
         SPARES,
         SEVERAL_REDUCTIONS,
         TIMED_CHECKPOINTS,
+        HANGS,
         HARDWARE,
         RESIZES,
         FIVE_COORDINATORS,
