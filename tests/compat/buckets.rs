@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use convoy_stores::mock::MockBucket;
+use harness::TestFolder;
 
 use crate::release::{Release, convoy_command, read_json, stdout};
 
@@ -64,7 +65,7 @@ fn released_shard_is_streamed_by_its_index() {
     // Training also compares the samples with the checksums in the index.
     let bucket = MockBucket::start();
     upload(&packed, &bucket);
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     fs::write(project.path().join("job.toml"), STREAMED_SPEC).unwrap();
     let run = "run job.toml --workers 1 --summary summary.json";
     convoy_with_bucket(project.path(), &bucket, run);

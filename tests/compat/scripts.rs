@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use convoy_stores::mock::MockBucket;
+use harness::TestFolder;
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 use serde_json::Value;
 
@@ -229,7 +230,7 @@ fn long_released_script_continues_from_its_bucket_alone() {
     if FIRST_SCRIPT.variables().is_none() {
         return;
     }
-    let (stored, project) = (FIRST_SCRIPT.release.unpack(), tempfile::tempdir().unwrap());
+    let (stored, project) = (FIRST_SCRIPT.release.unpack(), TestFolder::new());
     FIRST_SCRIPT.copy_sources(stored.path(), project.path());
     let bucket = MockBucket::start();
     upload(&stored.path().join("bucket"), &bucket);
@@ -252,7 +253,7 @@ fn long_released_script_continues_with_the_spec_and_the_code_in_its_bucket() {
     if script.variables().is_none() {
         return;
     }
-    let (stored, project) = (script.release.unpack(), tempfile::tempdir().unwrap());
+    let (stored, project) = (script.release.unpack(), TestFolder::new());
     let bucket = MockBucket::start();
     upload(&stored.path().join("bucket"), &bucket);
     let resume = "run s3://b/runs/sync-batch-norm-1 --workers 1 --resume --trust \

@@ -10,7 +10,7 @@ use convoy_common::spec::TaskName;
 use convoy_data::synthetic::{write_cifar10_dataset, write_idx_dataset};
 use convoy_stores::mock::MockBucket;
 use harness::python::ScriptJob;
-use harness::{Run, TestBench};
+use harness::{Run, TestBench, TestFolder};
 
 use crate::buckets::{STREAMED_SPEC, upload};
 use crate::programs::{CURRENT, RELEASED, libtorch_variable};
@@ -66,7 +66,7 @@ fn assert_same_weights_with(name: &str, project: &Path, script: &str, variables:
 #[test]
 #[ignore = "builds the last release"]
 fn long_example_specs_end_with_the_released_weights() {
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     let datasets = project.path().join(".data");
     write_cifar10_dataset(&datasets.join("cifar-10-batches-bin"), 130, 20, 10, 7).unwrap();
     write_idx_dataset(&datasets.join("fashion-mnist"), 300, 40, 28, 10, 7).unwrap();
@@ -128,7 +128,7 @@ cutmix = 1.0
 #[test]
 #[ignore = "builds the last release"]
 fn long_augmented_image_folder_ends_with_the_released_weights() {
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     for index in 0..60 {
         let split = if index < 48 { "train" } else { "test" };
         let folder = project.path().join(format!("{split}/class-{}", index % 3));
@@ -161,7 +161,7 @@ fn long_streamed_shards_end_with_the_released_weights() {
     for (name, value) in bucket.variables() {
         spec += &format!("{name} = {value:?}\n");
     }
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     fs::write(project.path().join("job.toml"), spec).unwrap();
     let script = "convoy run job.toml --workers 2 --set training.epochs=3";
     assert_same_weights("streamed shards", project.path(), script);
@@ -183,7 +183,7 @@ fn assert_stored_script_ends_with_the_released_weights(script: &StoredScript) {
     let Some(variables) = script.variables() else {
         return;
     };
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     script.copy_sources(script.release.unpack().path(), project.path());
     let run = "convoy run train.toml --workers 2";
     assert_same_weights_with(script.name, project.path(), run, &variables);
@@ -227,7 +227,7 @@ fn long_task_examples_end_with_the_released_weights() {
     }
     let examples = repository().join("deploy/examples/tasks");
     // Only the sources: the tree may also hold the outputs of earlier runs.
-    let project = tempfile::tempdir().unwrap();
+    let project = TestFolder::new();
     let copy = "cp --parents *.py */*.py */*.toml \"$0\"";
     stdout(
         Command::new("sh")

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{fs, thread};
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{Run, TestBench, binary, files_below, report_forbidden};
+use harness::{Run, TestBench, TestFolder, binary, files_below, report_forbidden};
 
 use crate::gpus::Gpus;
 
@@ -135,7 +135,7 @@ fn doctor_prints_one_report_per_slurm_step_and_suggests_flags() {
     let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let hub = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut tasks = confined_slurm_tasks(&gpus, "doctor");
     for task in &mut tasks {
@@ -181,7 +181,7 @@ fn doctor_accepts_an_allocation_without_gpus_on_a_node_that_has_some() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let tasks = slurm_tasks(&gpus, [""; 2], |_| "doctor".to_owned());
     assert_each_appears_once(
         &run_tasks(tasks, folder.path(), 0),
@@ -206,7 +206,7 @@ fn doctor_suggests_the_torch_build_that_matches_the_driver() {
         let Some(gpus) = Gpus::stand_in(StandIn::new().cuda_version(cuda)) else {
             return;
         };
-        let folder = tempfile::tempdir().unwrap();
+        let folder = TestFolder::new();
         let torch = folder.path();
         fs::create_dir(torch.join("lib")).unwrap();
         fs::write(torch.join("lib/libtorch_cpu.so"), "").unwrap();
@@ -264,7 +264,7 @@ fn long_allreduce_across_gpu_nodes_uses_nccl() {
     let Some(gpus) = Gpus::at_least(2) else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     // Give each task its own address and GPU, so that they count as two hosts.
     let line = |task| {
         format!(

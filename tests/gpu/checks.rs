@@ -3,8 +3,7 @@
 use std::fs;
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
-use harness::{Run, files_below, signal};
-use tempfile::TempDir;
+use harness::{Run, TestFolder, files_below, signal};
 
 use crate::gpus::Gpus;
 
@@ -13,12 +12,12 @@ const SECRET: &str = "not-for-a-bug-report";
 /// `convoy doctor --gpus` in an empty folder, which also holds its temporary files.
 struct Doctor {
     run: Run,
-    folder: TempDir,
+    folder: TestFolder,
 }
 
 impl Doctor {
     fn start(gpus: &Gpus) -> Self {
-        let (folder, mut command) = (tempfile::tempdir().unwrap(), gpus.convoy());
+        let (folder, mut command) = (TestFolder::new(), gpus.convoy());
         command.args(["doctor", "--gpus"]).current_dir(&folder);
         command.env("TMPDIR", folder.path());
         // The stand-in can't run DDP or reach into a sandbox. `convoy doctor --train` covers those.

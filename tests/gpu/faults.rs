@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::LazyLock;
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
-use harness::{Run, TestBench, eventually, files_below, signal};
+use harness::{Run, TestBench, TestFolder, eventually, files_below, signal};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
@@ -17,7 +17,7 @@ fn killed_workers_lose_no_samples_and_do_not_change_the_result() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     let scenario = folder.path().join("workers-killed.toml");
     // Use fewer epochs: the fake GPUs are slower than a CPU, and the first kill comes after one
     // epoch.

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Output;
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{SIDE, TestBench};
+use harness::{SIDE, TestBench, TestFolder};
 use image::GrayImage;
 use serde_json::Value;
 
@@ -100,7 +100,7 @@ fn missing_driver_is_reported_without_a_pip_hint() {
     if skip_on_real_gpus() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let folder = TestFolder::new();
     // The empty libraries shadow any real driver on this machine.
     for name in ["libcuda.so", "libcuda.so.1", "model.safetensors"] {
         fs::write(folder.path().join(name), "").unwrap();

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use convoy_gpu_stand_in::StandIn;
 use harness::python::{SPEC, TINY_SCRIPT};
-use harness::{SharedNode, User, eventually, report_skipped, spec};
+use harness::{SharedNode, TestFolder, User, eventually, report_skipped, spec};
 use serde_json::Value;
 
 use crate::gpus::skip_on_real_gpus;
@@ -94,7 +94,7 @@ fn wait_for_workers(node: &SharedNode, job: &str, count: u64) -> (Vec<Sandboxed>
 
 #[test]
 fn sandboxed_workers_have_only_their_own_gpu_and_compute_the_same_bits() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let folder = TestFolder::new_in("/var/tmp".as_ref());
     let [config, topology] = ["nccl.conf", "topology.xml"].map(|name| folder.path().join(name));
     fs::write(&config, format!("NCCL_TOPO_FILE={}\n", topology.display())).unwrap();
     fs::write(&topology, "").unwrap();
