@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use harness::{Run, Site, eventually, signal};
+use harness::{Daemon, Run, Site, binary, eventually, signal};
 
 /// A command that counts its runs, and ends when the test lets it.
 struct Gated {
@@ -71,6 +72,12 @@ impl Gated {
     }
 }
 
+fn wait_for_pid(file: &Path) -> u32 {
+    let read = || fs::read_to_string(file).ok()?.trim().parse().ok();
+    eventually("the child to start", || read().is_some());
+    read().unwrap()
+}
+
 /// Also true of a process that its parent has not reaped.
 fn has_exited(pid: u32) -> bool {
     !Path::new(&format!("/proc/{pid}/exe")).exists()
@@ -107,18 +114,35 @@ fn restarted_agent_kills_what_outlived_its_predecessor_and_the_supervisor() {
     let child_file = command.site.node("child");
     command.open_gate();
     let supervisor = command.submit(&format!("--env CHILD={}", child_file.display()));
-    let read_child = || fs::read_to_string(&child_file).ok()?.trim().parse().ok();
-    eventually("the child to start", || read_child().is_some());
+    let child = wait_for_pid(&child_file);
 
     // As `pkill -9 convoy-agent` does, which also matches the supervisor.
     signal(command.site.agent_pid("n1"), "STOP");
     signal(supervisor, "KILL");
     command.restart_agent();
-    eventually("the child to be killed", || {
-        has_exited(read_child().unwrap())
-    });
+    eventually("the child to be killed", || has_exited(child));
     let reason = command.wait_for_state("failed")["reason"].to_string();
     assert!(reason.contains("its agent restarted"), "{reason}");
+}
+
+#[test]
+fn health_check_ends_with_a_killed_agent() {
+    let site = Site::start(&[]);
+    let (config, child_file) = (site.node("agent.toml"), site.node("child"));
+    let settings = format!(
+        "node_id = 'n1'\ncoordinators = ['{}']\nslots = 1\nwork_dir = {:?}\n\
+         health_check = 'setsid sleep 1000 & echo $! > {}; wait'",
+        site.endpoints(),
+        site.node("n1"),
+        child_file.display()
+    );
+    fs::write(&config, settings).unwrap();
+    let mut command = Command::new(binary("convoy-agent"));
+    command.arg("--config").arg(config);
+    let agent = Daemon::start(command, &site.node("agent.log"));
+    let child = wait_for_pid(&child_file);
+    drop(agent);
+    eventually("the child to be killed", || has_exited(child));
 }
 
 #[test]

@@ -1,20 +1,23 @@
 //! Runs the admin's `health_check` command.
 
-use std::process::{Command, Stdio};
+use std::pin::pin;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::check_process;
 use crate::log_file::LogFile;
-use crate::preflight::KillOnDrop;
+use crate::reaper::Reaper;
 use crate::worker_process::WorkerContext;
 
 /// The time between the end of one run and the start of the next.
 pub(crate) const INTERVAL: Duration = Duration::from_mins(1);
 
 const TIMEOUT: Duration = Duration::from_mins(1);
+/// How long the processes of a check that has timed out may take to die.
+const REAP_TIME: Duration = Duration::from_secs(5);
 
 /// The file with the command's output, in the agent's work folder.
 const LOG_FILE: &str = "health-check.log";
@@ -26,11 +29,10 @@ pub(crate) async fn run(context: &WorkerContext, script: &str) -> Result<(), Str
 }
 
 async fn run_script(context: &WorkerContext, script: &str) -> anyhow::Result<()> {
-    let mut command = Command::new("sh");
+    let mut shell = Command::new("sh");
     // The third argument becomes `$0`, the name that the shell uses in its error messages.
-    command
-        .args(["-c", script, "health_check"])
-        .stdin(Stdio::null());
+    shell.args(["-c", script, "health_check"]);
+    let (mut reaper, mut command) = Reaper::new(&shell)?;
     // The log holds only the latest run. If it can't be opened, for example on a full disk, the
     // check still runs.
     let path = context.work_dir.join(LOG_FILE);
@@ -39,14 +41,16 @@ async fn run_script(context: &WorkerContext, script: &str) -> anyhow::Result<()>
     if let Some(log) = &log {
         command.stdout(log.writer()?).stderr(log.writer()?);
     }
-    let (sender, exited) = oneshot::channel();
-    let child = context.spawner.spawn(command, move |exit| {
-        // The receiver is gone after a timeout.
-        let _ = sender.send(exit.clone());
-    })?;
-    let _guard = KillOnDrop(child);
-    let exit = timeout(TIMEOUT, exited).await.ok();
-    let exit = exit.with_context(|| format!("timed out after {} s", TIMEOUT.as_secs()))??;
+    reaper.start();
+    let time_limit = TIMEOUT + REAP_TIME;
+    let mut check = pin!(check_process::run(&context.spawner, command, time_limit));
+    let Ok(exit) = timeout(TIMEOUT, &mut check).await else {
+        // Only the reaper finds all processes, so it gets the time to kill them.
+        drop(reaper);
+        check.await?;
+        bail!("timed out after {} s", TIMEOUT.as_secs());
+    };
+    let exit = exit?.context("its exit status was lost")?;
     if exit.success {
         return Ok(());
     }

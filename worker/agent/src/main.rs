@@ -19,6 +19,7 @@
 mod agent;
 mod arguments;
 mod chaos;
+mod check_process;
 mod cleaning;
 mod cluster_file;
 mod commands;
@@ -45,6 +46,7 @@ mod oom_kills;
 mod output_files;
 mod packages;
 mod preflight;
+mod reaper;
 mod renewal;
 mod sandbox;
 mod settings;
@@ -77,7 +79,7 @@ use settings::Settings;
 fn main() -> ExitCode {
     let exit_of_other_role = convoy_sandbox::run_if_requested()
         .or_else(supervisor::run_if_requested)
-        .or_else(packages::reaper::run_if_requested);
+        .or_else(reaper::run_if_requested);
     if let Some(code) = exit_of_other_role {
         return code;
     }

@@ -6,7 +6,6 @@
 //! outside a sandbox.
 
 pub(crate) mod labels;
-pub(crate) mod reaper;
 mod uv_process;
 
 use std::convert::Infallible;

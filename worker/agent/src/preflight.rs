@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use convoy_process::python::PythonNotFound;
-use convoy_process::{Child, Environment, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
+use convoy_process::{Environment, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};
-use tokio::sync::{Mutex, oneshot};
-use tokio::time::timeout;
+use tokio::sync::Mutex;
 
+use crate::check_process;
 use crate::log_file::LogFile;
 
 const CHECK_FLAG: &str = "--check";
@@ -150,7 +149,7 @@ async fn run_command(
     check: Check<'_>,
 ) -> Result<(), CheckFailure> {
     let (program, log_path) = (check.program, check.folder.join("worker-check.log"));
-    command.envs(check.environment);
+    command.envs(check.environment).stdin(Stdio::null());
     let mut open = |path: PathBuf| {
         let log = LogFile::open_at(path)?;
         command.stdout(log.writer()?).stderr(log.writer()?);
@@ -160,13 +159,7 @@ async fn run_command(
         path: log_path,
         source,
     })?;
-    let (sender, exited) = oneshot::channel();
-    let child = spawner.spawn(command, move |exit| {
-        // The receiver is gone if the check was cancelled.
-        let _ = sender.send(exit.clone());
-    })?;
-    let _guard = KillOnDrop(child);
-    let Ok(Ok(exit)) = timeout(STARTUP_TIMEOUT.get(), exited).await else {
+    let Some(exit) = check_process::run(spawner, command, STARTUP_TIMEOUT.get()).await? else {
         return Err(CheckFailure::TimedOut {
             program: program.to_owned(),
             log: log.path,
@@ -183,15 +176,6 @@ async fn run_command(
         last_lines,
         log: log.path,
     })
-}
-
-/// Stops the process when dropped, without a grace period.
-pub(crate) struct KillOnDrop(pub(crate) Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        self.0.begin_stop(Duration::ZERO);
-    }
 }
 
 /// Describes the failure in one sentence. Uses the first of these that the output contains: a

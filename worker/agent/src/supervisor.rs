@@ -144,11 +144,11 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
             command,
             local_rank,
         };
-        // Start the rank through the `tied_process` wrapper, so that it dies with this process.
-        let mut process = Command::new("/proc/self/exe");
+        let words = rank.arguments();
+        let (program, arguments) = words.split_first().context("the command is empty")?;
+        // The wrapper makes the rank die with this process.
+        let mut process = tied_process::command(Command::new(program).args(arguments));
         process
-            .arg(tied_process::ARGUMENT)
-            .args(rank.arguments())
             .args([PARENT_PID_FLAG, &std::process::id().to_string()])
             .current_dir(plan.working_folder());
         rank.set_variables(&mut process, &spec.env);

@@ -14,10 +14,10 @@ use convoy_packages::Build;
 use convoy_process::{Child, Signal};
 use tokio::sync::oneshot;
 
-use super::reaper::Reaper;
 use super::{Installation, UvFailure};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits, wait_until_exceeded};
 use crate::log_file::LogFile;
+use crate::reaper::Reaper;
 use crate::sandbox::{BuildNeeds, SandboxProcess};
 
 /// The time limit of one uv command. Compiling a large CUDA extension takes up to two hours.

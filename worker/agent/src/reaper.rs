@@ -1,6 +1,6 @@
-//! Runs a command of a build that has no sandbox. Builds start compilers and daemons, and a signal
-//! on the death of the parent would reach none of them. So the agent's own executable runs in
-//! between as the *reaper*, and adopts all their orphans.
+//! Runs a health check, or a command of a build that has no sandbox. Both may start further
+//! processes, which a signal on the death of the parent would not reach. So the agent's own
+//! executable runs in between as the *reaper*, and adopts all their orphans.
 //!
 //! The reaper's standard input is a pipe from the agent. One byte starts the command, and the end
 //! of the input kills it. The kernel closes that pipe however the agent exits.
@@ -23,18 +23,18 @@ use crate::tied_process;
 
 /// The first argument of a reaper. The program and its arguments follow, and then `--parent-pid
 /// PID`.
-const ARGUMENT: &str = "build";
+const ARGUMENT: &str = "reap";
 /// How often descendants are killed again, since they may still be starting others.
 const KILL_PERIOD: Duration = Duration::from_millis(10);
 /// Shells add this to the number of the signal that killed a process.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// The agent's handle on a reaper. Dropping it kills the command with all its descendants.
-pub(super) struct Reaper(PipeWriter);
+pub(crate) struct Reaper(PipeWriter);
 
 impl Reaper {
     /// Returns the handle, and the command for the agent's spawner that runs `inner`.
-    pub(super) fn new(inner: &Command) -> io::Result<(Self, Command)> {
+    pub(crate) fn new(inner: &Command) -> io::Result<(Self, Command)> {
         let (reader, writer) = io::pipe()?;
         let mut command = Command::new("/proc/self/exe");
         command
@@ -51,7 +51,7 @@ impl Reaper {
     }
 
     /// Starts the command. Call this once the reaper is in its cgroup, which children inherit.
-    pub(super) fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         // This fails only if the reaper has exited, and its exit status then gives the reason.
         let _ = self.0.write_all(&[0]);
     }
