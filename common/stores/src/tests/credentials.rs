@@ -360,3 +360,24 @@ fn google_prefers_federated_identity_to_the_optional_metadata_server() {
     );
     assert_contains(&error.unwrap_err(), "broken.json");
 }
+
+#[test]
+fn denied_write_names_the_access_scope_only_for_the_account_of_a_google_instance() {
+    let server = Server::new(|request| match request.target.starts_with("/bucket") {
+        true => Reply::new(403, "<Error><Code>AccessDenied</Code></Error>"),
+        false => fake_services(request),
+    });
+    let machine = Machine {
+        server,
+        ..Machine::new()
+    };
+    for (variable, names_scope) in [
+        (("NO_GCE_CHECK", "false"), true),
+        (("GOOGLE_BEARER_TOKEN", "token"), false),
+    ] {
+        let writer = machine.open("gs", &[variable]).unwrap().writer().unwrap();
+        let error = writer.delete("a").unwrap_err().to_string();
+        assert_contains(&error, "storage.objects.create");
+        assert_eq!(error.contains("storage-rw"), names_scope, "{error}");
+    }
+}
