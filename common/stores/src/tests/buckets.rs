@@ -362,3 +362,19 @@ fn wrong_clock_is_not_blamed_on_the_keys() {
     let listing = open_at(&server, "s3://bucket", &CREDENTIALS).list();
     assert_contains(&listing.unwrap_err(), "this machine's clock");
 }
+
+#[test]
+fn wrong_secret_or_key_id_is_named_at_once() {
+    for (code, expected) in [
+        ("SignatureDoesNotMatch", "check the secret key"),
+        ("InvalidAccessKeyId", "check the access key id"),
+    ] {
+        let server =
+            Server::new(move |_| Reply::new(403, &format!("<Error><Code>{code}</Code></Error>")));
+        let remote = open_at(&server, "s3://bucket", &CREDENTIALS);
+        let error = remote.stat("a").unwrap_err();
+        assert!(matches!(error, StoreError::Forbidden { .. }), "{error}");
+        assert_contains(&error, expected);
+        assert!(!error.to_string().contains("public"), "{error}");
+    }
+}
