@@ -1,5 +1,8 @@
 //! Tests of spot notices, against imitations of the metadata services on loopback.
 
+use std::thread;
+use std::time::Duration;
+
 use convoy_common::config::SpotCloud;
 use serde_json::json;
 
@@ -83,4 +86,20 @@ fn service_of_another_cloud_gives_a_warning_and_no_notice() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "the service takes longer than the usual timeout"]
+fn long_first_answer_of_azure_is_awaited() {
+    let server = Server::new(|request| {
+        if !request.target.starts_with("/metadata/scheduledevents") {
+            return Reply::new(200, "pool_1");
+        }
+        thread::sleep(Duration::from_secs(6));
+        Reply::new(200, r#"{"Events": []}"#)
+    });
+    let mut service = connect(SpotCloud::Azure, &server);
+    assert_eq!(service.has_notice(), Ok(false));
+    // Later requests time out early, so that a dead connection can't hide a notice.
+    assert!(service.has_notice().is_err());
 }
