@@ -245,6 +245,18 @@ fn long_faults_outlast_the_agent_until_an_admin_returns_the_node() {
 }
 
 #[test]
+fn gpu_that_needs_a_reset_is_taken_out_of_service_with_the_cure() {
+    const GPU_RESET: u32 = 1;
+    let Some(cluster) = GpuCluster::start(2, "") else {
+        return;
+    };
+    cluster.stand_in.set_recovery_action(1, GPU_RESET);
+    cluster.stand_in.raise_xid(1, 154);
+    cluster.wait_for_node("1 slot can't be used: GPU 1: the driver requires a reset of the GPU");
+    cluster.wait_for_node("after a repair, run `convoy drain a --undo`");
+}
+
+#[test]
 #[ignore = "waits until a GPU has been too hot for a minute"]
 fn long_worker_leaves_an_overheated_gpu_between_two_steps() {
     // Bits of NVML's `nvmlClocksThrottleReason`.

@@ -63,6 +63,7 @@ struct FieldValue {
 
 constexpr uint64_t XID_EVENT = 8;
 constexpr unsigned UNSIGNED_VALUE = 1;
+constexpr unsigned RECOVERY_ACTION_FIELD = 230;
 
 // What the test has written about a device.
 std::vector<uint64_t> numbers(const std::string& kind, Handle device) {
@@ -177,9 +178,10 @@ Result nvmlDeviceGetCurrentClocksThrottleReasons(Handle device, uint64_t* reason
   return answer(reasons, number("throttling", device));
 }
 
-// The agent asks only whether row remapping has failed.
+// The agent asks for one field at a time: the recovery action, or whether row remapping has failed.
 Result nvmlDeviceGetFieldValues(Handle device, int /*count*/, FieldValue* field) {
-  return answer(field, FieldValue{field->id, 0, 0, 0, UNSIGNED_VALUE, SUCCESS, number("remapping", device)});
+  const char* name = field->id == RECOVERY_ACTION_FIELD ? "recovery" : "remapping";
+  return answer(field, FieldValue{field->id, 0, 0, 0, UNSIGNED_VALUE, SUCCESS, number(name, device)});
 }
 
 Result nvmlEventSetCreate(EventSet** set) { return answer(set, new EventSet{}); }

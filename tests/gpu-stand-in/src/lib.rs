@@ -231,6 +231,11 @@ impl StandIn {
         self.publish(&format!("remapping-{index}"), "1");
     }
 
+    /// Sets what the driver says that a GPU needs, as NVML's `nvmlDeviceGpuRecoveryAction_t`.
+    pub fn set_recovery_action(&self, index: u32, action: u32) {
+        self.publish(&format!("recovery-{index}"), &action.to_string());
+    }
+
     /// Sets why a GPU's clocks are lowered, as a mask of NVML's `nvmlClocksThrottleReason` bits.
     pub fn set_throttle_reasons(&self, index: u32, reasons: u64) {
         self.publish(&format!("throttling-{index}"), &reasons.to_string());
