@@ -148,3 +148,68 @@ impl FromArgMatches for ReplacedFlags {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use crate::arguments::Arguments;
+
+    /// The long flags of cluster version 7, whose abbreviations must keep their meaning. Most can
+    /// also be written with underscores.
+    const RELEASED_FLAGS: &str = "nnodes nproc-per-node role module no-python virtual-local-rank \
+        standalone run-path redirects tee duplicate-stderr-filters duplicate-stdout-filters \
+        event-log-handler local-addr local-ranks-filter log-dir logs-specs master-addr master-port \
+        monitor-interval node-rank numa-binding rdzv-backend rdzv-conf rdzv-endpoint rdzv-id \
+        signals-to-handle start-method name detach env packages python-version extra environment \
+        max-restarts resumable restart-arg files-in priority require time-limit coordinator \
+        cluster cluster-key credentials help version";
+
+    fn accepts(flags: &str) -> bool {
+        let line = format!("convoy torchrun {flags} train.py");
+        Arguments::try_parse_from(line.split(' ')).is_ok()
+    }
+
+    #[test]
+    fn flags_of_newer_torchruns_are_accepted() {
+        for flags in [
+            "--shutdown-timeout 60",
+            "--exit_barrier_timeout=1.5",
+            "--log-line-prefix-template ${rank}:",
+            "--print-completion zsh",
+            "--packages requirements.txt --ex gpu --pri low --monitor 5 --log_ logs",
+        ] {
+            assert!(accepts(flags), "{flags}");
+        }
+    }
+
+    #[test]
+    fn released_abbreviations_keep_their_meaning() {
+        let mut convoy = Arguments::command();
+        convoy.build();
+        let torchrun = convoy.find_subcommand("torchrun").unwrap();
+        // As in clap, an exact name wins, and otherwise only one flag may begin with `prefix`.
+        let resolve = |prefix: &str| {
+            let mut candidates = Vec::new();
+            for flag in torchrun.get_arguments() {
+                let mut names = flag.get_all_aliases().unwrap_or_default();
+                names.extend(flag.get_long());
+                if names.contains(&prefix) {
+                    return flag.get_long();
+                }
+                if names.iter().any(|name| name.starts_with(prefix)) {
+                    candidates.extend(flag.get_long());
+                }
+            }
+            (candidates.len() == 1).then(|| candidates[0])
+        };
+        for flag in RELEASED_FLAGS.split(' ') {
+            for prefix in (1..=flag.len()).map(|length| &flag[..length]) {
+                let released = RELEASED_FLAGS.split(' ');
+                if released.filter(|other| other.starts_with(prefix)).count() == 1 {
+                    assert_eq!(resolve(prefix), Some(flag), "--{prefix}");
+                }
+            }
+        }
+    }
+}
