@@ -308,7 +308,7 @@ impl Run {
         self.wait_within(LONG_WAIT_TIMEOUT)
     }
 
-    fn wait_within(mut self, timeout: Duration) -> RunOutcome {
+    pub fn wait_within(mut self, timeout: Duration) -> RunOutcome {
         eventually_within(timeout, "convoy ends", || {
             self.child.try_wait().unwrap().is_some()
         });

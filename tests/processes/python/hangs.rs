@@ -1,6 +1,7 @@
 //! Tests that a script's hang is seen, located and ended.
 
 use std::fs;
+use std::time::Duration;
 
 use harness::Run;
 use harness::python::ScriptJob;
@@ -44,6 +45,50 @@ fn loader_that_hangs_is_located_and_fails_the_job_after_the_epoch_before_is_save
     ];
     job.expect("describe train-1 -o json", 0, &cause);
     job.expect("stack train-1", 1, &["no running worker"]);
+}
+
+#[test]
+#[ignore = "starts PyTorch four times"]
+fn long_replay_verify_and_samples_end_a_hang_with_its_stack() {
+    let code = "
+import ctypes, os
+def hang_if(place):
+    if os.environ.get('HANG') == place:
+        ctypes.PyDLL(None).pause()
+hang_if('import')
+def loss(model, batch, progress):
+    hang_if(str(progress.step))
+    points, labels, indexes = batch
+    return nn.functional.cross_entropy(model(points, indexes), labels, reduction='none')";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    job.train("--workers 1 --set elastic.step_timeout_s=10");
+    let expect_hang = |line: &str, code, variables: &[(&str, &str)], phrases: &[&str]| {
+        let mut command = job.bench.command(line);
+        command.envs(variables.iter().copied());
+        command.current_dir(job.path(""));
+        let run = Run::start(command, job.bench.folder.path());
+        let outcome = run.wait_within(Duration::from_secs(70));
+        assert_eq!(outcome.code, Some(code), "{}", outcome.text);
+        for phrase in phrases {
+            assert!(outcome.text.contains(phrase), "{}", outcome.text);
+        }
+    };
+    let stack = "in hang_if: ctypes.PyDLL(None).pause()";
+    let phrases = [
+        "no progress for 10 s",
+        "after step 6",
+        "--step-timeout",
+        stack,
+    ];
+    expect_hang("replay train-1 --step 8", 1, &[("HANG", "6")], &phrases);
+    let verify = "verify train-1 --all --step-timeout 7";
+    expect_hang(verify, 1, &[("HANG", "6")], &["no progress for 7 s", stack]);
+    let variables = [("HANG", "import"), ("CONVOY_STARTUP_TIMEOUT_S", "10")];
+    let phrases = ["no progress for 10 s", "raise CONVOY_STARTUP_TIMEOUT_S"];
+    // This command goes on without the worker, and shows the samples by their indexes.
+    expect_hang("samples train-1", 0, &variables, &phrases);
 }
 
 #[test]
