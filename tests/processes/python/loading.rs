@@ -37,3 +37,36 @@ fn long_replacement_loads_its_first_batches_together_with_that_of_its_check() {
     let requests = fs::read_to_string(job.path("requests.json")).unwrap();
     assert_eq!(requests, "3", "two data shards and one check");
 }
+
+#[test]
+#[ignore = "trains for several of the windows in which workers are compared"]
+fn long_worker_that_waits_for_equally_slow_data_is_no_straggler() {
+    // One loader pauses once. The other then stays ahead, and only the first worker ever waits.
+    let code = "
+import os, time
+reads = 0
+read = Points.__getitem__
+def read_slowly(self, index):
+    global reads
+    reads += 1
+    time.sleep(0.025)
+    if reads == 200:
+        try:
+            os.mkdir(os.environ['PAUSED'])
+            time.sleep(2)
+        except FileExistsError:
+            pass
+    return read(self, index)
+Points.__getitem__ = read_slowly";
+    let Some(mut job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let paused = job.path("data");
+    job.variables
+        .insert("PAUSED".to_owned(), paused.clone().into());
+    let run = "run train.toml --workers 2 --set training.epochs=1 --set training.data_threads=1 \
+               --set python.parameters.samples=2400";
+    let text = job.expect(run, 0, &[]);
+    assert!(paused.exists());
+    assert!(!text.contains("is slow"), "{text}");
+}
