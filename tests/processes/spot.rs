@@ -80,6 +80,20 @@ fn checkpoints_by_time_change_no_bit() {
 }
 
 #[test]
+fn interval_of_checkpoints_can_be_changed_when_a_run_is_resumed() {
+    let bench = TestBench::new();
+    let _ = bench.spec(20, |spec| spec + "every_epochs = 100\n");
+    let run = "run tiny.toml --workers 1";
+    bench.expect(&format!("{run} --pause-after-epoch 1"), 0, "paused");
+    let timed = format!("{run} --resume --set checkpoints.every_minutes=0.001");
+    bench.expect(&timed, 0, "finished");
+    let job = bench.json("describe tiny-1");
+    let checkpoints = job["checkpoints"].as_array().unwrap();
+    // Otherwise only the pause and the end are saved.
+    assert!(checkpoints.len() > 2, "{checkpoints:?}");
+}
+
+#[test]
 fn run_uploads_its_last_step_after_a_notice_although_the_machine_shuts_down() {
     let bucket = MockBucket::start();
     let metadata = Metadata::start();
