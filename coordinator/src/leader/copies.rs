@@ -361,3 +361,62 @@ fn checkpoint_ref(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> Checkpoi
         owner: job.owner_on(node),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::ids::{Attempt, EpochIndex, Generation};
+    use convoy_common::owner::{Adoption, OwnerToken};
+
+    use super::*;
+
+    fn checkpoint(step: u64) -> CheckpointRef {
+        CheckpointRef {
+            job: JobId::try_from("talk-1".to_owned()).unwrap(),
+            spec_json: "{}".into(),
+            key: CheckpointKey {
+                generation: Generation(1),
+                attempt: Attempt::default(),
+                step: StepIndex(step),
+                epoch: EpochIndex(0),
+                folder: String::new(),
+                last: false,
+            },
+            owner: JobOwner {
+                token: OwnerToken(7),
+                checkpoints: Adoption::Never,
+                logs: Adoption::Never,
+            },
+        }
+    }
+
+    #[test]
+    fn node_whose_downloads_keep_failing_is_not_waited_for() {
+        let node = NodeId::try_from("a".to_owned()).unwrap();
+        let (mut copies, session) = (Copies::default(), SessionId(1));
+        let job = checkpoint(0).job;
+        for step in 1..=100 {
+            let order = CopyOrder {
+                session,
+                target: checkpoint(step),
+                sources: Vec::new(),
+            };
+            let step = StepIndex(step);
+            copies.planner.start(&node, (job.clone(), step), order);
+            let agent = AgentRef {
+                node: node.clone(),
+                incarnation: 1,
+            };
+            let reason = "the disk is full".to_owned();
+            let report = CopyReport {
+                job: job.clone(),
+                step,
+                target: None,
+                outcome: CopyOutcome::Failed { reason },
+            };
+            copies.on_report(agent, session, report, MonotonicTime::default());
+        }
+        let untried = (job, StepIndex(0));
+        let obstacle = copies.planner.obstacle(&untried, [(&node, 0)].into_iter());
+        assert!(obstacle.unwrap().ends_with("the disk is full"));
+    }
+}
