@@ -1,9 +1,10 @@
 //! Tests what the leader does about the faults and the requests in agents' load reports.
 
 use convoy_common::ids::WorkerId;
+use convoy_state_machine::Command;
 
-use super::fixture::RunningCluster;
-use crate::leader::{LoadReport, WireLoad, WorkerLoad};
+use super::fixture::{Fixture, RunningCluster, node, origin};
+use crate::leader::{AgentDirective, AgentReport, LoadReport, WireLoad, WorkerLoad};
 
 fn report(fault: Option<&str>, workers: Vec<WorkerLoad>) -> LoadReport {
     LoadReport {
@@ -20,6 +21,27 @@ fn fault_is_one_event_until_it_has_been_cleared() {
         cluster.report_load("n0", report(fault, Vec::new()));
     }
     assert_eq!(cluster.events_with("n0 has a fault: Xid 79").len(), 2);
+}
+
+#[test]
+fn faults_are_cleared_only_by_an_undrain_that_is_committed() {
+    let mut fixture = Fixture::training();
+    fixture.agent_reports(AgentReport::Heartbeat {
+        load: Some(report(Some("Xid 79"), Vec::new())),
+        withheld: None,
+    });
+    // The job was submitted with the sequence number 1, so another command with it is rejected.
+    for (sequence, is_committed) in [(1, false), (2, true)] {
+        let undrain = Command::DrainNode {
+            node: node("n1"),
+            reason: None,
+        };
+        let result = fixture.change(undrain, Some(origin(sequence)));
+        assert_eq!(result.is_ok(), is_committed, "{result:?}");
+        let is_clearing = |directive| matches!(directive, AgentDirective::ClearFaults);
+        let is_cleared = fixture.take_agent_directives().into_iter().any(is_clearing);
+        assert_eq!(is_cleared, is_committed);
+    }
 }
 
 #[test]
