@@ -1,11 +1,11 @@
 //! Tests how the leader reports, locates and ends hangs that no worker waits for.
 
-use convoy_common::ids::WorkerId;
+use convoy_common::ids::{Phase, WorkerId};
 use convoy_common::stacks::ProcessStack;
 use convoy_state_machine::event::EventKind;
 use convoy_state_machine::job::{Job, PhaseName};
 
-use super::fixture::{Fixture, STARTUP_TIMEOUT, activity, job_id, progress};
+use super::fixture::{Fixture, STARTUP_TIMEOUT, activity, job_id, position, progress};
 use crate::command_log::InMemoryLog;
 use crate::config::ms;
 use crate::leader::{Activity, LiveRequest, WorkerDirective, WorkerReport};
@@ -122,6 +122,37 @@ fn workers_that_all_hang_are_evicted_with_their_stack() {
         assert!(summary.ends_with("elastic.step_timeout_s"), "{summary}");
         assert!(stacks.starts_with("workers 0, 1:"), "{stacks}");
     }
+}
+
+#[test]
+fn hangs_are_counted_across_leaders() {
+    let mut job = Hanging::in_step_six();
+    for _ in 0..2 {
+        job.run_for_ms(STEP_TIMEOUT_MS + 2_000);
+        assert_eq!(job.job().live_members().count(), 0);
+        let mut fixture = job.fixture;
+        // A new leader has only the replicated state of the job.
+        fixture.leader.jobs.clear();
+        for worker in [0, 1] {
+            fixture.crash(worker, "killed");
+        }
+        fixture.advance_ms(5_000, &[]);
+        for worker in [0, 1] {
+            fixture.expect_replacement_in_state(worker);
+            fixture.attach(worker);
+        }
+        // The first attempt finds that nobody has the state, so the job returns to its start.
+        let unstarted = position(0, 0, Phase::Train);
+        let attempt = fixture.expect_stop(0);
+        for worker in [0, 1] {
+            fixture.report_stopped_at(worker, attempt, unstarted);
+        }
+        fixture.form_next_generation(&[(0, unstarted), (1, unstarted)]);
+        let generation = fixture.generation().number;
+        job = Hanging::new(fixture, Some(activity(generation.0)));
+    }
+    job.run_for_ms(STEP_TIMEOUT_MS + 2_000);
+    job.fixture.assert_failed_with(&["hung 3 times"]);
 }
 
 #[test]
