@@ -231,6 +231,34 @@ fn withheld_slots_appear_in_events_from_version_4_on() {
 }
 
 #[test]
+fn change_of_usable_slots_is_no_join_from_version_8_on() {
+    let mut scenario = TimedScenario::new();
+    let with_fault = Command::RegisterNode {
+        agent: agent("a", 1),
+        offer: NodeOffer {
+            withheld: WithheldSlots::new(1, "GPU 1: Xid 79".to_owned()),
+            ..offer(2)
+        },
+    };
+    let version = ClusterVersion::NODE_FAULTS;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(register("a", 1, 2));
+    scenario.apply_ok(with_fault.clone());
+    assert_eq!(scenario.last_event().0, EventKind::NodeJoined);
+    let version = ClusterVersion::NEWEST;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(register("a", 1, 2));
+    assert_eq!(scenario.last_event().1, "node a can use 2 of its 2 slots");
+    scenario.apply_ok(with_fault);
+    let (kind, text) = scenario.last_event();
+    assert_eq!(kind.to_string(), "node-slots-changed");
+    assert_eq!(text, "node a can use 1 of its 2 slots: GPU 1: Xid 79");
+    // A restarted agent joins again.
+    scenario.apply_ok(register("a", 2, 2));
+    assert_eq!(scenario.last_event().0, EventKind::NodeJoined);
+}
+
+#[test]
 fn event_of_an_older_cluster_version_keeps_its_text() {
     let mut scenario = TimedScenario::new();
     scenario.apply_ok(register("a", 1, 2));
