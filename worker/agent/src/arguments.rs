@@ -220,3 +220,28 @@ impl Arguments {
         Ok(config)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn bare_name_of_a_python_is_left_for_the_search_path_unless_it_is_beside_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path().canonicalize().unwrap();
+        fs::create_dir(folder.join("venv")).unwrap();
+        let file = folder.join("agent.toml");
+        for (written, expected) in [
+            ("python3", PathBuf::from("python3")),
+            ("venv", folder.join("venv")),
+            ("./python3", folder.join("python3")),
+        ] {
+            let keys = "node_id = 'a'\ncoordinators = ['http://127.0.0.1:7700']\nwork_dir = 'work'";
+            fs::write(&file, format!("{keys}\nslots = 1\npython = '{written}'")).unwrap();
+            let arguments = Arguments::parse_from(["agent", "--config", file.to_str().unwrap()]);
+            assert_eq!(arguments.into_config().unwrap().python, Some(expected));
+        }
+    }
+}
