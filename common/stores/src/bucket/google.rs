@@ -21,6 +21,8 @@ const SKIP_SIGNATURE: &str = "GOOGLE_SKIP_SIGNATURE";
 const BILLING_PROJECT: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
 /// The error code of a Requester Pays bucket for a request without a project.
 pub(super) const NO_BILLING_PROJECT: &str = "UserProjectMissing";
+/// Describes the credentials that the metadata service of a VM provides.
+const INSTANCE_ACCOUNT: &str = "the service account of this instance";
 /// Each of these variables names a credentials file of any type.
 const FILE_VARIABLES: [&str; 3] = [
     "GOOGLE_SERVICE_ACCOUNT",
@@ -122,16 +124,24 @@ impl Google {
             platform::for_metadata(context),
         );
         // A failure is not an error, since this machine may not be in Google Cloud at all.
-        query_provider(&provider, &context, "the service account of this instance").or_else(
-            |reason| {
-                tracing::debug!(%reason, "the instance has no service account");
-                Ok(None)
-            },
-        )
+        query_provider(&provider, &context, INSTANCE_ACCOUNT).or_else(|reason| {
+            tracing::debug!(%reason, "the instance has no service account");
+            Ok(None)
+        })
     }
 
     pub(super) fn access_denied_hint(&self, is_read: bool) -> String {
-        let hint = self.permission_hint(is_read);
+        let mut hint = self.permission_hint(is_read);
+        // A VM's access scopes limit its token, whatever roles the account has.
+        if self.credentials.source().as_deref() == Some(INSTANCE_ACCOUNT) {
+            hint += match is_read {
+                true => ". The VM also needs the access scope storage-ro or cloud-platform",
+                false => {
+                    ". The VM also needs the access scope storage-rw or cloud-platform, since the \
+                     default scopes only allow reading"
+                }
+            };
+        }
         if self.environment.get(BILLING_PROJECT).is_none() {
             return hint;
         }
