@@ -9,12 +9,14 @@ mod aws;
 mod aws_credentials;
 mod aws_profiles;
 mod credentials;
+mod denials;
 mod google;
 pub(crate) mod listing;
 mod platform;
 pub(crate) mod writer;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 
 use ureq::Body;
@@ -30,6 +32,7 @@ use crate::transfer::Range;
 use crate::upload_body::UploadBody;
 use crate::{Environment, RemoteFile, StoreError};
 use aws::Aws;
+use denials::CREDENTIAL_ERRORS;
 use google::Google;
 use listing::{ErrorBody, ListedObject, Page};
 
@@ -45,11 +48,6 @@ const MAX_PAGES: usize = 20_000;
 /// ranges of deleted keys.
 const MAX_EMPTY_PAGES: usize = 100;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
-/// Credential errors that S3 reports with status 400.
-const CREDENTIAL_ERRORS: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
-/// The errors that S3 reports for access keys that have been rotated.
-const STALE_SIGNATURE_ERRORS: [&str; 2] = ["InvalidAccessKeyId", "SignatureDoesNotMatch"];
-const CLOCK_ERROR: &str = "RequestTimeTooSkewed";
 
 /// A folder in a bucket.
 pub(crate) struct Bucket {
@@ -61,6 +59,8 @@ pub(crate) struct Bucket {
     /// Maps normalized file names to their keys, for keys that contain `//` or `/./`.
     irregular_keys: Mutex<HashMap<String, String>>,
     searched_irregular_keys: Once,
+    /// Whether the store has accepted any request, which shows that the keys were once right.
+    was_accepted: AtomicBool,
 }
 
 enum Service {
@@ -109,6 +109,7 @@ impl Bucket {
             },
             irregular_keys: Mutex::default(),
             searched_irregular_keys: Once::new(),
+            was_accepted: AtomicBool::new(false),
         }
     }
 
@@ -301,6 +302,7 @@ impl Bucket {
             // Status 412 for a write is left to the writer, since it may mean that the object
             // exists.
             if is_file_response(status) || (!is_read && status == StatusCode::PRECONDITION_FAILED) {
+                self.was_accepted.store(true, Ordering::Relaxed);
                 return Ok(response);
             }
             let error = ErrorBody::read(&mut response);
@@ -340,33 +342,5 @@ impl Bucket {
             }
             reloaded_credentials = true;
         }
-    }
-
-    /// Distinguishes credentials that are no longer valid from valid ones that lack a permission.
-    fn denial(&self, status: StatusCode, code: Option<&str>, is_read: bool) -> AttemptError {
-        let hint = match &self.service {
-            Service::Aws(aws) => aws.access_denied_hint(is_read),
-            Service::Google(google) => google.access_denied_hint(is_read),
-        };
-        let answer = code.unwrap_or(status.as_str());
-        if CREDENTIAL_ERRORS.contains(&answer) {
-            return AttemptError::TemporaryDenial(format!(
-                "the server returned {answer}; renew the credentials. Changes to a credentials \
-                 file apply immediately; environment variables need a restart"
-            ));
-        }
-        if answer == CLOCK_ERROR {
-            return AttemptError::TemporaryDenial(format!(
-                "the server returned {answer}, because this machine's clock differs from the \
-                 server's; synchronize the clock with NTP"
-            ));
-        }
-        let reason = format!("the server returned {answer}; {hint}");
-        // A denial without an error code comes from a CDN or a proxy, not from the bucket itself.
-        let is_temporary = code.is_none_or(|code| STALE_SIGNATURE_ERRORS.contains(&code));
-        if is_temporary || status == StatusCode::UNAUTHORIZED {
-            return AttemptError::TemporaryDenial(reason);
-        }
-        AttemptError::Forbidden(reason)
     }
 }

@@ -1,0 +1,75 @@
+//! Explains why a bucket has denied a request, and decides whether the denial may end by itself.
+
+use std::sync::atomic::Ordering;
+
+use ureq::http::StatusCode;
+
+use super::{Bucket, Service};
+use crate::error::AttemptError;
+
+/// Credential errors that S3 reports with status 400.
+pub(super) const CREDENTIAL_ERRORS: [&str; 3] =
+    ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
+/// The access key is mistyped, belongs to another store, or has been rotated.
+const UNKNOWN_KEY_ERROR: &str = "InvalidAccessKeyId";
+/// The access key exists, but its secret is another one.
+const WRONG_SECRET_ERROR: &str = "SignatureDoesNotMatch";
+const CLOCK_ERROR: &str = "RequestTimeTooSkewed";
+
+impl Bucket {
+    /// Distinguishes credentials that are no longer valid from wrong ones, and from valid ones that
+    /// lack a permission.
+    pub(super) fn denial(
+        &self,
+        status: StatusCode,
+        code: Option<&str>,
+        is_read: bool,
+    ) -> AttemptError {
+        let answer = code.unwrap_or(status.as_str());
+        if CREDENTIAL_ERRORS.contains(&answer) {
+            return AttemptError::TemporaryDenial(format!(
+                "the server returned {answer}; renew the credentials. Changes to a credentials \
+                 file apply immediately; environment variables need a restart"
+            ));
+        }
+        if answer == CLOCK_ERROR {
+            return AttemptError::TemporaryDenial(format!(
+                "the server returned {answer}, because this machine's clock differs from the \
+                 server's; synchronize the clock with NTP"
+            ));
+        }
+        let is_temporary = match code {
+            // A denial without an error code comes from a CDN or a proxy, not from the bucket.
+            None | Some(UNKNOWN_KEY_ERROR) => true,
+            // A secret that worked before has been rotated. Any other is a mistake.
+            Some(WRONG_SECRET_ERROR) => self.was_accepted.load(Ordering::Relaxed),
+            Some(_) => status == StatusCode::UNAUTHORIZED,
+        };
+        let reason = format!(
+            "the server returned {answer}; {}",
+            self.hint(answer, is_read)
+        );
+        if is_temporary {
+            return AttemptError::TemporaryDenial(reason);
+        }
+        AttemptError::Forbidden(reason)
+    }
+
+    fn hint(&self, answer: &str, is_read: bool) -> String {
+        let aws = match &self.service {
+            Service::Aws(aws) => aws,
+            Service::Google(google) => return google.access_denied_hint(is_read),
+        };
+        match (answer, aws.credentials.source()) {
+            (WRONG_SECRET_ERROR, Some(source)) => format!(
+                "check the secret key in the credentials of {source}: it does not belong to their \
+                 access key id"
+            ),
+            (UNKNOWN_KEY_ERROR, Some(source)) => format!(
+                "check the access key id in the credentials of {source}, and set AWS_ENDPOINT_URL \
+                 if the key is for another store than AWS"
+            ),
+            _ => aws.access_denied_hint(is_read),
+        }
+    }
+}
