@@ -70,8 +70,13 @@ impl Client {
 
     /// A client for the instance or container metadata service, which a proxy can't reach.
     pub(crate) fn for_metadata() -> Self {
+        Self::for_metadata_within(METADATA_TIMEOUT)
+    }
+
+    /// Like [`Self::for_metadata`], for a request whose response may take up to `timeout`.
+    pub(crate) fn for_metadata_within(timeout: Duration) -> Self {
         let roots = RootCerts::PlatformVerifier;
-        let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, METADATA_TIMEOUT);
+        let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, timeout);
         Self {
             proxies: Proxies::default(),
             http: direct.clone(),

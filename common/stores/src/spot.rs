@@ -23,6 +23,8 @@ const URL_VARIABLE: &str = "CONVOY_METADATA_URL";
 const DEFAULT_URL: &str = "http://169.254.169.254";
 /// The interval that Azure recommends. Azure and GCP give only 30 s of notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Azure enables Scheduled Events at the first request for them, which may take two minutes.
+const AZURE_FIRST_TIMEOUT: Duration = Duration::from_secs(130);
 /// A single request may fail while the service is being updated.
 const FAILURES_BEFORE_WARNING: u32 = 3;
 /// The size limit of a response. Azure's list of events is the longest.
@@ -54,7 +56,12 @@ pub fn watch(
         loop {
             match service.has_notice() {
                 Ok(true) => return on_notice(),
-                Ok(false) => failures = 0,
+                Ok(false) => {
+                    if failures >= FAILURES_BEFORE_WARNING {
+                        tracing::info!("spot interruption notices can be checked again");
+                    }
+                    failures = 0;
+                }
                 Err(warning) => {
                     failures += 1;
                     if failures == FAILURES_BEFORE_WARNING {
@@ -72,6 +79,8 @@ pub fn watch(
 pub(crate) struct MetadataService {
     cloud: SpotCloud,
     client: Client,
+    /// On Azure, replaces `client` for the list of events until that has been read once.
+    first_events_client: Option<Client>,
     url: String,
     /// This machine's name. It is read first, which also confirms that the service belongs to
     /// `cloud`.
@@ -90,6 +99,8 @@ impl MetadataService {
         Self {
             cloud,
             client: Client::for_metadata(),
+            first_events_client: (cloud == SpotCloud::Azure)
+                .then(|| Client::for_metadata_within(AZURE_FIRST_TIMEOUT)),
             url: url.trim().trim_end_matches('/').to_owned(),
             machine: None,
             aws_token: None,
@@ -123,7 +134,9 @@ impl MetadataService {
         if self.cloud == SpotCloud::Aws && answer.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        is_notice(self.cloud, &machine, &answer.into_body()?).map_err(AttemptError::InvalidResponse)
+        let body = answer.into_body()?;
+        self.first_events_client = None;
+        is_notice(self.cloud, &machine, &body).map_err(AttemptError::InvalidResponse)
     }
 
     fn get(&mut self, path: &str) -> Result<Answer, AttemptError> {
@@ -162,11 +175,15 @@ impl MetadataService {
                 "{URL_VARIABLE} must be a URL such as {DEFAULT_URL}"
             ))
         })?;
+        let client = match &self.first_events_client {
+            Some(client) if path == AZURE_EVENTS => client,
+            Some(_) | None => &self.client,
+        };
         let mut response = if method == Method::GET {
-            self.client.send(request)?
+            client.send(request)?
         } else {
             // A PUT is sent with an empty body.
-            self.client.send(request.map(|()| ""))?
+            client.send(request.map(|()| ""))?
         };
         let body = read_body(response.body_mut(), MAX_RESPONSE_BYTES)?;
         Ok(Answer {
