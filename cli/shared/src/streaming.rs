@@ -139,12 +139,9 @@ fn is_on_hub(spec: &JobSpec) -> bool {
     let Some(DataFiles::Images(images)) = spec.data_files() else {
         return false;
     };
-    let starts = ["hf://", "https://huggingface.co/", "https://hf.co/"];
+    let hub = convoy_hub::for_job(spec);
     let mut paths = images.root.iter().chain([&images.train]);
-    paths.any(|path| {
-        let address = path.to_string_lossy();
-        starts.iter().any(|start| address.starts_with(start))
-    })
+    paths.any(|path| hub.serves(&path.to_string_lossy()))
 }
 
 /// Compares the job's requests with the Hub's rate limit. Each node asks the Hub for a link to each

@@ -64,6 +64,12 @@ impl Hub {
         }
     }
 
+    /// See [`HubClient::serves`].
+    #[must_use]
+    pub fn serves(&self, address: &str) -> bool {
+        self.client.serves(address)
+    }
+
     /// Resolves the address's branch or tag to its current commit. Uses the cached commit if the
     /// Hub is unreachable or `HF_HUB_OFFLINE` is set.
     ///

@@ -36,11 +36,17 @@ pub(crate) struct HubToken {
     token: Option<(String, String)>,
 }
 
+/// The schemes, hosts and ports under which the Hub is reached.
+fn hub_origins(environment: &Environment) -> Vec<url::Origin> {
+    let hubs = [HUB, HUB_ALIAS]
+        .into_iter()
+        .chain(environment.get("HF_ENDPOINT"));
+    hubs.filter_map(|hub| Some(Url::parse(hub).ok()?.origin()))
+        .collect()
+}
+
 impl HubToken {
     pub(crate) fn new(environment: &Environment) -> Self {
-        let hubs = [HUB, HUB_ALIAS]
-            .into_iter()
-            .chain(environment.get("HF_ENDPOINT"));
         let from_variable = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"]
             .into_iter()
             .find_map(|name| Some((environment.get(name)?.trim().to_owned(), name.to_owned())));
@@ -51,9 +57,7 @@ impl HubToken {
             (!token.is_empty()).then(|| (token, format!("{path:?}")))
         };
         Self {
-            origins: hubs
-                .filter_map(|hub| Some(Url::parse(hub).ok()?.origin()))
-                .collect(),
+            origins: hub_origins(environment),
             token: from_variable.or_else(from_file),
         }
     }
@@ -131,6 +135,16 @@ impl HubClient {
     pub fn endpoint(&self) -> &str {
         let endpoint = self.environment.get("HF_ENDPOINT");
         endpoint.unwrap_or(HUB).trim_end_matches('/')
+    }
+
+    /// Whether `address` is read from the Hub: an `hf://` address, or a URL of one of its hosts.
+    #[must_use]
+    pub fn serves(&self, address: &str) -> bool {
+        match Location::parse(address) {
+            Ok(Location::Hub { .. }) => true,
+            Ok(Location::Web(url)) => hub_origins(&self.environment).contains(&url.origin()),
+            Ok(Location::Bucket { .. }) | Err(_) => false,
+        }
     }
 
     /// Fetches a file's metadata headers. Follows redirects for renamed repositories and mirrors,

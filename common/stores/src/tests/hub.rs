@@ -192,3 +192,19 @@ fn address_must_name_a_dataset_and_stay_within_it() {
         assert_contains(&error, "hf://datasets/OWNER/NAME");
     }
 }
+
+#[test]
+fn mirror_of_the_hub_counts_as_the_hub() {
+    let variables = [("HF_ENDPOINT", "https://mirror.example/")];
+    let hub = crate::HubClient::new(super::environment(&variables));
+    for (address, is_served) in [
+        ("hf://datasets/lab/pets", true),
+        ("https://huggingface.co/datasets/lab/pets", true),
+        ("https://mirror.example/datasets/lab/pets", true),
+        ("https://other.example/datasets/lab/pets", false),
+        ("s3://bucket/pets", false),
+        ("data/pets", false),
+    ] {
+        assert_eq!(hub.serves(address), is_served, "{address}");
+    }
+}
