@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 /// The Xids after which NVIDIA's Xid catalog prescribes a reset of the GPU or a restart of its
-/// host. The timeouts 46 and 109 are left out, because programs can cause them.
+/// host. The timeouts 46 and 109 are left out, because programs can cause them. So are 144 to 150
+/// and 154, whose cure depends on details that only the driver has; see [`RecoveryAction`].
 const FATAL_XIDS: [(u64, &str); 15] = [
     (48, "double-bit ECC error"),
     (62, "microcontroller halt"),
@@ -36,12 +37,24 @@ pub(super) struct HardwareFault {
     pub(super) is_fatal: bool,
 }
 
+/// What the driver says that a GPU needs. It announces a change with Xid 154.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RecoveryAction {
+    #[default]
+    None,
+    Reset,
+    Reboot,
+    /// Running work may finish, but no new work should start.
+    Drain,
+}
+
 /// What the driver reports about a GPU. A reading is `None` if its query has failed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Readings {
     /// The uncorrectable ECC errors since the GPU was last reset.
     pub(super) uncorrectable_errors: Option<u64>,
     pub(super) has_failed_remapping: Option<bool>,
+    pub(super) recovery_action: Option<RecoveryAction>,
     /// The hardware has at least halved its clocks because of heat.
     pub(super) has_thermal_slowdown: bool,
 }
@@ -52,7 +65,33 @@ pub(super) struct Readings {
 pub(super) struct FaultDetector {
     known_errors: u64,
     has_failed_remapping: bool,
+    recovery_action: RecoveryAction,
     slowed_since: Option<Instant>,
+}
+
+impl RecoveryAction {
+    /// Converts an `nvmlDeviceGpuRecoveryAction_t`. Returns `None` for a value of a newer driver.
+    pub(super) fn from_nvml(value: u64) -> Option<Self> {
+        match value {
+            0 => Some(Self::None),
+            1 => Some(Self::Reset),
+            2 => Some(Self::Reboot),
+            // `DRAIN_P2P` and `DRAIN_AND_RESET`.
+            3 | 4 => Some(Self::Drain),
+            _ => None,
+        }
+    }
+
+    fn fault(self) -> Option<HardwareFault> {
+        let (cure, is_fatal) = match self {
+            Self::None => return None,
+            Self::Reset => ("a reset of the GPU", true),
+            Self::Reboot => ("a reboot of the node", true),
+            Self::Drain => ("that the GPU is drained", false),
+        };
+        let reason = format!("the driver requires {cure}");
+        Some(HardwareFault { reason, is_fatal })
+    }
 }
 
 impl HardwareFault {
@@ -81,6 +120,13 @@ impl FaultDetector {
         if errors > known_errors {
             let reason = format!("uncorrectable ECC errors ({errors} since its last reset)");
             return Some(HardwareFault::fatal(reason));
+        }
+        let action = readings.recovery_action.unwrap_or(self.recovery_action);
+        let known_action = std::mem::replace(&mut self.recovery_action, action);
+        if action != known_action
+            && let Some(fault) = action.fault()
+        {
+            return Some(fault);
         }
         if !readings.has_thermal_slowdown {
             self.slowed_since = None;
@@ -120,7 +166,7 @@ mod tests {
             let readings = Readings {
                 uncorrectable_errors,
                 has_failed_remapping,
-                has_thermal_slowdown: false,
+                ..Readings::default()
             };
             detector.check(readings, Instant::now()).is_some()
         };
@@ -131,6 +177,25 @@ mod tests {
         assert!(is_fault(Some(2), None));
         assert!(is_fault(Some(2), Some(true)));
         assert!(!is_fault(Some(2), Some(true)));
+    }
+
+    #[test]
+    fn each_new_recovery_action_is_reported_once() {
+        let mut detector = FaultDetector::default();
+        // Whether the fault is fatal, if there is one.
+        let mut check = |value| {
+            let readings = Readings {
+                recovery_action: RecoveryAction::from_nvml(value),
+                ..Readings::default()
+            };
+            let fault = detector.check(readings, Instant::now());
+            fault.map(|fault| fault.is_fatal)
+        };
+        assert_eq!(check(0), None);
+        assert_eq!(check(4), Some(false));
+        assert_eq!(check(1), Some(true));
+        assert_eq!([check(1), check(99), check(1), check(0)], [None; 4]);
+        assert_eq!(check(2), Some(true));
     }
 
     #[test]

@@ -18,11 +18,13 @@ use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
 use nvml_wrapper::enums::device::SampleValue;
 use nvml_wrapper::enums::event::XidError;
 use nvml_wrapper::structs::device::FieldId;
-use nvml_wrapper::sys_exports::field_id::NVML_FI_DEV_REMAPPED_FAILURE;
+use nvml_wrapper::sys_exports::field_id::{
+    NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_REMAPPED_FAILURE,
+};
 use nvml_wrapper::{Device, EventSet, Nvml};
 
 use super::fault_file::{FaultFile, Faults};
-use super::hardware_faults::{FaultDetector, HardwareFault, Readings};
+use super::hardware_faults::{FaultDetector, HardwareFault, Readings, RecoveryAction};
 use super::{Gpus, infiniband};
 use crate::load::SAMPLE_PERIOD;
 use crate::sync::locked;
@@ -178,7 +180,7 @@ impl Monitor {
                 None => tracing::info!(
                     gpu = gpu.uuid,
                     xid,
-                    "ignoring an NVIDIA Xid error that does not indicate a hardware fault"
+                    "an NVIDIA Xid error occurred; the GPU stays in service unless the driver asks for its recovery"
                 ),
             }
         }
@@ -217,17 +219,21 @@ fn readings(device: &Device<'_>) -> Readings {
     let throttling = device.current_throttle_reasons();
     Readings {
         uncorrectable_errors: errors.ok(),
-        has_failed_remapping: has_failed_remapping(device),
+        has_failed_remapping: field(device, NVML_FI_DEV_REMAPPED_FAILURE).map(|value| value > 0),
+        recovery_action: field(device, NVML_FI_DEV_GET_GPU_RECOVERY_ACTION)
+            .and_then(RecoveryAction::from_nvml),
         has_thermal_slowdown: throttling
             .is_ok_and(|reasons| reasons.contains(ThrottleReasons::HW_THERMAL_SLOWDOWN)),
     }
 }
 
-fn has_failed_remapping(device: &Device<'_>) -> Option<bool> {
-    let samples = device.field_values_for(&[FieldId(NVML_FI_DEV_REMAPPED_FAILURE)]);
-    let value = samples.ok()?.pop()?.ok()?.value.ok()?;
-    Some(matches!(
-        value,
-        SampleValue::U32(1..) | SampleValue::U64(1..)
-    ))
+/// Reads an integer field. Returns `None` if the GPU or its driver lacks it.
+fn field(device: &Device<'_>, id: u32) -> Option<u64> {
+    let samples = device.field_values_for(&[FieldId(id)]);
+    match samples.ok()?.pop()?.ok()?.value.ok()? {
+        SampleValue::U32(value) => Some(value.into()),
+        SampleValue::U64(value) => Some(value),
+        SampleValue::I64(value) => value.try_into().ok(),
+        SampleValue::F64(_) => None,
+    }
 }
