@@ -17,7 +17,7 @@ jobs:
       - uses: ./.github/actions/xtask
         with:
           arguments: test --long dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/dist/convoy*.*
@@ -28,7 +28,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: packages
       - name: Attach the packages to a draft release
