@@ -1,6 +1,8 @@
 //! Builds the Python wheel. It has the binaries, which pip installs under any Python 3, and the
 //! package `convoy`, which needs Python 3.10.
 
+mod links;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -9,6 +11,7 @@ use convoy_setup::{commands, libtorch};
 
 use super::{LICENCE_FILES, NAME, SUMMARY, VERSION, copy_sources, install_files, read, write};
 use crate::workspace::Workspace;
+use links::Repository;
 
 /// `Requires-Python` admits the system Python of RHEL 8, because the programs need no Python.
 const FIXED_METADATA: &str = "\
@@ -66,10 +69,15 @@ fn pack_with_package(
     }
     let torch = libtorch::VERSION;
     let licence = env!("CARGO_PKG_LICENSE");
-    let readme = read(workspace, "README.md")?;
+    let repository = Repository::from_environment();
+    let urls = repository
+        .as_ref()
+        .map(Repository::project_urls)
+        .unwrap_or_default();
+    let readme = links::for_package_index(&read(workspace, "README.md")?, repository.as_ref());
     let metadata = format!(
         "Metadata-Version: 2.4\nName: {NAME}\nVersion: {VERSION}\nSummary: {SUMMARY}\nLicense-Expression: {licence}\n\
-         {licence_fields}{FIXED_METADATA}\
+         {licence_fields}{urls}{FIXED_METADATA}\
          Provides-Extra: torch\nRequires-Dist: torch=={torch}; extra == \"torch\"\n\
          Description-Content-Type: text/markdown\n\n{readme}"
     );
