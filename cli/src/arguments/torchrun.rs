@@ -12,30 +12,40 @@ use super::CommandFlags;
 
 /// The torchrun options that are accepted but ignored, because Convoy handles these things itself.
 /// Each is listed in both spellings.
-const REPLACED_OPTIONS: [(&str, &str); 18] = [
+const REPLACED_OPTIONS: [(&str, &str); 22] = [
     ("duplicate-stderr-filters", "duplicate_stderr_filters"),
     ("duplicate-stdout-filters", "duplicate_stdout_filters"),
     ("event-log-handler", "event_log_handler"),
+    ("exit-barrier-timeout", "exit_barrier_timeout"),
     ("local-addr", "local_addr"),
     ("local-ranks-filter", "local_ranks_filter"),
     ("log-dir", "log_dir"),
+    ("log-line-prefix-template", "log_line_prefix_template"),
     ("logs-specs", "logs_specs"),
     ("master-addr", "master_addr"),
     ("master-port", "master_port"),
     ("monitor-interval", "monitor_interval"),
     ("node-rank", "node_rank"),
     ("numa-binding", "numa_binding"),
+    ("print-completion", "print_completion"),
     ("rdzv-backend", "rdzv_backend"),
     ("rdzv-conf", "rdzv_conf"),
     ("rdzv-endpoint", "rdzv_endpoint"),
     ("rdzv-id", "rdzv_id"),
+    ("shutdown-timeout", "shutdown_timeout"),
     ("signals-to-handle", "signals_to_handle"),
     ("start-method", "start_method"),
 ];
 
-// Like argparse, this accepts abbreviated and repeated flags.
+// Like argparse, this accepts abbreviated and repeated flags. The aliases are abbreviations that
+// were released before a newer flag made them ambiguous.
 #[derive(Debug, Args)]
 #[command(infer_long_args = true, args_override_self = true)]
+#[command(
+    mut_arg("extra", |flag| flag.alias("ex")),
+    mut_arg("log-dir", |flag| flag.aliases(["log-", "log_"])),
+    mut_arg("priority", |flag| flag.aliases(["pr", "pri"]))
+)]
 pub(crate) struct TorchrunArguments {
     /// Groups of processes, each on one node. For a range, the minimum is used.
     #[arg(
