@@ -139,8 +139,8 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub worker_binary: Option<PathBuf>,
-    /// The Python for jobs with `[python]`: the path of the program, or of its virtual environment.
-    /// Default: `CONVOY_PYTHON`, or `python3` on the agent's `PATH`.
+    /// The Python for jobs with `[python]`: the path of the program or of its virtual environment,
+    /// or a name on the agent's `PATH`. Default: `CONVOY_PYTHON`, or `python3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub python: Option<PathBuf>,

@@ -2,7 +2,7 @@
 //! would give.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::{Args, Parser};
@@ -154,13 +154,13 @@ fn node_id(text: &str) -> Result<NodeId, InvalidId> {
 
 impl Arguments {
     /// Returns the validated configuration from the file or the flags. Paths from a file are
-    /// absolute.
+    /// absolute, except for the bare name of a Python.
     ///
     /// # Errors
     /// If the configuration is invalid; the error lists every problem.
     pub(crate) fn into_config(self) -> anyhow::Result<AgentConfig> {
         if let Some(path) = &self.config {
-            let mut config: AgentConfig = convoy_documents::read(path)?;
+            let mut config = read_config(path)?;
             config.allow_chaos |= self.allow_chaos;
             return Ok(config);
         }
@@ -219,6 +219,18 @@ impl Arguments {
         config.check()?;
         Ok(config)
     }
+}
+
+/// Reads the file. A bare name of a Python that is not beside it is left to be looked up on `PATH`.
+fn read_config(path: &Path) -> anyhow::Result<AgentConfig> {
+    let mut config: AgentConfig = convoy_documents::read(path)?;
+    if config.python.as_deref().is_none_or(Path::exists) {
+        return Ok(config);
+    }
+    let written: AgentConfig = convoy_documents::read_unresolved(path)?;
+    let is_bare = |python: &PathBuf| python.components().count() == 1;
+    config.python = written.python.filter(is_bare).or(config.python);
+    Ok(config)
 }
 
 #[cfg(test)]
