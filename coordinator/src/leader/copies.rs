@@ -107,8 +107,25 @@ pub(super) struct Copies {
 struct CopyOrder {
     session: SessionId,
     target: CheckpointRef,
-    /// The nodes to copy from, which must not leave until the copy is done. Empty for a deletion.
-    sources: Vec<NodeId>,
+    task: CopyTask,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum CopyTask {
+    /// `sources` must not leave until the copy is done. With none, it comes from the bucket.
+    Store {
+        sources: Vec<NodeId>,
+    },
+    Delete,
+}
+
+impl CopyTask {
+    fn sources(&self) -> &[NodeId] {
+        match self {
+            Self::Store { sources } => sources,
+            Self::Delete => &[],
+        }
+    }
 }
 
 impl Copies {
@@ -125,7 +142,7 @@ impl Copies {
         if let Some((checkpoint, holder)) = orphan {
             let target = checkpoint_ref(job, checkpoint, &holder.node);
             let directive = AgentDirective::DeleteCopy(target.clone());
-            return self.send_order(&holder.node, target, Vec::new(), directive, sessions);
+            return self.send_order(&holder.node, target, CopyTask::Delete, directive, sessions);
         }
         self.repair(job, shortfalls(cluster, job), cluster, sessions, now);
     }
@@ -208,14 +225,16 @@ impl Copies {
             })
         });
         let sources: Vec<CopySource> = sources.collect();
-        let source_nodes = sources.iter().map(|source| source.node.clone()).collect();
+        let task = CopyTask::Store {
+            sources: sources.iter().map(|source| source.node.clone()).collect(),
+        };
         let directive = AgentDirective::KeepCopy(Box::new(KeepCopy {
             target: target.clone(),
             sources,
             in_bucket: job.spec.has_bucket().then(|| shortfall.checkpoint.clone()),
             is_confined: job.is_confined(),
         }));
-        self.send_order(node, target, source_nodes, directive, sessions);
+        self.send_order(node, target, task, directive, sessions);
     }
 
     /// Whether an agent is creating or deleting a copy for this job.
@@ -254,7 +273,7 @@ impl Copies {
         &mut self,
         node: &NodeId,
         target: CheckpointRef,
-        sources: Vec<NodeId>,
+        task: CopyTask,
         directive: AgentDirective,
         sessions: &Sessions,
     ) {
@@ -262,10 +281,10 @@ impl Copies {
             return;
         };
         let (job, step) = (&target.job, &target.key.step);
-        if matches!(directive, AgentDirective::DeleteCopy(_)) {
+        if task == CopyTask::Delete {
             tracing::info!(%job, %step, %node, "asking a node to delete its copy of a checkpoint");
         } else {
-            let from = Vec::from_iter(sources.iter().map(NodeId::as_str)).join(",");
+            let from = Vec::from_iter(task.sources().iter().map(NodeId::as_str)).join(",");
             tracing::info!(%job, %step, %node, %from, "asking a node to store a copy of a checkpoint");
         }
         // A failed send needs no handling here: the session detects a slow or disconnected agent.
@@ -274,7 +293,7 @@ impl Copies {
             let order = CopyOrder {
                 session: agent.id,
                 target,
-                sources,
+                task,
             };
             self.planner.start(node, subject, order);
         }
@@ -294,19 +313,17 @@ impl Copies {
             order.session == session && target == (&report.job, report.step)
         };
         let order = self.planner.order(&agent.node).filter(matches_report);
-        let sources = order.map(|order| order.sources.clone()).unwrap_or_default();
+        let task = order.map(|order| order.task.clone());
         let ordered_target = order.map(|order| order.target.clone());
         // Even a report that matches no current order shows what is on the agent's disk.
         if let Some(target) = ordered_target.as_ref().or(report.target.as_ref()) {
             self.update_untracked(&agent.node, target, &report.outcome);
         }
         // Without a matching order, there is nothing to record.
-        let target = ordered_target?;
+        let (target, task) = ordered_target.zip(task)?;
         let (job, generation, step) = (target.job, target.key.generation, target.key.step);
-        // This is also true for a download from the job's bucket, which has no source nodes either.
-        let was_deletion = sources.is_empty();
         // The streak counts the node's consecutive failures to make a copy.
-        if was_deletion || matches!(report.outcome, CopyOutcome::Stored { .. }) {
+        if task == CopyTask::Delete || matches!(report.outcome, CopyOutcome::Stored { .. }) {
             self.planner.clear_streak(&agent.node);
         }
         match report.outcome {
@@ -328,7 +345,7 @@ impl Copies {
                 tracing::warn!(%job, %step, node = %agent.node, why = reason, "a node could not make a copy of a checkpoint");
                 let source_may_be_corrupt = self.planner.fail(&agent.node, &reason, now);
                 if source_may_be_corrupt {
-                    self.inventory.mark_suspect(&job, &sources);
+                    self.inventory.mark_suspect(&job, task.sources());
                 }
                 None
             }
@@ -345,8 +362,8 @@ impl Copies {
     /// The steps of the job's checkpoints that are being copied, and so must not be deleted.
     pub(super) fn steps_being_copied(&self, job: &Job) -> impl Iterator<Item = StepIndex> {
         let in_flight = self.planner.orders().map(|(_, order)| order);
-        let job_orders =
-            in_flight.filter(move |order| order.target.job == job.id && !order.sources.is_empty());
+        let job_orders = in_flight
+            .filter(move |order| order.target.job == job.id && order.task != CopyTask::Delete);
         job_orders
             .map(|order| order.target.key.step)
             .chain(self.uploads.step_in_use(job))
@@ -398,7 +415,9 @@ mod tests {
             let order = CopyOrder {
                 session,
                 target: checkpoint(step),
-                sources: Vec::new(),
+                task: CopyTask::Store {
+                    sources: Vec::new(),
+                },
             };
             let step = StepIndex(step);
             copies.planner.start(&node, (job.clone(), step), order);

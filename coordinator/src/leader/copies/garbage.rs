@@ -6,7 +6,7 @@ use convoy_common::ids::NodeId;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::records::Checkpoint;
 
-use super::{CheckpointRef, Copies, CopyOutcome, checkpoint_ref};
+use super::{CheckpointRef, Copies, CopyOutcome, CopyTask, checkpoint_ref};
 use crate::leader::AgentDirective;
 use crate::leader::sessions::Sessions;
 
@@ -23,7 +23,7 @@ impl Copies {
         for (node, target) in &untracked {
             if !must_keep(target, cluster) && self.is_available(node, cluster, sessions) {
                 let directive = AgentDirective::DeleteCopy(target.clone());
-                self.send_order(node, target.clone(), Vec::new(), directive, sessions);
+                self.send_order(node, target.clone(), CopyTask::Delete, directive, sessions);
             }
         }
         self.untracked = untracked;

@@ -184,7 +184,7 @@ impl<L: Log> Leader<L> {
             .copies
             .planner
             .orders()
-            .any(|(_, order)| order.sources.contains(node));
+            .any(|(_, order)| order.task.sources().contains(node));
         let has_last_copy_to_save = |(job, shortfall): (&Job, Shortfall<'_>)| {
             // Wait as long as some usable node could take the copy, even if it has failed before.
             let is_usable = |node| self.cluster.node(node).is_some_and(Node::accepts_workers);
