@@ -113,8 +113,12 @@ impl<L: Log> Leader<L> {
                 reply,
             } => match self.command_for(change) {
                 Ok(command) => {
-                    let command = command.with_origin(origin);
-                    self.proposals.propose(command, Waiter::Client(reply));
+                    let waiter = if let Command::DrainNode { node, reason: None } = &command {
+                        Waiter::Undrain(node.clone(), reply)
+                    } else {
+                        Waiter::Client(reply)
+                    };
+                    self.proposals.propose(command.with_origin(origin), waiter);
                 }
                 Err(error) => reply.send(Err(error)),
             },
@@ -124,14 +128,7 @@ impl<L: Log> Leader<L> {
     /// Converts a requested change to a command that the current cluster version understands.
     fn command_for(&mut self, change: StateChange) -> Result<Command, LeaderError> {
         Ok(match change {
-            StateChange::Command(command) => {
-                // Undraining a node also asks its agent to clear the hardware faults that it has
-                // recorded.
-                if let Command::DrainNode { node, reason: None } = &*command {
-                    self.clear_faults(node)?;
-                }
-                *command
-            }
+            StateChange::Command(command) => *command,
             StateChange::RemoveNode { node, force }
                 if self.cluster.version() >= ClusterVersion::GUARDED_NODE_REMOVAL =>
             {

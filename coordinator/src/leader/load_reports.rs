@@ -59,9 +59,9 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// Tells the node's agent to clear its faults. Call when an admin undrains a node, even one
-    /// that isn't drained. The directive is sent only if the agent has reported a fault, because
-    /// only then is it known to support the directive.
+    /// Tells the node's agent to clear its faults. Call when an admin's undrain is applied, even
+    /// for a node that wasn't drained. The directive is sent only if the agent has reported a
+    /// fault, because only then is it known to support the directive.
     pub(super) fn clear_faults(&mut self, node: &NodeId) -> Result<(), LeaderError> {
         let stored = self.cluster.node(node).filter(|stored| stored.is_alive());
         if stored.is_none_or(|stored| stored.fault.is_none()) {

@@ -246,6 +246,9 @@ impl<L: Log> Leader<L> {
         match (waiter, result) {
             (Waiter::Submit(reply), result) => clients::reply_to_submit(reply, result),
             (Waiter::Client(reply), result) => reply.send(clients::expect_done(result)),
+            (Waiter::Undrain(node, reply), result) => {
+                reply.send(clients::expect_done(result).and_then(|()| self.clear_faults(&node)));
+            }
             (Waiter::Register(attach), result) => self.on_registered(*attach, result),
             (Waiter::Decision(id), result) => {
                 if let Some((job, mut cx)) = self.job_context(&id) {
@@ -291,7 +294,7 @@ impl<L: Log> Leader<L> {
             Waiter::Submit(reply) => {
                 reply.send(Err(LeaderError::from_log_error(log_error, &self.directory)))
             }
-            Waiter::Client(reply) => {
+            Waiter::Client(reply) | Waiter::Undrain(_, reply) => {
                 reply.send(Err(LeaderError::from_log_error(log_error, &self.directory)))
             }
             Waiter::Register(attach) => {

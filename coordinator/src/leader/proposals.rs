@@ -17,6 +17,9 @@ pub(super) enum Waiter {
     Submit(Reply<JobId>),
     /// A client that only needs to know whether the command succeeded.
     Client(Reply<()>),
+    /// A client that returns this node to service. The node's faults are cleared once that is
+    /// applied.
+    Undrain(NodeId, Reply<()>),
     Register(Box<AgentAttach>),
     /// The leader's own decision about a job. It blocks further decisions about that job.
     Decision(JobId),
@@ -39,6 +42,7 @@ impl Waiter {
             Self::Formation(formation) => Some(&formation.job),
             Self::Submit(_)
             | Self::Client(_)
+            | Self::Undrain(..)
             | Self::Register(_)
             | Self::Report(_)
             | Self::Coordinator(_)
