@@ -42,7 +42,7 @@ mod workers;
 use convoy_common::ids::WorkerRef;
 use convoy_state_machine::backups::{COPIES, healthy_holders};
 use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
-use convoy_state_machine::job::{Job, JobPhase};
+use convoy_state_machine::job::{HangCount, Job, JobPhase};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::retention::expired_checkpoints;
 use convoy_state_machine::runs::enforce_time_limit;
@@ -63,7 +63,6 @@ use encryption::RingPolicy;
 use ending::Ending;
 use exit_errors::ExitErrors;
 use gpu_usage::GpuUsage;
-use hangs::HangCount;
 use hardware::HardwareWait;
 use losses::LossTracker;
 use progress::LiveProgress;
@@ -97,6 +96,7 @@ pub(super) struct LiveJob {
     data_waits: DataWaits,
     gpus: GpuUsage,
     stalls: StallWatch,
+    /// The count since this leader saw a hang. Older cluster versions store none in the state.
     hangs: Option<HangCount>,
     /// The newest request for the workers' stacks, with its answers.
     stack_request: Option<StackRequest>,

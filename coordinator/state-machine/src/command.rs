@@ -28,7 +28,7 @@ use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use convoy_common::user_limits::UserLimits;
 use serde::{Deserialize, Serialize};
 
-use crate::job::{ExitReport, FileCopy};
+use crate::job::{ExitReport, FileCopy, HangCount};
 use crate::node::NodeOffer;
 use crate::numerics::NumericsClass;
 use crate::records::{CheckpointKey, ClassResults, CopyReport, Evaluation, Progress, SliceReport};
@@ -334,6 +334,8 @@ pub enum Command {
     },
     /// The worker leaves between two steps, as in a drain, and is replaced.
     RestartWorker { worker: WorkerRef, reason: String },
+    /// Stores how often the job has hung, so that a new leader continues the count.
+    RecordHangs { job: JobId, hangs: HangCount },
     /// Changes the current run of a job that runs an arbitrary command. It is rejected unless `run`
     /// is the number of that run.
     ChangeRun {

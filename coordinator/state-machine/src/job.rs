@@ -6,6 +6,7 @@
 
 mod endings;
 mod exit_report;
+mod hangs;
 mod phase;
 pub(crate) mod record;
 mod runs;
@@ -44,6 +45,7 @@ pub use crate::cluster::file_copies::FileCopy;
 pub use crate::cluster::removals::RemovalRecord;
 pub use endings::EndedJobCounts;
 pub use exit_report::ExitReport;
+pub use hangs::HangCount;
 pub use phase::{JobPhase, PhaseName};
 pub use record::JobRecord;
 pub use runs::{CommandRuns, PastWorker};
@@ -157,6 +159,9 @@ pub struct Job {
     /// Consecutive member crashes with no completed step between them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crashes: Option<Crashes>,
+    /// Hangs with no progress between them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hangs: Option<HangCount>,
     /// Members lost since the job last made progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "deaths")]

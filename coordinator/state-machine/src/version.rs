@@ -194,6 +194,8 @@ impl ClusterVersion {
     pub const LATE_SUCCESSES: Self = Self(8);
     /// The exit reports of workers whose agent restarted name no incarnations.
     pub const AGENT_RESTART_TEXT: Self = Self(8);
+    /// Jobs record how often they have hung.
+    pub const HANG_COUNTS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

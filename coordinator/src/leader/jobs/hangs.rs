@@ -2,15 +2,16 @@
 //!
 //! A hung worker is evicted, even if no other worker is waiting for it. If the workers are
 //! deadlocked, their group is re-formed instead. The job fails after [`MAX_HANGS`] hangs without
-//! getting past the same step. The count is not replicated, so it resets when the leader changes.
+//! getting past the same step.
 
-use convoy_common::ids::{Generation, Phase, Position, StepIndex, WorkerRef};
+use convoy_common::ids::{Phase, Position, WorkerRef};
 use convoy_common::script_failure::HANG_MARKER;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::job::Job;
+use convoy_state_machine::job::{HangCount, Job};
 use convoy_state_machine::time::Seconds;
+use convoy_state_machine::version::ClusterVersion;
 
 use super::activity::Stall;
 use super::poison::describe_samples;
@@ -20,35 +21,6 @@ use super::{JobContext, LiveJob};
 /// The number of hangs that fails a job. Earlier hangs are retried, because a faulty node or file
 /// server may have caused them.
 const MAX_HANGS: u32 = 3;
-
-/// Counts the generations that hung without getting past `step`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct HangCount {
-    /// The number of completed steps at the first hang.
-    step: StepIndex,
-    /// The most recent generation that hung.
-    generation: Generation,
-    count: u32,
-}
-
-impl HangCount {
-    /// Counts a hang at `position`. Workers that hang in the same generation count once.
-    fn after(previous: Option<Self>, position: Position) -> Self {
-        let generation = position.generation;
-        match previous {
-            Some(previous) if position.step <= previous.step => Self {
-                step: previous.step,
-                generation: generation.max(previous.generation),
-                count: previous.count + u32::from(generation > previous.generation),
-            },
-            Some(_) | None => Self {
-                step: position.step,
-                generation,
-                count: 1,
-            },
-        }
-    }
-}
 
 /// The hung workers to evict, and where they stopped making progress.
 struct Hang {
@@ -72,12 +44,16 @@ impl LiveJob {
         // Workers of older releases (which can't report stacks) report their position late, so
         // their hangs don't count towards the limit.
         if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
-            let hangs = HangCount::after(self.hangs, hang.position);
+            let hangs = HangCount::after(self.hangs.or(cx.job.hangs), hang.position);
             self.hangs = Some(hangs);
             if hangs.count >= MAX_HANGS {
                 let reason = failure(cx.job, &hang, &stack_report);
                 self.record_fault(cx, Cause::CoordinatorDecision(reason));
                 return Vec::new();
+            }
+            if cx.cluster.version() >= ClusterVersion::HANG_COUNTS {
+                let job = cx.job.id.clone();
+                cx.propose(Command::RecordHangs { job, hangs });
             }
         }
         let advice = "; if the worker is just slow, raise elastic.step_timeout_s";

@@ -11,7 +11,7 @@ use super::queue::check_request;
 use crate::command::{CommandResult, Outcome};
 use crate::curve::{Curve, ValueCurves};
 use crate::hardware::HardwareHistory;
-use crate::job::{CommandRuns, Job, JobPhase, JobTimes, RunningTime, SchedulingState};
+use crate::job::{CommandRuns, HangCount, Job, JobPhase, JobTimes, RunningTime, SchedulingState};
 use crate::limits::{
     MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_LONG_QUEUE,
 };
@@ -87,6 +87,12 @@ impl Cluster {
             });
         }
         self.job_mut(id)?.annotations.insert(key, value);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn record_hangs(&mut self, id: &JobId, hangs: HangCount) -> CommandResult {
+        self.open_job(id)?;
+        self.job_mut(id)?.hangs = Some(hangs);
         Ok(Outcome::Done)
     }
 
@@ -201,6 +207,7 @@ pub(super) fn new_job(
         released: Vec::new(),
         lost_copies: Vec::new(),
         crashes: None,
+        hangs: None,
         member_losses: None,
         suspicion: None,
         annotations: BTreeMap::new(),

@@ -81,6 +81,7 @@ impl Cluster {
         let job = self.job_mut(id)?;
         job.paused = None;
         job.member_losses = None;
+        job.hangs = None;
         job.reset_interrupted_starts();
         job.excluded_nodes
             .retain(|exclusion| !exclusion.is_temporary);

@@ -30,6 +30,7 @@ impl Command {
             | Self::RecordLongWait { .. }
             | Self::EndLongWait { .. }
             | Self::RecordStall { .. }
+            | Self::RecordHangs { .. }
             | Self::RecordUsage { .. }
             | Self::RecordNodeFault { .. }
             | Self::RecordNotFinite { .. }

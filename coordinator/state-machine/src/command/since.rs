@@ -22,6 +22,7 @@ impl Command {
                 limits: Some(limits),
                 ..
             } if limits.limits_storage() => ClusterVersion::STORAGE_LIMITS,
+            Self::RecordHangs { .. } => ClusterVersion::HANG_COUNTS,
 
             // Version 7.
             Self::ChangeRun { .. } => ClusterVersion::COMMAND_JOBS,

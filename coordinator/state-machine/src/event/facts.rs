@@ -26,6 +26,7 @@ macro_rules! no_event {
             | Command::AdvanceWebhook { .. }
             | Command::EndLongWait { .. }
             | Command::RecordUsage { .. }
+            | Command::RecordHangs { .. }
             | Command::PinInputs { .. }
             | Command::AcceptCode { .. }
             | Command::RestartWorker { .. }

@@ -39,7 +39,41 @@ pub(super) fn commands() -> Vec<Command> {
         worker: worker(&job("digits-1"), 0, 1),
         reason: "GPU 1 is too hot".to_owned(),
     };
-    vec![advance(7), long_wait(), end_wait(), stall(), fault, restart]
+    vec![
+        advance(7),
+        long_wait(),
+        end_wait(),
+        stall(),
+        fault,
+        restart,
+        hang(),
+    ]
+}
+
+fn hang() -> Command {
+    Command::RecordHangs {
+        job: job("digits-1"),
+        hangs: crate::job::HangCount::after(None, convoy_common::ids::Position::default()),
+    }
+}
+
+#[test]
+fn resumed_job_starts_without_hangs() {
+    let mut scenario = Scenario::training();
+    let version = ClusterVersion::HANG_COUNTS;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(hang());
+    assert!(scenario.job().hangs.is_some());
+    scenario.apply_ok(Command::FailJob {
+        job: job("digits-1"),
+        reason: "it hung".to_owned(),
+    });
+    scenario.apply_ok(Command::ResumeJob {
+        job: job("digits-1"),
+        from_start: None,
+        may_move: false,
+    });
+    assert_eq!(scenario.job().hangs, None);
 }
 
 pub(super) fn with_long_wait() -> Scenario {

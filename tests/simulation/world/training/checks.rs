@@ -330,6 +330,7 @@ fn reporting_worker(command: &Command) -> Option<&WorkerRef> {
         | Command::RecordLongWait { .. }
         | Command::EndLongWait { .. }
         | Command::RecordStall { .. }
+        | Command::RecordHangs { .. }
         | Command::ChangeRun { .. }
         | Command::SetLimits { .. }
         | Command::RecordUsage { .. }
