@@ -22,8 +22,8 @@ use convoy_state_machine::event::EventKind::{
     JobPlaced, JobRemoved, JobResized, JobRestarted, JobRestored, JobResumed, JobStalled,
     JobSubmitted, JobWaitsLong, JoinTokenCreated, JoinTokensRevoked, LeaderElected, LimitsSet,
     NodeBarred, NodeDrains, NodeFaulty, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
-    NodeRevoked, QuotaSet, StepNotFinite, UserAdded, UserRevoked, VersionChanged, WorkerEnded,
-    WorkerLost, WorkerPlaced, WorkerSlow, WorkerStarted,
+    NodeRevoked, NodeSlotsChanged, QuotaSet, StepNotFinite, UserAdded, UserRevoked, VersionChanged,
+    WorkerEnded, WorkerLost, WorkerPlaced, WorkerSlow, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as SpanEvent, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -156,8 +156,8 @@ impl Trace {
             | JobChanged | JobResized | QuotaSet | CheckpointLost | WorkerSlow | JobPaused
             | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded | UserRevoked
             | JoinTokenCreated | JoinTokensRevoked | NodeRevoked | AuthorityRotated
-            | StepNotFinite | JobWaitsLong | JobStalled | NodeFaulty | JobRestarted | LimitsSet => {
-            }
+            | StepNotFinite | JobWaitsLong | JobStalled | NodeFaulty | JobRestarted | LimitsSet
+            | NodeSlotsChanged => {}
         }
         None
     }

@@ -314,6 +314,11 @@ pub enum Fact {
         user: Option<UserName>,
         limits: UserLimits,
     },
+    /// A connected agent has taken slots out of service, or returned them.
+    NodeSlotsChanged {
+        slots: u32,
+        withheld: Option<WithheldSlots>,
+    },
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

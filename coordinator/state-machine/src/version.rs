@@ -196,6 +196,8 @@ impl ClusterVersion {
     pub const AGENT_RESTART_TEXT: Self = Self(8);
     /// Jobs record how often they have hung.
     pub const HANG_COUNTS: Self = Self(8);
+    /// A change of a node's usable slots is an event of its own.
+    pub const SLOT_EVENTS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

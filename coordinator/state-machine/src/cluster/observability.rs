@@ -33,6 +33,7 @@ impl Cluster {
         // afterwards.
         let job = command.job().cloned();
         let event_command = facts::is_event(&command).then(|| command.clone());
+        let slot_change = facts::slot_change(self, &command);
         let is_progress = matches!(command, Command::RecordProgress { .. });
         let is_annotation = matches!(command, Command::AnnotateJob { .. });
         let existing = job.as_ref().and_then(|job| self.jobs.get(job));
@@ -62,9 +63,8 @@ impl Cluster {
                 changed_jobs.push(job);
             }
         }
-        if let Some((fact, subject)) =
-            event_command.and_then(|command| facts::from_command(self, &command, outcome))
-        {
+        let content = slot_change.or_else(|| facts::from_command(self, &event_command?, outcome));
+        if let Some((fact, subject)) = content {
             let mut event = Event::new(self.version, unix_ms, fact, subject);
             event.actor = actor.map(|actor| actor.name.clone());
             self.events.add(event);

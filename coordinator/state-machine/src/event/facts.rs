@@ -9,7 +9,9 @@ use super::{EventSubject, Fact};
 use crate::Cluster;
 use crate::command::{Command, Outcome, Resize};
 use crate::limits::MAX_EVENT_BYTES;
+use crate::node::NodeOffer;
 use crate::text::{first_line, saturating_u32, truncate_text};
+use crate::version::ClusterVersion;
 
 use jobs::{
     checkpoint_saved, count_members, generation_formed, job_ended, metrics, replacements_placed,
@@ -46,6 +48,28 @@ macro_rules! no_event {
 /// Whether the command can create an event.
 pub(crate) fn is_event(command: &Command) -> bool {
     !matches!(command, no_event!())
+}
+
+/// The event of a registration that changes only which slots of a connected node are usable. It
+/// replaces that of [`from_command`]. `cluster` is the state before `command` is applied.
+pub(crate) fn slot_change(cluster: &Cluster, command: &Command) -> Option<EventContent> {
+    let Command::RegisterNode { agent, offer } = command else {
+        return None;
+    };
+    let node = cluster.node(&agent.node)?;
+    let with_new_slots = NodeOffer {
+        withheld: offer.withheld.clone(),
+        ..node.offer.clone()
+    };
+    let is_slot_change = cluster.version() >= ClusterVersion::SLOT_EVENTS
+        && node.is_alive()
+        && node.incarnation == agent.incarnation
+        && with_new_slots == *offer;
+    let fact = Fact::NodeSlotsChanged {
+        slots: offer.slots,
+        withheld: with_new_slots.withheld,
+    };
+    is_slot_change.then(|| (fact, EventSubject::node(&agent.node)))
 }
 
 /// Returns the event for an applied command. `cluster` is the state after `command` was applied.

@@ -173,6 +173,15 @@ pub(super) fn describe(
             }
             text
         }
+        Fact::NodeSlotsChanged { slots, withheld } => {
+            let unusable = withheld.as_ref().map_or(0, |withheld| withheld.slots);
+            let (usable, all) = (slots.saturating_sub(unusable), pluralize(*slots, "slot"));
+            let mut text = format!("node {node} can use {usable} of its {all}");
+            if let Some(withheld) = withheld {
+                let _ = write!(text, ": {}", withheld.reason);
+            }
+            text
+        }
         Fact::NodeLost { reason } => format!("node {node} was lost: {reason}"),
         Fact::NodeFaulty { reason } => format!("node {node} has a fault: {reason}"),
         Fact::NodeDrains { reason } => format!("node {node} is draining: {reason}"),
