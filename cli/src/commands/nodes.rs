@@ -193,6 +193,14 @@ mod tests {
     }
 
     #[test]
+    fn fault_is_shown_with_its_cure() {
+        let mut faulty = node("n1");
+        faulty.load.get_or_insert_default().fault = Some("GPU 0: Xid 79".to_owned());
+        let reason = Node::from(faulty).reason;
+        assert!(reason.ends_with("`convoy drain n1 --undo`"), "{reason}");
+    }
+
+    #[test]
     fn wide_output_shows_node_and_device_load() {
         let device = |index, fault| v1::Device {
             index,

@@ -239,6 +239,10 @@ fn sandbox_error(node: &v1::NodeView) -> Option<&str> {
 
 fn reason_with_warnings(node: &v1::NodeView) -> String {
     let mut parts = vec![reason(node)];
+    if node.load.as_ref().is_some_and(|load| load.fault.is_some()) {
+        let name = &node.node_id;
+        parts.push(format!("after a repair, run `convoy drain {name} --undo`"));
+    }
     if !node.slow_for_jobs.is_empty() {
         let jobs = short_list(&node.slow_for_jobs);
         parts.push(format!("deprioritized because it was slow for {jobs}"));
