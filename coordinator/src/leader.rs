@@ -84,7 +84,9 @@ pub(crate) use event::{
 };
 use inputs::Inputs;
 use jobs::LiveJob;
-pub(crate) use jobs::{Activity, RingSecurity, ShardDigestReport, StateDigestReport, SwitchReport};
+pub(crate) use jobs::{
+    Activity, BreakReport, RingSecurity, ShardDigestReport, StateDigestReport, SwitchReport,
+};
 use leadership::Leadership;
 pub(crate) use load_reports::{LoadReport, WireLoad, WorkerGpus, WorkerLoad};
 use proposals::Proposals;

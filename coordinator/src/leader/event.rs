@@ -28,9 +28,9 @@ use convoy_state_machine::records::{
 use convoy_state_machine::replica::Replica;
 
 use super::{
-    Activity, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, FolderRead, LeaderError,
-    LogPart, LogQuery, RingSecurity, SessionId, ShardDigestReport, SliceFile, StateDigestReport,
-    SwitchReport, WireFault,
+    Activity, BreakReport, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, FolderRead,
+    LeaderError, LogPart, LogQuery, RingSecurity, SessionId, ShardDigestReport, SliceFile,
+    StateDigestReport, SwitchReport, WireFault,
 };
 use crate::command_log::LogEvent;
 
@@ -274,13 +274,7 @@ pub(crate) enum WorkerReport {
         state_digest: Digest,
     },
     Switch(SwitchReport),
-    Broken {
-        attempt: Attempt,
-        generation: Generation,
-        reason: String,
-        /// The ring neighbours that the worker couldn't reach.
-        unreachable: Vec<Rank>,
-    },
+    Broken(BreakReport),
     Loaded {
         dataset: DatasetFingerprint,
         /// The properties that determine the worker's results bit for bit, if reported.

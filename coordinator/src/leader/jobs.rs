@@ -75,6 +75,7 @@ use stragglers::StragglerDetector;
 use switch::Switch;
 
 pub(crate) use activity::Activity;
+pub(crate) use collective::BreakReport;
 pub(crate) use comparisons::{ShardDigestReport, StateDigestReport};
 pub(super) use context::JobContext;
 pub(crate) use encryption::RingSecurity;

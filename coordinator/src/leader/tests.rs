@@ -46,7 +46,9 @@ use convoy_state_machine::{Cluster, Command, Envelope, Rejection};
 
 use super::proposals::Waiter;
 use super::sessions::MAX_QUEUED_DIRECTIVES;
-use super::{AgentDirective, AgentReport, LeaderError, StateRead, WorkerDirective, WorkerReport};
+use super::{
+    AgentDirective, AgentReport, BreakReport, LeaderError, StateRead, WorkerDirective, WorkerReport,
+};
 use crate::command_log::{InMemoryLog, Log, LogEvent, ProposalId, ReadId};
 use fixture::{Fixture, job_id, node, progress};
 
@@ -224,12 +226,13 @@ fn duplicate_responses_count_once() {
 }
 
 pub(super) fn broken_report(attempt: Attempt) -> WorkerReport {
-    WorkerReport::Broken {
+    WorkerReport::Broken(BreakReport {
         attempt,
         generation: Generation(1),
         reason: "lost rank 1".to_owned(),
         unreachable: Vec::new(),
-    }
+        is_peer_closed: true,
+    })
 }
 
 fn is_prepare(directive: &WorkerDirective) -> bool {
@@ -457,6 +460,26 @@ fn broken_collective_in_first_attempt_waits_for_the_exit_report_with_the_cause()
     });
     fixture.advance_ms(500, &[0]);
     fixture.assert_failed_with(&["worker 1", "SIGKILL"]);
+}
+
+#[test]
+fn timeout_of_one_worker_explains_the_closed_connection_that_another_reported_first() {
+    let mut fixture = Fixture::attached();
+    let attempt = fixture.expect_stop(0);
+    fixture.report_stopped(0, attempt);
+    fixture.report_stopped(1, attempt);
+    fixture.report(0, broken_report(attempt));
+    fixture.advance_ms(1_000, &[0, 1]);
+    let timeout = WorkerReport::Broken(BreakReport {
+        attempt,
+        generation: Generation(0),
+        reason: "connecting the GPUs timed out".to_owned(),
+        unreachable: Vec::new(),
+        is_peer_closed: false,
+    });
+    fixture.report(1, timeout);
+    fixture.advance_ms(10_000, &[0, 1]);
+    fixture.assert_failed_with(&["worker 1", "timed out"]);
 }
 
 #[test]

@@ -386,6 +386,7 @@ fn broken_report(attempt: Option<v1::Attempt>, generation: u64) -> FromWorker {
         generation,
         reason: "lost rank 1".to_owned(),
         unreachable_ranks: vec![1],
+        is_peer_closed: false,
     })
 }
 

@@ -60,6 +60,12 @@ impl CollectiveError {
         }
     }
 
+    /// Whether a neighbour closed its connection, which is only a symptom of an error there.
+    #[must_use]
+    pub fn is_peer_closed(&self) -> bool {
+        matches!(self.failure(), Failure::PeerLost { cause, .. } if !is_network_failure(cause))
+    }
+
     /// Whether both are clones of the same error.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {

@@ -95,7 +95,8 @@ impl Membership {
                 attempt,
                 reason,
                 unreachable,
-            } => self.on_collective_failed(attempt, reason, unreachable),
+                is_peer_closed,
+            } => self.on_collective_failed(attempt, reason, unreachable, is_peer_closed),
             Input::RestoreFailed {
                 attempt,
                 step,
@@ -196,6 +197,7 @@ impl Membership {
                 generation: Generation::default(),
                 reason,
                 unreachable: Vec::new(),
+                is_peer_closed: false,
             })];
         };
         self.phase = Phase::Building;
@@ -227,6 +229,7 @@ impl Membership {
         attempt: Attempt,
         reason: String,
         unreachable: Vec<Rank>,
+        is_peer_closed: bool,
     ) -> Vec<Output<C>> {
         // The generation in which the failure is reported.
         let generation = if let Some(pending) = self.committed_generation(attempt) {
@@ -246,6 +249,7 @@ impl Membership {
             generation,
             reason,
             unreachable,
+            is_peer_closed,
         })]
     }
 

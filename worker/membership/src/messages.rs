@@ -146,6 +146,8 @@ pub enum Input<C> {
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
+        /// Whether a neighbour closed its connection, so that the cause is in another worker.
+        is_peer_closed: bool,
     },
     /// The checkpoint to start from could not be read.
     RestoreFailed {
@@ -264,6 +266,8 @@ pub enum Report {
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
+        /// Whether a neighbour closed its connection, so that the cause is in another worker.
+        is_peer_closed: bool,
     },
     /// The next group is connected, or this worker is ready to leave.
     NextReady { attempt: Attempt },

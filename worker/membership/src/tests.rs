@@ -96,6 +96,7 @@ fn failed(counter: u64) -> Input {
         attempt: attempt(counter),
         reason: "lost rank 0".to_owned(),
         unreachable: vec![Rank(0)],
+        is_peer_closed: true,
     }
 }
 
@@ -354,6 +355,7 @@ fn broken_group_is_reported_with_its_generation_and_unreachable_ranks() {
         generation: Generation(3),
         reason: "lost rank 0".to_owned(),
         unreachable: vec![Rank(0)],
+        is_peer_closed: true,
     };
     assert_eq!(outputs, [Output::Report(broken)]);
 }

@@ -38,13 +38,14 @@ pub(crate) fn encode_report(
             generation,
             reason,
             unreachable,
-        }
-        | Report::NextBroken {
+            is_peer_closed,
+        } => broken(attempt, generation, reason, &unreachable, is_peer_closed),
+        Report::NextBroken {
             attempt,
             generation,
             reason,
             unreachable,
-        } => broken(attempt, generation, reason, &unreachable),
+        } => broken(attempt, generation, reason, &unreachable, false),
         Report::RestoreFailed {
             attempt,
             step,
@@ -91,12 +92,14 @@ fn broken(
     generation: Generation,
     reason: String,
     unreachable: &[Rank],
+    is_peer_closed: bool,
 ) -> WireReport {
     WireReport::Broken(v1::CollectiveBroken {
         attempt: Some(common_wire::attempt(attempt)),
         generation: generation.0,
         reason,
         unreachable_ranks: unreachable.iter().map(|rank| rank.0).collect(),
+        is_peer_closed,
     })
 }
 

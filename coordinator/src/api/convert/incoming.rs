@@ -22,7 +22,8 @@ use super::progress::parse_progress;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, sizes, switch};
 use crate::api::callers;
 use crate::leader::{
-    Activity, AgentHello, AgentReport, SliceWritten, Submission, WorkerHello, WorkerReport,
+    Activity, AgentHello, AgentReport, BreakReport, SliceWritten, Submission, WorkerHello,
+    WorkerReport,
 };
 
 /// The length of a SHA-256 or BLAKE3 digest.
@@ -277,12 +278,13 @@ pub(super) fn dataset(wire: Option<v1::DatasetFingerprint>) -> Result<DatasetFin
 }
 
 fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
-    Ok(WorkerReport::Broken {
+    Ok(WorkerReport::Broken(BreakReport {
         generation: Generation(broken.generation),
         attempt: common_wire::parse_attempt(broken.attempt.as_ref())?,
         reason: broken.reason,
         unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
-    })
+        is_peer_closed: broken.is_peer_closed,
+    }))
 }
 
 fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {

@@ -115,6 +115,21 @@ impl BreakTracker {
         })
     }
 
+    /// Adds a reason that is more than a closed connection to the latest break, if that was in
+    /// `attempt`. If there are too many reasons, it replaces the last.
+    pub(super) fn add_cause(&mut self, attempt: Attempt, reason: &str) {
+        let streak = self
+            .streak
+            .as_mut()
+            .filter(|streak| streak.attempt == attempt);
+        if let Some(Streak { reasons, .. }) = streak
+            && reasons.iter().all(|existing| existing != reason)
+        {
+            reasons.truncate(MAX_REASONS - 1);
+            reasons.push(reason.to_owned());
+        }
+    }
+
     /// Whether the next attempt has to wait.
     pub(super) fn is_backing_off(
         &self,

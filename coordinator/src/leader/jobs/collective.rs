@@ -10,19 +10,34 @@ use convoy_state_machine::membership::Rollback;
 use super::breaks::GroupState;
 use super::{JobContext, LiveJob};
 
+/// A member's collective broke or couldn't be built.
+#[derive(Clone, Debug)]
+pub(crate) struct BreakReport {
+    pub(crate) attempt: Attempt,
+    /// The generation that the member was in, or 0 if it had been stopped.
+    pub(crate) generation: Generation,
+    pub(crate) reason: String,
+    /// The ring neighbours that the worker couldn't reach.
+    pub(crate) unreachable: Vec<Rank>,
+    /// Whether a neighbour closed its connection, so that the cause is in another worker.
+    pub(crate) is_peer_closed: bool,
+}
+
 impl LiveJob {
-    /// A member's collective broke or couldn't be built. `generation` is the one that the member
-    /// was in, or 0 if it had been stopped.
     pub(super) fn on_broken(
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        (attempt, generation): (Attempt, Generation),
-        reason: String,
-        unreachable: &[Rank],
+        report: BreakReport,
     ) {
         if !cx.survives_worker_loss() {
-            return self.on_fatal_break(cx, worker, attempt, reason, unreachable);
+            return self.on_fatal_break(cx, worker, report);
+        }
+        let (attempt, generation) = (report.attempt, report.generation);
+        let (reason, unreachable) = (report.reason, &report.unreachable[..]);
+        // The cause may arrive after its symptoms have already ended the attempt.
+        if !report.is_peer_closed {
+            self.breaks.add_cause(attempt, &reason);
         }
         // The report may be about a planned switch instead of the running generation.
         if self.on_plan_broken(cx, worker, attempt, &reason, unreachable) {
@@ -78,14 +93,8 @@ impl LiveJob {
 
     /// Like [`Self::on_broken`], for a job that can't survive the loss of a worker. A worker's exit
     /// is expected to explain the break.
-    fn on_fatal_break(
-        &mut self,
-        cx: &mut JobContext<'_>,
-        worker: &WorkerRef,
-        attempt: Attempt,
-        reason: String,
-        unreachable: &[Rank],
-    ) {
+    fn on_fatal_break(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, report: BreakReport) {
+        let (attempt, reason) = (report.attempt, report.reason);
         let forming = self.attempts.current();
         let current = cx.job.current_attempt();
         if forming.is_some_and(|forming| forming.attempt() == attempt) || current == attempt {
@@ -93,7 +102,8 @@ impl LiveJob {
             let cause = Cause::Broken {
                 worker: worker.worker,
                 reason,
-                unreachable: unreachable.iter().filter_map(member).collect(),
+                unreachable: report.unreachable.iter().filter_map(member).collect(),
+                is_peer_closed: report.is_peer_closed,
             };
             self.record_fault(cx, cause);
         } else {

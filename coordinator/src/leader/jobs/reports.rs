@@ -42,12 +42,7 @@ impl LiveJob {
             WorkerReport::Loaded { dataset, numerics } => on_loaded(cx, worker, dataset, numerics),
             WorkerReport::StateHeld(held) => self.on_state_digest(cx, worker, held),
             WorkerReport::ShardComputed(computed) => self.on_shard_digest(cx, worker, computed),
-            WorkerReport::Broken {
-                attempt,
-                generation,
-                reason,
-                unreachable,
-            } => self.on_broken(cx, worker, (attempt, generation), reason, &unreachable),
+            WorkerReport::Broken(report) => self.on_broken(cx, worker, report),
             WorkerReport::RestoreFailed {
                 attempt,
                 step,

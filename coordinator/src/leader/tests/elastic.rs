@@ -8,7 +8,7 @@ use convoy_state_machine::membership::HandoverSource;
 use super::broken_report;
 use super::fixture::{Fixture, checkpoint, dataset, job_id, position, progress};
 use crate::command_log::InMemoryLog;
-use crate::leader::{AgentDirective, AgentReport, WorkerDirective, WorkerReport};
+use crate::leader::{AgentDirective, AgentReport, BreakReport, WorkerDirective, WorkerReport};
 
 const KILLED: &str = "killed by signal 9 (SIGKILL)";
 
@@ -320,12 +320,13 @@ fn repeatedly_unreachable_neighbour_is_evicted() {
         let unreachable = vec![Rank(1)];
         fixture.report(
             0,
-            WorkerReport::Broken {
+            WorkerReport::Broken(BreakReport {
                 attempt,
                 generation: Generation(0),
                 reason,
                 unreachable,
-            },
+                is_peer_closed: false,
+            }),
         );
         fixture.advance_ms(500, &[0, 1]);
     }
@@ -344,12 +345,13 @@ fn repeatedly_unreachable_neighbour_is_evicted() {
 fn break_and_form(fixture: &mut Fixture<InMemoryLog>, step: u64) -> Option<u64> {
     let (attempt, generation) = (fixture.attempt, fixture.generation().number);
     fixture.report(0, broken_report(attempt));
-    let cause = WorkerReport::Broken {
+    let cause = WorkerReport::Broken(BreakReport {
         attempt,
         generation,
         reason: "refused".to_owned(),
         unreachable: Vec::new(),
-    };
+        is_peer_closed: false,
+    });
     fixture.report(1, cause);
     let mut waited_ms = 0;
     let attempt = loop {

@@ -10,7 +10,7 @@ use convoy_state_machine::version::ClusterVersion;
 
 use super::fixture::{Fixture, agent_hello, job_id, node, sigkill_report};
 use crate::command_log::InMemoryLog;
-use crate::leader::{AgentReport, SessionId, WorkerReport};
+use crate::leader::{AgentReport, BreakReport, SessionId, WorkerReport};
 
 const NO_LIBRARY: &str = "could not be started: there is no libtorch";
 
@@ -79,12 +79,13 @@ fn unreachable_worker_is_retried_on_another_node() {
     let attempt = fixture.expect_stop(0);
     fixture.report_stopped(0, attempt);
     fixture.report_stopped(1, attempt);
-    let broken = WorkerReport::Broken {
+    let broken = WorkerReport::Broken(BreakReport {
         attempt,
         generation: Generation(0),
         reason: "no route to rank 1".to_owned(),
         unreachable: vec![Rank(1)],
-    };
+        is_peer_closed: false,
+    });
     fixture.report(0, broken);
     for _ in 0..6 {
         let heartbeat = AgentReport::Heartbeat {

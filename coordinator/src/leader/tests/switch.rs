@@ -10,7 +10,9 @@ use convoy_state_machine::records::Member;
 use super::fixture::{Fixture, checkpoint, job_id, position, progress};
 use super::leadership::{lose_leadership, win_leadership};
 use crate::command_log::InMemoryLog;
-use crate::leader::{Activity, AgentReport, SwitchReport, WorkerDirective, WorkerReport};
+use crate::leader::{
+    Activity, AgentReport, BreakReport, SwitchReport, WorkerDirective, WorkerReport,
+};
 
 const KILLED: &str = "killed by signal 9 (SIGKILL)";
 
@@ -346,12 +348,13 @@ fn repeatedly_failing_switch_evicts_the_joiner_but_no_member() {
     for round in 0..3 {
         fixture.report(
             0,
-            WorkerReport::Broken {
+            WorkerReport::Broken(BreakReport {
                 attempt,
                 generation: Generation(1),
                 reason: "nobody answers at 127.0.0.1:5001".to_owned(),
                 unreachable: vec![Rank(1)],
-            },
+                is_peer_closed: false,
+            }),
         );
         if round < 2 {
             assert!(fixture.take_directives(0).is_empty(), "not at once");

@@ -55,6 +55,8 @@ pub enum Cause {
         reason: String,
         /// Ring neighbours that the worker could not reach.
         unreachable: Vec<WorkerId>,
+        /// Whether a neighbour closed its connection, so that the cause is in another worker.
+        is_peer_closed: bool,
     },
     /// A worker's session ended; the worker may reconnect.
     Detached {
@@ -240,10 +242,12 @@ impl Evidence {
         ))
     }
 
-    /// The cause that explains the failure best. The earliest wins a tie.
+    /// The cause that explains the failure best. Among equal ranks, a connection that a neighbour
+    /// closed comes last, and the earliest wins a tie.
     fn best(&self) -> Option<(CauseRank, &Cause)> {
         let causes = self.causes.iter();
-        let best = causes.min_by_key(|entry| (entry.rank, entry.at))?;
+        let best =
+            causes.min_by_key(|entry| (entry.rank, entry.cause.is_peer_closed(), entry.at))?;
         Some((best.rank, &best.cause))
     }
 
@@ -270,6 +274,10 @@ impl Evidence {
 }
 
 impl Cause {
+    fn is_peer_closed(&self) -> bool {
+        matches!(self, Self::Broken { is_peer_closed, .. } if *is_peer_closed)
+    }
+
     /// One sentence, which a traceback or the last lines of the worker's log may follow.
     #[must_use]
     pub fn describe(&self, job: &Job) -> String {

@@ -17,6 +17,7 @@ fn broken(worker: u32) -> Cause {
         worker: WorkerId(worker),
         reason: "peer closed the connection".to_owned(),
         unreachable: Vec::new(),
+        is_peer_closed: false,
     }
 }
 

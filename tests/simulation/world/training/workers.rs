@@ -479,6 +479,7 @@ pub(crate) fn collective_failed(
     ReplicaMessage::Group(Input::CollectiveFailed {
         attempt,
         reason: reason.to_owned(),
+        is_peer_closed: unreachable.is_empty(),
         unreachable,
     })
 }

@@ -209,18 +209,10 @@ impl DeviceGroup {
 
     fn wait_until_joined(&self, communicator: &Communicator) -> Result<(), CollectiveError> {
         let started = Instant::now();
-        let check_timeout_since = |start| {
-            let action = "connecting the workers' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
-            check_timeout(&action, start, self.gpus.timeouts.connect)
-        };
+        let action = "connecting the workers' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
         while communicator.progress()? == Progress::Pending {
-            if let Err(error) = self.ring.check() {
-                // A peer that disconnects close to the deadline has probably hit the same timeout
-                // first, so report the timeout and not the lost connection.
-                check_timeout_since(started.checked_sub(JOIN_SKEW).unwrap_or(started))?;
-                return Err(error);
-            }
-            check_timeout_since(started)?;
+            check_timeout(&action, started, self.gpus.timeouts.connect)?;
+            self.ring.check()?;
             std::thread::sleep(JOIN_POLL_PERIOD);
         }
         Ok(())
@@ -265,9 +257,6 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
 
 /// Polling faster gains nothing: creating a communicator takes tenths of a second or more.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
-
-/// How much earlier than this member a peer may have started waiting for the communicator.
-const JOIN_SKEW: Duration = Duration::from_secs(1);
 
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {

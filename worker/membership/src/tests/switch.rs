@@ -260,6 +260,7 @@ fn group_that_breaks_at_the_switch_is_reported_with_its_own_attempt_and_generati
             generation: Generation(2),
             reason: "lost rank 0".to_owned(),
             unreachable: vec![Rank(0)],
+            is_peer_closed: true,
         };
         assert_eq!(reports(&outputs), [&broken]);
         assert_ignored(&worker.step(entered_at(2, 2)));

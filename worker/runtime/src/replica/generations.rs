@@ -215,6 +215,10 @@ impl Training {
         self.record_time(Activity::Recovery);
         self.curves.flush();
         let (attempt, unreachable) = (group.attempt, group.unreachable());
+        let is_peer_closed = group
+            .ring
+            .check()
+            .is_err_and(|error| error.is_peer_closed());
         let position = self.agenda.position();
         let error = match result {
             Ok(TrainingOutcome::Left {
@@ -265,6 +269,7 @@ impl Training {
                 attempt,
                 reason,
                 unreachable,
+                is_peer_closed,
             })
         } else {
             error.into()
@@ -279,5 +284,6 @@ fn missing_group_event(attempt: Attempt, generation: Generation) -> Event {
             "internal error: asked to train generation {generation} before joining a worker group"
         ),
         unreachable: Vec::new(),
+        is_peer_closed: false,
     })
 }

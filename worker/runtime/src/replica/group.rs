@@ -144,11 +144,13 @@ impl Training {
                 attempt,
                 reason,
                 unreachable: error.unreachable(),
+                is_peer_closed: error.is_peer_closed(),
             }),
             JoinError::Handover(_) => Event::Membership(Input::CollectiveFailed {
                 attempt,
                 reason,
                 unreachable: Vec::new(),
+                is_peer_closed: false,
             }),
         }
     }
