@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -45,6 +45,8 @@ struct Shared {
     /// Notified when the front batch may be ready or the queue is closed.
     ready: Condvar,
     stopped: AtomicBool,
+    /// How long one thread took to build the latest training batch.
+    build_ns: AtomicU64,
     depth: usize,
 }
 
@@ -171,6 +173,7 @@ impl Pipeline {
             has_capacity: Condvar::new(),
             ready: Condvar::new(),
             stopped: AtomicBool::new(false),
+            build_ns: AtomicU64::new(0),
             depth,
         });
         // Create the pipeline first, so that an early return drops it and joins the threads already
@@ -223,6 +226,13 @@ impl Pipeline {
         }
     }
 
+    /// The time that the threads together need per training batch, even if nobody waits for them.
+    #[must_use]
+    pub fn time_per_batch(&self) -> Duration {
+        let parallel_batches = self.threads.len().min(self.shared.depth) as u64;
+        Duration::from_nanos(self.shared.build_ns.load(Ordering::Relaxed) / parallel_batches)
+    }
+
     /// Calls `visit` with the next batch if that is ready, and leaves it in the queue.
     pub fn peek(&self, visit: impl FnOnce(&Batch)) {
         if let Some(Some(Ok(batch))) = self.shared.lock().slots.front() {
@@ -272,6 +282,7 @@ impl Shared {
             buffers,
         }) = self.claim()
         {
+            let started = Instant::now();
             let maker = self.makers.for_split(request.split);
             let build = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
             let result = catch_unwind(AssertUnwindSafe(build)).unwrap_or_else(|panic| {
@@ -280,6 +291,10 @@ impl Shared {
                     message: panic_message(&*panic),
                 })
             });
+            if request.split == Split::Train {
+                let build_ns = started.elapsed().as_nanos() as u64;
+                self.build_ns.store(build_ns, Ordering::Relaxed);
+            }
             self.lock().deliver(sequence, result);
             self.ready.notify_all();
         }

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_collective::{CollectiveError, SharedBuffer};
@@ -81,6 +82,10 @@ pub trait Engine {
 
     /// The timings of the latest step.
     fn times(&self) -> StepTimes;
+
+    /// The time that the background loaders together recently needed per data shard, whether or not
+    /// a step waited for them. Zero without such loaders.
+    fn loading_time(&self) -> Duration;
 
     /// The number of samples whose features this process has cached. A step that adds to the cache
     /// is slower than later steps.

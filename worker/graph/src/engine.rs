@@ -2,6 +2,7 @@
 //! which runs their graphs on libtorch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_common::digest::StateDigest;
@@ -99,6 +100,12 @@ impl Engine for GraphEngine {
 
     fn times(&self) -> StepTimes {
         self.trainer.times()
+    }
+
+    fn loading_time(&self) -> Duration {
+        self.batches
+            .as_ref()
+            .map_or(Duration::ZERO, Pipeline::time_per_batch)
     }
 
     fn cached_samples(&self) -> usize {

@@ -12,10 +12,12 @@ import multiprocessing.util
 import os
 import signal
 import socket
+import struct
 import threading
 from collections import deque
 from collections.abc import Callable
 from multiprocessing.connection import Connection
+from time import monotonic_ns
 from typing import Any, NamedTuple, NoReturn
 
 import convoy_native
@@ -29,6 +31,8 @@ from .process import SHUTDOWN_SIGNALS
 
 # Limits the stack trace quoted from a crashed loader. Its innermost calls come first, so they fit.
 MAX_CRASH_LOG_BYTES = 2000
+# A loader's reply is the nanoseconds that the batch took. It carries the descriptor of its file.
+REPLY = struct.Struct("Q")
 
 
 class Request(NamedTuple):
@@ -80,13 +84,21 @@ class Loader:
 
     def __init__(self, load: Callable[[Request], Any], processes: int) -> None:
         self.load = functools.partial(load_noting_samples, load)
-        self.processes = itertools.cycle([LoaderProcess(self.load) for _ in range(processes)])
+        self.processes = [LoaderProcess(self.load) for _ in range(processes)]
+        self.turns = itertools.cycle(self.processes)
+
+    def nanoseconds_per_batch(self) -> int:
+        """The time that the processes together need per training batch; 0 without processes."""
+        if not self.processes:
+            return 0
+        mean = sum(process.training_batch_ns for process in self.processes) // len(self.processes)
+        return mean // len(self.processes)
 
     def submit(self, request: Request) -> Batch:
         def load_here(batch: Batch) -> None:
             batch.file = write_batch(self.load(request))
 
-        process = next(self.processes, None)
+        process = next(self.turns, None)
         return process.submit(request) if process else Batch(request, load_here)
 
 
@@ -120,6 +132,8 @@ class LoaderProcess:
         child_socket.close()
         self.requests = Connection(os.dup(self.replies.fileno()))
         self.pending: deque[Batch] = deque()
+        # How long the latest training batch took to load.
+        self.training_batch_ns = 0
         # A lock is needed because the read-ahead thread also receives batches.
         self.receiving = threading.Lock()
         # A failure is permanent: once a reply is lost, later replies would be matched to the wrong
@@ -151,14 +165,15 @@ class LoaderProcess:
     def receive(self) -> None:
         """Waits for the oldest pending batch."""
         try:
-            # A reply is one byte that carries the descriptor of the batch's file.
-            message, files, _, _ = socket.recv_fds(self.replies, 1, 1)
+            message, files, _, _ = socket.recv_fds(self.replies, REPLY.size, 1)
         except ConnectionError:
             self.report_exit()
         if not message:
             self.report_exit()
         if not files:
             raise NodeError("the worker has too many open files to receive a batch: raise `ulimit -n`")
+        if self.pending[0].request.is_training:
+            (self.training_batch_ns,) = REPLY.unpack(message)
         self.pending.popleft().file = files[0]
 
     def report_exit(self) -> NoReturn:
@@ -189,6 +204,7 @@ def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, o
         requests = Connection(os.dup(replies.fileno()))
         while True:
             request = requests.recv()
+            started = monotonic_ns()
             try:
                 try:
                     file = write_batch(load(request))
@@ -196,7 +212,7 @@ def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, o
                     inherited.require_unshared()
             except BaseException as error:  # noqa: BLE001 - the worker raises it
                 file = write_batch(classify(error))
-            socket.send_fds(replies, [b"b"], [file])
+            socket.send_fds(replies, [REPLY.pack(monotonic_ns() - started)], [file])
             os.close(file)
     finally:
         os._exit(1)

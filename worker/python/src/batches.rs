@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
+use std::time::Duration;
 
 use convoy_common::ids::{EpochIndex, Phase, Position, ShardIndex, StepIndex};
 use convoy_common::order::{SampleOrder, sample_hash};
@@ -72,6 +73,9 @@ pub(crate) trait Batches {
 
     /// The next of the prefetched batches.
     fn next(&mut self) -> Result<Batch, EngineError>;
+
+    /// See [`convoy_engine::Engine::loading_time`].
+    fn time_per_batch(&self) -> Duration;
 
     /// Loads any batch, regardless of the prefetch order.
     fn load(&self, request: BatchRequest) -> Result<Batch, EngineError>;
@@ -257,6 +261,12 @@ impl Batches for ScriptBatches {
             invoke(&self.replica, "read_ahead.start", (&next.source,))?;
         }
         Ok(batch)
+    }
+
+    fn time_per_batch(&self) -> Duration {
+        // The time only informs the search for slow workers, so an error must not fail the step.
+        let nanoseconds: u64 = call(&self.replica, "loader.nanoseconds_per_batch", ()).unwrap_or(0);
+        Duration::from_nanos(nanoseconds)
     }
 
     fn load(&self, request: BatchRequest) -> Result<Batch, EngineError> {

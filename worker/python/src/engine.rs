@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_collective::{HostBuffer, ReduceOp};
@@ -156,6 +157,10 @@ impl Engine for ScriptEngine {
 
     fn times(&self) -> StepTimes {
         self.latest.times
+    }
+
+    fn loading_time(&self) -> Duration {
+        self.batches.time_per_batch()
     }
 
     fn learning_rate(&self) -> f64 {

@@ -2,6 +2,7 @@
 //! in a background `Pipeline`, and Python copies their values into tensors.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytemuck::Pod;
 use convoy_common::ids::{Position, ShardIndex, StepIndex};
@@ -125,6 +126,12 @@ impl Batches for ReaderBatches {
             self.ahead = Some(next);
         }
         Ok(batch)
+    }
+
+    fn time_per_batch(&self) -> Duration {
+        self.pipeline
+            .as_ref()
+            .map_or(Duration::ZERO, Pipeline::time_per_batch)
     }
 
     fn load(&self, request: BatchRequest) -> Result<Batch, EngineError> {

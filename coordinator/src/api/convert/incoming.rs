@@ -294,6 +294,7 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
         progress_count: wire.moves,
         reductions: wire.reductions,
         shard_us: wire.shard_us,
+        loading_us: wire.loading_us,
         compute_us: wire.compute_us,
         computed_shards: wire.computed_shards,
         step_times: wire.step_times.as_ref().map(load::step_times),

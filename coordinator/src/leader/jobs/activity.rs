@@ -34,6 +34,8 @@ pub(crate) struct Activity {
     pub(crate) reductions: u64,
     /// The compute time for one data shard; 0 until known.
     pub(crate) shard_us: u64,
+    /// The time that the worker's background loaders need for one data shard; 0 if unknown.
+    pub(crate) loading_us: u64,
     /// The process's total time for all its `computed_shards`. Older workers report 0 for both.
     pub(crate) compute_us: u64,
     pub(crate) computed_shards: u64,
@@ -125,11 +127,32 @@ impl ActivityTracker {
         (observed.worker == *worker).then_some(&observed.activity)
     }
 
-    /// A worker's time per data shard, possibly from its previous incarnation; 0 if unknown.
-    pub(super) fn shard_us(&self, worker: WorkerId) -> u64 {
-        self.latest
-            .get(&worker)
-            .map_or(0, |observed| observed.activity.shard_us)
+    /// The median of the workers' loading times. No worker counts as faster than this.
+    ///
+    /// If the loaders limit a job, only the worker whose loaders are furthest behind waits for
+    /// data. The others wait for that worker, while their own loaders, however slow, catch up.
+    pub(super) fn min_shard_us(&self) -> u64 {
+        let reported = self
+            .latest
+            .values()
+            .map(|observed| observed.activity.loading_us);
+        let mut times = Vec::from_iter(reported.filter(|time| *time > 0));
+        times.sort_unstable();
+        let median = times.get(times.len().saturating_sub(1) / 2);
+        median.copied().unwrap_or(0)
+    }
+
+    /// A function that returns a worker's time per data shard, possibly from its previous
+    /// incarnation; 0 if unknown.
+    pub(super) fn shard_times(&self) -> impl Fn(WorkerId) -> u64 {
+        let min_us = self.min_shard_us();
+        move |worker| {
+            let observed = self.latest.get(&worker);
+            match observed.map_or(0, |observed| observed.activity.shard_us) {
+                0 => 0,
+                shard_us => shard_us.max(min_us),
+            }
+        }
     }
 
     /// The speed of each worker that has reported any activity.
@@ -254,8 +277,9 @@ impl ActivityTracker {
         owners: impl Iterator<Item = &'a Member>,
         now: MonotonicTime,
     ) -> Option<ShardAssignment> {
-        let shard_us = |owner: &Member| self.shard_us(owner.worker.worker);
-        let measured = owners.map(|owner| (owner.shards.len() as u32, shard_us(owner)));
+        let shard_us = self.shard_times();
+        let measured =
+            owners.map(move |owner| (owner.shards.len() as u32, shard_us(owner.worker.worker)));
         let (shards, times): (Vec<u32>, Vec<u64>) = measured.unzip();
         let data_shards = shards.iter().sum();
         let is_known = !times.is_empty() && !times.contains(&0);

@@ -136,6 +136,7 @@ impl LiveJob {
         workers: &[WorkerRef],
     ) -> BTreeMap<WorkerId, Candidate> {
         let records_numerics = cx.cluster.version() >= ClusterVersion::NUMERICS_CLASSES;
+        let shard_us = self.activities.shard_times();
         let candidates = workers.iter().filter_map(|worker| {
             let session = cx.sessions.worker(worker)?;
             let numerics = session.numerics.clone().filter(|_| records_numerics);
@@ -147,7 +148,7 @@ impl LiveJob {
                 build: session.build.clone(),
                 // Omit what the current cluster version doesn't support.
                 numerics: numerics.map(|class| class.for_version(cx.cluster.version())),
-                shard_us: self.activities.shard_us(worker.worker),
+                shard_us: shard_us(worker.worker),
                 supports_spares: cx.supports_spares(worker),
                 is_leaving: cx.is_leaving(worker),
                 worker: worker.clone(),

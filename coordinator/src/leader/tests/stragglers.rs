@@ -137,6 +137,22 @@ fn store_that_delays_one_worker_after_another_causes_two_replacements() {
 }
 
 #[test]
+fn worker_that_waits_for_data_is_slow_only_if_the_others_load_faster() {
+    for (loading_ms, is_slow) in [(3 * SHARD_MS, false), (SHARD_MS, true)] {
+        let mut cluster = RunningCluster::new(&[1, 1, 1]);
+        let job = cluster.submit(2, 0);
+        let generation = cluster.job(&job).current_generation();
+        cluster.is_delay_for_data = true;
+        cluster.loading_ms = loading_ms;
+        slow_down(&mut cluster, "n1");
+        cluster.advance_s(120);
+        assert_eq!(cluster.events_with("is slow").is_empty(), !is_slow);
+        // Neither a replacement nor a move of data shards has begun another generation.
+        assert_eq!(cluster.job(&job).current_generation() > generation, is_slow);
+    }
+}
+
+#[test]
 fn node_that_was_slow_for_two_jobs_is_used_last_until_its_agent_restarts() {
     let mut cluster = RunningCluster::new(&[1, 1, 1]);
     let is_marked = |cluster: &RunningCluster| {

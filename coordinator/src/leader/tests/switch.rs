@@ -555,6 +555,7 @@ fn faster_members_get_more_data_shards_without_a_stop() {
                 progress_count: step,
                 reductions: step,
                 shard_us,
+                loading_us: 0,
                 compute_us: 0,
                 computed_shards: 0,
                 is_ring_encrypted: false,

@@ -250,13 +250,13 @@ fn training_reports(
             position: current_position,
             waits_for_others: worker == 1,
             shard_us: 9_000,
+            loading_us: 4_000,
             compute_us: 9_000,
             computed_shards: 3,
             moves: 400,
             reductions: 120,
             is_ring_encrypted: true,
-            waits_for_disk: false,
-            step_times: None,
+            ..Default::default()
         }),
         FromWorker::StateHeld(v1::StateHeld {
             generation,

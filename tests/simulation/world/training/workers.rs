@@ -360,6 +360,7 @@ impl World {
             position: Some(common_wire::position(position)),
             waits_for_others: replica.waits_for_others(),
             shard_us,
+            loading_us: 0,
             compute_us: replica.compute_us,
             computed_shards: replica.computed_shards,
             moves: replica.wait_id,

@@ -19,6 +19,7 @@ pub(crate) fn liveness(sample: LivenessSample, is_ring_encrypted: bool) -> WireR
         waits_for_others: sample.waits_for_others,
         waits_for_disk: sample.waits_for_disk,
         shard_us: sample.shard_us,
+        loading_us: us(sample.loading),
         compute_us: us(sample.computed.time),
         computed_shards: sample.computed.shards,
         // The protobuf field has an older name.

@@ -30,6 +30,7 @@ pub(crate) struct Liveness {
     has_step_times: AtomicBool,
     /// The compute time per data shard, followed by the time of each phase in [`StepTimes`].
     means: [MovingAverage; 6],
+    loading: MovingAverage,
     was_spare: AtomicBool,
     /// Whether the data is streamed. If so, the loading time reflects the remote store's speed, and
     /// is not counted as this worker's compute time.
@@ -71,6 +72,8 @@ pub(crate) struct LivenessSample {
     /// The worker's compute time per data shard; 0 for a spare (which has none), or if not yet
     /// known.
     pub(crate) shard_us: u64,
+    /// The time that the worker's loaders need per data shard; 0 for a spare or streamed data.
+    pub(crate) loading: Duration,
     pub(crate) computed: ComputeTotals,
     /// Moving averages of the step phases, once a step has completed.
     pub(crate) step_times: Option<StepTimes>,
@@ -185,6 +188,15 @@ impl Liveness {
         self.has_step_times.store(true, Ordering::Release);
     }
 
+    /// Records the loaders' time per data shard, after [`Self::record_step`]. It is left out where
+    /// the compute time has no waits for data.
+    pub(super) fn record_loading(&self, time: Duration) {
+        if self.is_streamed || self.was_spare.load(Ordering::Relaxed) {
+            return self.loading.update(Duration::ZERO, true);
+        }
+        self.loading.update(time, self.loading.get().is_zero());
+    }
+
     /// Returns `None` while the thread is not training.
     pub(crate) fn sample(&self) -> Option<LivenessSample> {
         let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
@@ -204,6 +216,7 @@ impl Liveness {
             progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
             shard_us: u64::try_from(shard.as_micros()).unwrap_or(u64::MAX),
+            loading: self.loading.get(),
             computed: *self.computed(),
             step_times: has_step_times.then_some(StepTimes {
                 data,

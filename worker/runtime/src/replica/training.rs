@@ -242,6 +242,8 @@ impl Training {
         let has_cache_grown = self.loaded.engine.cached_samples() > cached_before;
         self.liveness
             .record_step(times, request.shards, has_cache_grown);
+        self.liveness
+            .record_loading(self.loaded.engine.loading_time());
         self.advance(epoch, &report)?;
         // Benchmarks rely on this log event.
         tracing::trace!(

@@ -76,6 +76,7 @@ impl Group {
                     18
                 },
                 shard_us: *shard_us,
+                loading_us: 0,
                 compute_us: 0,
                 computed_shards: 0,
                 is_ring_encrypted: false,

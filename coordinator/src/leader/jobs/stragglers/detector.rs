@@ -3,7 +3,7 @@
 //!
 //! Workers report running *totals* of compute time and computed shards. The time excludes waits for
 //! other workers, so a slow network link doesn't make a worker a straggler. It includes waits for
-//! data, which one node's disk or CPUs may cause.
+//! data, which one node's disk or CPUs may cause, but see [`ActivityTracker::min_shard_us`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -177,6 +177,7 @@ impl StragglerDetector {
             end.is_some_and(|end| end.computed_shards == 0) && is_old(&member.worker)
         };
         let is_estimate = job.active_members().any(lacks_totals);
+        let min_us = activities.min_shard_us();
         let (mut timings, mut unmeasured) = (Vec::new(), Vec::new());
         for member in job.active_members() {
             let worker = &member.worker;
@@ -190,7 +191,7 @@ impl StragglerDetector {
             match shard_us {
                 Some(shard_us) => timings.push(Timing {
                     member,
-                    shard_us,
+                    shard_us: shard_us.max(min_us),
                     data_us,
                     since: start.position.generation,
                 }),
