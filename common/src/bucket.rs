@@ -12,6 +12,9 @@ pub const UPLOADED_ANNOTATION: &str = "uploaded";
 /// The start of the warning that a job shows while its uploads fail.
 pub const UPLOAD_WARNING: &str = "checkpoints can't be uploaded";
 
+/// Begins the warning about an upload that waits out an outage, and has not failed yet.
+pub const UPLOAD_DELAY_WARNING: &str = "an upload is waiting for the bucket";
+
 /// The job annotation with a digest of the data files, if the submitter had them.
 pub const DATA_ANNOTATION: &str = "data-digest";
 

@@ -219,8 +219,7 @@ mod tests {
             devices: vec![device(0, None), device(1, Some("is lost".to_owned()))],
             workers: Vec::new(),
             disk_free_bytes: Some(7_500_000_000),
-            sandbox_error: None,
-            fault: None,
+            ..Default::default()
         };
         let busy = v1::NodeView {
             load: Some(load),

@@ -44,7 +44,7 @@ pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
 pub use hub::{HubClient, HubFileInfo};
-pub use outages::retry_reason;
+pub use outages::{retry_reason, upload_retry_reason};
 pub use parts::{Cancellation, MAX_CONNECTIONS};
 pub use post::{PostError, post_json};
 pub use remote::{Remote, RemoteFile};

@@ -64,6 +64,7 @@ pub(crate) struct Retrier<'a> {
     time_limit: Option<Duration>,
     first_failure: Option<Instant>,
     delays: ExponentialBackoff,
+    is_uploaded_part: bool,
 }
 
 impl<'a> Retrier<'a> {
@@ -80,6 +81,7 @@ impl<'a> Retrier<'a> {
             failures: 0,
             time_limit: None,
             first_failure: None,
+            is_uploaded_part: false,
             delays: delays.build(),
         }
     }
@@ -96,6 +98,14 @@ impl<'a> Retrier<'a> {
             on_retry,
             delays: delays.build(),
             ..Self::new(address, usize::MAX)
+        }
+    }
+
+    /// Publishes the reason of each retry to [`crate::upload_retry_reason`].
+    pub(crate) fn for_uploaded_part(self) -> Self {
+        Self {
+            is_uploaded_part: true,
+            ..self
         }
     }
 
@@ -163,7 +173,7 @@ impl<'a> Retrier<'a> {
         if let Some(limit) = &mut self.time_limit {
             *limit += wait.unwrap_or_default();
         }
-        let retry = Retry::publish(self.address, reason);
+        let retry = Retry::publish(self.address, reason, self.is_uploaded_part);
         let delay = self.delays.next().unwrap_or(INITIAL_DELAY) + wait.unwrap_or_default();
         let (address, delay_ms) = (redacted(self.address), delay.as_millis());
         // Warn only for the first few long delays, so that a long outage does not fill the log.

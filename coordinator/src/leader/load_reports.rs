@@ -21,6 +21,8 @@ pub(crate) struct LoadReport {
     pub(crate) encoded: WireLoad,
     /// The node's fault, truncated to the length that the state stores, so the two can be compared.
     pub(crate) fault: Option<String>,
+    /// Why the node retries a part of its current upload, if it does.
+    pub(crate) upload_retry: Option<String>,
     pub(crate) workers: Vec<WorkerLoad>,
 }
 
@@ -54,6 +56,7 @@ impl<L: Log> Leader<L> {
             self.proposals.propose(command, Waiter::Nobody);
         }
         self.announce_restarts(node);
+        self.on_upload_retry(node, report.upload_retry);
         for load in report.workers {
             self.on_worker_load(node, load);
         }

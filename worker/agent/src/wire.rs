@@ -100,6 +100,7 @@ pub(crate) fn load(load: NodeLoad, status: NodeStatus<'_>) -> Report {
             .filter(|reason| !matches!(reason, NoSandbox::NoMembers))
             .map(ToString::to_string),
         fault: status.fault,
+        upload_retry: convoy_stores::upload_retry_reason(),
         workers,
         devices: load.devices.into_iter().map(device).collect(),
     };

@@ -10,7 +10,9 @@ use convoy_cli::formatting::one_line;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
-use convoy_common::bucket::{UPLOAD_WARNING, UPLOADED_ANNOTATION, is_bucket, uploaded_note};
+use convoy_common::bucket::{
+    UPLOAD_DELAY_WARNING, UPLOAD_WARNING, UPLOADED_ANNOTATION, is_bucket, uploaded_note,
+};
 use convoy_common::ids::JobId;
 use convoy_output::eprint_line;
 
@@ -147,6 +149,7 @@ async fn poll(
 ) -> anyhow::Result<()> {
     screen.print_line("waiting for the upload to the bucket; press Ctrl-C to stop waiting");
     let mut failing_since: Option<Instant> = None;
+    let mut was_delayed = false;
     loop {
         let view = jobs.describe(job).await?;
         let newest = view
@@ -160,11 +163,17 @@ async fn poll(
             screen.print_line(&one_line(noted));
             return Ok(());
         }
-        let warning = view
-            .warnings
-            .iter()
-            .find(|text| text.starts_with(UPLOAD_WARNING));
-        match (warning.map(|text| one_line(text)), failing_since) {
+        let warning = |start: &str| {
+            let found = view.warnings.iter().find(|text| text.starts_with(start));
+            found.map(|text| one_line(text))
+        };
+        // A delay starts no timeout, because giving up would discard the parts that are uploaded.
+        let delay = warning(UPLOAD_DELAY_WARNING);
+        if let Some(delay) = delay.as_ref().filter(|_| !was_delayed) {
+            screen.print_line(&format!("warning: {delay}"));
+        }
+        was_delayed = delay.is_some();
+        match (warning(UPLOAD_WARNING), failing_since) {
             (None, _) => failing_since = None,
             (Some(warning), None) => {
                 screen.print_line(&format!("warning: {warning}"));

@@ -281,7 +281,8 @@ impl BucketWriter {
         let address = self.bucket.address() + &relative_name(request.name)?;
         let is_wanted = |_: &str| !(request.is_cancelled)();
         let retrier = if request.is_part {
-            Retrier::unlimited(&address, &is_wanted).with_time_limit(OUTAGE_TIME_LIMIT)
+            let retrier = Retrier::unlimited(&address, &is_wanted).for_uploaded_part();
+            retrier.with_time_limit(OUTAGE_TIME_LIMIT)
         } else {
             let retrier = Retrier::new(&address, MAX_ATTEMPTS).with_on_retry(&is_wanted);
             retrier.with_time_limit(RETRY_TIME_LIMIT)

@@ -12,9 +12,10 @@ use crate::leader::{LoadReport, WireLoad, WorkerGpus, WorkerLoad};
 const MAX_LOAD_BYTES: usize = 4 << 10;
 
 /// Parses a node's load report, skipping malformed worker entries.
-pub(super) fn parse(load: v1::NodeLoad) -> LoadReport {
+pub(super) fn parse(mut load: v1::NodeLoad) -> LoadReport {
     LoadReport {
         fault: load.fault.clone().map(truncate_reason),
+        upload_retry: load.upload_retry.take().map(truncate_reason),
         workers: load.workers.iter().filter_map(worker_load).collect(),
         encoded: encode(load),
     }

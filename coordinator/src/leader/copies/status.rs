@@ -2,7 +2,7 @@
 //! draining node can be removed without losing data. A *shortfall* is a checkpoint that has fewer
 //! copies than it should.
 
-use convoy_common::bucket::UPLOAD_WARNING;
+use convoy_common::bucket::{UPLOAD_DELAY_WARNING, UPLOAD_WARNING};
 use convoy_common::ids::{NodeId, StepIndex};
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
@@ -18,10 +18,13 @@ impl<L: Log> Leader<L> {
         self.copies.uploads.newest_uploaded(job)
     }
 
-    /// Warns of failing uploads to the job's bucket, or else of failing downloads.
+    /// Warns of failing or delayed uploads to the job's bucket, or else of failing downloads.
     pub(in crate::leader) fn bucket_warning(&self, job: &Job) -> Option<String> {
         if let Some(problem) = self.copies.uploads.problem(job) {
             return Some(format!("{UPLOAD_WARNING}: {problem}"));
+        }
+        if let Some(delay) = self.copies.uploads.delay(job) {
+            return Some(format!("{UPLOAD_DELAY_WARNING}: {delay}"));
         }
         let mut inherited = job
             .checkpoints

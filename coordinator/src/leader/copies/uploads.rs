@@ -94,6 +94,10 @@ struct Order {
     /// Whether the agent was told to stop. If so, a checkpoint that wasn't uploaded does not mean
     /// that the node's copy is unreadable.
     is_cancelled: bool,
+    /// Since when the agent has been retrying parts of the upload without a break.
+    retried_since: Option<MonotonicTime>,
+    /// The reason, once that has lasted long enough for a warning.
+    delay: Option<String>,
 }
 
 /// The parts of a job's state that require a new record to be uploaded when they change.
@@ -247,6 +251,13 @@ impl Uploads {
 
     pub(super) fn problem(&self, job: &Job) -> Option<&str> {
         self.jobs.get(&job.number)?.problem.as_deref()
+    }
+
+    /// Why the job's running upload is waiting for its bucket, if it is.
+    pub(super) fn delay(&self, job: &Job) -> Option<&str> {
+        let mut orders = self.planner.orders();
+        let (_, order) = orders.find(|(_, order)| order.job == job.number)?;
+        order.delay.as_deref()
     }
 
     /// The address of another job that continues the same training as this open one.

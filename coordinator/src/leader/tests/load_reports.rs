@@ -10,6 +10,7 @@ fn report(fault: Option<&str>, workers: Vec<WorkerLoad>) -> LoadReport {
     LoadReport {
         encoded: WireLoad(Vec::new()),
         fault: fault.map(str::to_owned),
+        upload_retry: None,
         workers,
     }
 }

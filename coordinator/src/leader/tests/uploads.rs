@@ -3,7 +3,9 @@
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_state_machine::records::CheckpointKey;
 
-use super::super::{AgentDirective, AgentReport, SyncResult, SyncedBucket, WorkerReport};
+use super::super::{
+    AgentDirective, AgentReport, LoadReport, SyncResult, SyncedBucket, WireLoad, WorkerReport,
+};
 use super::broken_report;
 use super::fixture::{Fixture, dataset, job_id};
 use crate::command_log::InMemoryLog;
@@ -159,6 +161,31 @@ fn last_step_of_a_job_that_has_stopped_goes_up_before_the_upload_that_was_runnin
     report_uploaded(&mut fixture, &[2]);
     assert_eq!(take_uploads(&mut fixture), [Some(1)]);
     assert_eq!(take_uploads(&mut fixture), []);
+}
+
+#[test]
+fn outage_in_the_middle_of_an_upload_is_a_warning_while_it_lasts() {
+    let mut fixture = uploading();
+    let mut warning_after = |ms, reason: Option<&str>| {
+        fixture.advance_ms(ms, &[0, 1]);
+        let load = Some(LoadReport {
+            encoded: WireLoad(Vec::new()),
+            fault: None,
+            upload_retry: reason.map(str::to_owned),
+            workers: Vec::new(),
+        });
+        let withheld = None;
+        fixture.agent_reports(AgentReport::Heartbeat { load, withheld });
+        let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
+        fixture.leader.bucket_warning(job)
+    };
+    assert_eq!(warning_after(0, Some("503")), None);
+    assert_eq!(
+        warning_after(10_000, Some("503")).unwrap(),
+        "an upload is waiting for the bucket: on node n1, 503"
+    );
+    assert_eq!(warning_after(2_000, None), None);
+    assert_eq!(warning_after(2_000, Some("503")), None);
 }
 
 #[test]

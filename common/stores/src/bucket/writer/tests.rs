@@ -132,6 +132,7 @@ fn outage_costs_no_part_that_was_stored() {
     mock.set_outage(Some(Outage::Unavailable));
     assert!(upload_during(&store, &UploadOptions::default(), || {
         mock.wait_for_affected_requests(2 * MAX_CONNECTIONS * MAX_ATTEMPTS);
+        assert!(crate::upload_retry_reason().is_some());
         mock.set_outage(None);
     }));
     assert_eq!(mock.served_parts(), 50);

@@ -22,6 +22,9 @@ use crate::leader::{AgentDirective, Leader};
 /// interval is long because each retry reads the copy.
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 
+/// Stores reject single requests now and then, so shorter retries get no warning.
+const RETRY_WARNING_MS: u64 = 10_000;
+
 impl<L: Log> Leader<L> {
     /// Sends the upload orders that are due. Each call covers the next batch of jobs, round-robin.
     pub(in crate::leader) fn sweep_uploads(&mut self) {
@@ -171,9 +174,29 @@ impl<L: Log> Leader<L> {
             checkpoint: id,
             summary,
             is_cancelled: false,
+            retried_since: None,
+            delay: None,
         };
         planner.start(node, number, order);
         Some(())
+    }
+
+    /// Records why the node retries its current upload, or that it doesn't.
+    pub(in crate::leader) fn on_upload_retry(&mut self, node: &NodeId, reason: Option<String>) {
+        let Some(order) = self.copies.uploads.planner.order_mut(node) else {
+            return;
+        };
+        let now = self.clock.now();
+        let since = order.retried_since.unwrap_or(now);
+        order.retried_since = reason.is_some().then_some(since);
+        let lasting = reason.filter(|_| now.ms_since(since) >= RETRY_WARNING_MS);
+        let delay = lasting.map(|reason| format!("on node {node}, {reason}"));
+        if delay != order.delay {
+            order.delay = delay;
+            if let Some(job) = self.cluster.job_by_number(order.job) {
+                self.views.mark_changed(&job.id);
+            }
+        }
     }
 
     pub(in crate::leader) fn on_bucket_synced(&mut self, node: &NodeId, result: SyncResult) {
