@@ -44,6 +44,7 @@ pub(crate) struct Client {
     direct: Agent,
     /// Whether any request has had a response. Until then, connection errors get fewer retries.
     got_response: Arc<AtomicBool>,
+    is_shut_down: Arc<AtomicBool>,
     min_upload_rate: Arc<MinUploadRate>,
     /// The timeout for a whole request, from the DNS lookup to the last byte.
     pub(crate) request_timeout: Option<Duration>,
@@ -64,6 +65,7 @@ impl Client {
             direct: agent(None),
             request_timeout: None,
             got_response: Arc::default(),
+            is_shut_down: Arc::default(),
             min_upload_rate: Arc::default(),
         })
     }
@@ -84,7 +86,16 @@ impl Client {
             direct,
             request_timeout: None,
             got_response: Arc::default(),
+            is_shut_down: Arc::default(),
             min_upload_rate: Arc::default(),
+        }
+    }
+
+    /// Fails the running and all later requests of this client and its clones.
+    pub(crate) fn shut_down(self) {
+        self.is_shut_down.store(true, Ordering::Relaxed);
+        for agent in [self.http, self.https, self.direct] {
+            agent.shutdown();
         }
     }
 
@@ -143,6 +154,9 @@ impl Client {
     }
 
     fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> AttemptError {
+        if self.is_shut_down.load(Ordering::Relaxed) {
+            return AttemptError::InvalidResponse("the request was cancelled".to_owned());
+        }
         let mut reason = one_line(&error.to_string());
         if agent.config().proxy().is_some() {
             reason += ". The request went through a proxy, which must allow CONNECT to this port; to bypass the proxy, list the host in no_proxy";

@@ -8,6 +8,7 @@
 
 mod address;
 mod bucket;
+mod cancellation_watch;
 mod client;
 mod environment;
 mod error;
@@ -39,6 +40,7 @@ pub mod parsers {
 
 pub use address::{file_name, relative_name};
 pub use bucket::writer::{BucketWriter, Deletion, UploadOptions};
+pub use cancellation_watch::CancellationWatch;
 pub use client::crypto_provider;
 pub use convoy_common::redaction::redacted;
 pub use environment::Environment;

@@ -34,7 +34,8 @@ use convoy_common::ids::{Attempt, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 use convoy_stores::{
-    BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError, UploadOptions,
+    BucketWriter, Cancellation, CancellationWatch, Deletion, Environment, Remote, RemoteFile,
+    StoreError, UploadOptions,
 };
 
 pub use inputs::{keeps_data_list, keeps_input};
@@ -67,6 +68,13 @@ impl CheckpointBucket {
             address.context("checkpoints.folder is not a bucket URL (s3:// or gs://)")?,
             &spec.env,
         )
+    }
+
+    /// See [`BucketWriter::watch`].
+    pub fn watch(&self, cancellation: &Cancellation) -> anyhow::Result<CancellationWatch> {
+        self.writer
+            .watch(cancellation)
+            .context("cannot start the thread that cancels uploads")
     }
 
     #[must_use]

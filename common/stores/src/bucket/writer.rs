@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,7 +18,6 @@ use ureq::http::{HeaderValue, Method, Response, StatusCode};
 
 use super::listing::ErrorBody;
 use super::{Bucket, MAX_ERROR_BYTES, Service};
-use crate::StoreError;
 use crate::address::{relative_name, url_encode, url_encode_path};
 use crate::client::{self, header_text, read_body};
 use crate::error::AttemptError;
@@ -26,6 +25,7 @@ use crate::parts::{self, Cancellation, MAX_CONNECTIONS, OUTAGE_TIME_LIMIT, PART_
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
 use crate::upload_body::UploadBody;
+use crate::{CancellationWatch, StoreError};
 
 /// The limit of S3 and of Google Cloud Storage.
 const MAX_PARTS: u64 = 10_000;
@@ -47,7 +47,7 @@ pub struct BucketWriter {
 pub struct UploadOptions {
     /// The maximum number of parts uploaded at once.
     pub connections: usize,
-    /// Makes the upload fail at once, even in the middle of a request.
+    /// Makes the upload fail at once, unless a connection is silent; see [`BucketWriter::watch`].
     pub cancellation: Cancellation,
 }
 
@@ -114,6 +114,15 @@ impl BucketWriter {
             bucket,
             supports_conditions: AtomicBool::new(true),
         }
+    }
+
+    /// While the result lives, all requests to this bucket fail a few seconds after `cancellation`,
+    /// even those that wait for a response. The bucket must then be opened again.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn watch(&self, cancellation: &Cancellation) -> io::Result<CancellationWatch> {
+        CancellationWatch::start(self.bucket.client.clone(), cancellation.clone())
     }
 
     /// Creates an object from the first `bytes` bytes of `source`. It appears whole or not at all.

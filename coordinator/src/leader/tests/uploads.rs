@@ -164,6 +164,17 @@ fn last_step_of_a_job_that_has_stopped_goes_up_before_the_upload_that_was_runnin
 }
 
 #[test]
+fn upload_that_fails_by_its_cancellation_does_not_delay_the_next() {
+    let mut fixture = uploading();
+    fixture.report_completion(Generation(1));
+    assert_eq!(take_uploads(&mut fixture), [None]);
+    fixture.agent_reports(AgentReport::BucketSynced(Err("cancelled".to_owned())));
+    assert_eq!(take_uploads(&mut fixture), [Some(2)]);
+    let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
+    assert_eq!(fixture.leader.bucket_warning(job), None);
+}
+
+#[test]
 fn outage_in_the_middle_of_an_upload_is_a_warning_while_it_lasts() {
     let mut fixture = uploading();
     let mut warning_after = |ms, reason: Option<&str>| {

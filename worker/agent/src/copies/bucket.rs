@@ -52,6 +52,7 @@ fn try_sync(
         context.confinement.check_bucket(&spec)?;
     }
     let bucket = CheckpointBucket::for_spec(&spec)?;
+    let _watch = bucket.watch(cancellation)?;
     let (folder, kept) = (folder_name(&job, owner.token), order.kept);
     // An order that keeps no checkpoint asks for a check that the bucket can be used.
     if kept.is_empty() {

@@ -151,3 +151,20 @@ fn cancelled_upload_ends_during_an_outage_and_leaves_no_parts() {
     }));
     assert_eq!(mock.unfinished_uploads(), 0);
 }
+
+#[test]
+fn cancellation_ends_requests_to_a_silent_store() {
+    let store = open("s3://b");
+    let (mock, writer) = &store;
+    mock.limit_outages_to_parts(0);
+    mock.set_outage(Some(Outage::Silent));
+    let options = UploadOptions::default();
+    let _watch = writer.watch(&options.cancellation).unwrap();
+    assert!(!upload_during(&store, &options, || {
+        mock.wait_for_affected_requests(1);
+        options.cancellation.cancel();
+    }));
+    // The parts ended because the client was shut down, and not by a timeout.
+    let error = writer.delete("a").unwrap_err().to_string();
+    assert!(error.contains("the request was cancelled"), "{error}");
+}

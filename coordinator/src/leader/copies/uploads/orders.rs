@@ -205,9 +205,10 @@ impl<L: Log> Leader<L> {
             return;
         };
         match &result {
-            // Both arms end the node's order. A failure also delays the next try on that node.
-            Ok(_) => planner.retain(|other, _| other != node),
-            Err(reason) => _ = planner.fail(node, reason, self.clock.now()),
+            // Both arms end the node's order. A failure also delays the next try on that node,
+            // unless the cancellation may have caused it.
+            Err(reason) if !order.is_cancelled => _ = planner.fail(node, reason, self.clock.now()),
+            Ok(_) | Err(_) => planner.retain(|other, _| other != node),
         }
         let Some((job, state)) = self
             .cluster
@@ -219,6 +220,7 @@ impl<L: Log> Leader<L> {
         self.views.mark_changed(&job.id);
         let synced = match result {
             Ok(synced) => synced,
+            Err(_) if order.is_cancelled => return,
             Err(reason) => {
                 state.problem = Some(format!("on node {node}, {reason}"));
                 return;
