@@ -67,13 +67,14 @@ impl Workload {
 }
 
 /// Whether a run that started with the spec `json` can resume with `spec`, whose paths were
-/// resolved against `folder`. The folder may have been renamed since. The number of spares may
-/// differ, as it does not affect the result.
+/// resolved against `folder`. The folder may have been renamed since. The number of spares and the
+/// time between checkpoints may differ, as they do not affect the result.
 #[must_use]
 pub fn is_same_spec(json: &str, spec: &JobSpec, folder: &Path) -> bool {
     JobSpec::from_json(json).is_ok_and(|mut original| {
         original.resolve_paths(folder);
         original.elastic.spares = spec.elastic.spares;
+        original.checkpoints.every_minutes = spec.checkpoints.every_minutes;
         original == *spec
     })
 }

@@ -77,6 +77,7 @@ async fn run_in_allocation(
         input_dir: None,
         python: None,
         environment: None,
+        checkpoint_minutes: None,
         logs: folder.path().to_owned(),
         replicas: ReplicaFolders::new(folder.path().join("coordinator")),
     };

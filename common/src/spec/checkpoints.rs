@@ -53,6 +53,12 @@ pub struct CheckpointSpec {
     pub keep_best: Option<u32>,
 }
 
+impl CheckpointSpec {
+    /// The variable in which `convoy run` passes `every_minutes` to its workers, because a resumed
+    /// job keeps its original spec. It is empty for no interval.
+    pub const MINUTES_VARIABLE: &str = "CONVOY_RUN_CHECKPOINT_MINUTES";
+}
+
 /// By default, keep the latest checkpoint and two fallbacks.
 fn keep_last() -> u32 {
     3

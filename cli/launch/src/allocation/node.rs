@@ -32,7 +32,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_SILENCE_MS: u64 = 2_500;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
-/// Where a node keeps its files. All paths are absolute.
+/// Where a node keeps its files, and what its workers get beside the spec. All paths are absolute.
 pub struct NodePaths<'a> {
     pub work_dir: &'a Path,
     /// The folder against which the relative paths of specs are resolved.
@@ -44,6 +44,8 @@ pub struct NodePaths<'a> {
     /// The name of the Python environment that the spec asks for. A run has no admin to define
     /// named environments, so `python` is used under that name.
     pub environment: Option<&'a str>,
+    /// Replaces `checkpoints.every_minutes`. All nodes must have the same value.
+    pub checkpoint_minutes: Option<f64>,
     pub logs: PathBuf,
     pub replicas: ReplicaFolders,
 }

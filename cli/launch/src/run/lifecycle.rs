@@ -137,6 +137,7 @@ async fn start(
         input_dir: spec_file::download_store(&setup.spec),
         python: setup.python.as_deref(),
         environment: setup.spec.environment_name(),
+        checkpoint_minutes: setup.spec.checkpoints.every_minutes,
         logs: setup.work_dir.join(job.as_str()).join(LOGS_FOLDER),
         replicas: replica_folders(&setup.work_dir, job),
     };

@@ -182,8 +182,8 @@ async fn resume(
     Ok(())
 }
 
-/// Checks that the spec is unchanged, apart from fewer spares. Returns the job's numbers of
-/// workers and spares.
+/// Checks that the spec is unchanged, apart from fewer spares and the time between checkpoints.
+/// Returns the job's numbers of workers and spares.
 async fn check_same_spec(
     prepared: &PreparedRun<'_>,
     jobs: &JobsClient,

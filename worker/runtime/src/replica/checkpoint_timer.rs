@@ -24,7 +24,16 @@ pub(super) struct CheckpointTimer {
 }
 
 impl CheckpointTimer {
-    pub(super) fn new(spec: &CheckpointSpec) -> Self {
+    /// Like [`Self::new`], but under `convoy run` the interval is that of the latest launch.
+    pub(super) fn for_this_launch(spec: &CheckpointSpec) -> Self {
+        let mut spec = spec.clone();
+        if let Ok(minutes) = std::env::var(CheckpointSpec::MINUTES_VARIABLE) {
+            spec.every_minutes = minutes.parse().ok();
+        }
+        Self::new(&spec)
+    }
+
+    fn new(spec: &CheckpointSpec) -> Self {
         let minutes = spec.every_minutes;
         let interval = minutes.and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok());
         let allowance = match spec.bucket {

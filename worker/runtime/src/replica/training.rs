@@ -104,7 +104,7 @@ impl Training {
         liveness: Arc<Liveness>,
     ) -> Self {
         let checkpoints = CheckpointWriter::new(&loaded);
-        let checkpoint_timer = CheckpointTimer::new(&loaded.spec.checkpoints);
+        let checkpoint_timer = CheckpointTimer::for_this_launch(&loaded.spec.checkpoints);
         let checks = ConsistencyChecks::new(&loaded.spec);
         let curves = CurveWriter::new(&loaded);
         let loss_file = LossFile::new(&loaded);

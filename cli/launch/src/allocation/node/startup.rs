@@ -9,6 +9,7 @@ use convoy_access::Access;
 use convoy_cleanup::names::AGENT_LOG;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::NodeId;
+use convoy_common::spec::CheckpointSpec;
 use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
 use convoy_output::eprint_line;
 use convoy_telemetry::LogTarget;
@@ -196,6 +197,11 @@ fn start_agent(
     if let Some(folder) = &paths.input_dir {
         command.env("CONVOY_CACHE", folder);
     }
+    let minutes = paths.checkpoint_minutes.map(|minutes| minutes.to_string());
+    command.env(
+        CheckpointSpec::MINUTES_VARIABLE,
+        minutes.unwrap_or_default(),
+    );
     if let Some(python) = paths.python {
         command.arg("--python").arg(python);
     }
