@@ -1,6 +1,7 @@
 //! `convoy new`: detects the layout of a dataset and generates a job spec for it, or for a
 //! script.
 
+mod checkpoints;
 mod chosen_keys;
 mod data_keys;
 mod network;
@@ -39,8 +40,6 @@ const MIN_IMAGES: usize = 40;
 const ARCHIVE_DEPTH: u32 = 2;
 /// Used when the recipe needs a worker count and `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
-/// Copying several GB per worker pauses training for at most 6 s, which is 1% of this interval.
-const CHECKPOINT_INTERVAL: &str = "every_minutes = 10   # also in the middle of an epoch";
 /// Job names derived from longer folder names are truncated.
 const MAX_NAME_BYTES: usize = 40;
 
@@ -379,6 +378,7 @@ fn render_spec(
         recipe.augment(images.pixels.has_floats()),
         recipe.training(sizing),
     );
+    let checkpoints = checkpoints::for_network();
     Ok(format!(
         r#"name = "{name}"
 
@@ -390,11 +390,7 @@ format = "images"{lines}{data}
 {augment}
 {tables}
 {training}
-[checkpoints]
-folder = "checkpoints"
-{CHECKPOINT_INTERVAL}
-keep_best = 1   # keeps the best checkpoint as well as the latest ones
-"#
+{checkpoints}"#
     ))
 }
 

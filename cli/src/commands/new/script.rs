@@ -21,7 +21,7 @@ use super::data_keys::{DataKeys, to_toml};
 use super::parameters::commented_parameters;
 use super::recipe::EPOCHS;
 use super::{
-    CHECKPOINT_INTERVAL, DEFAULT_WORKERS, NetworkTemplate, detect_layout, exists_error,
+    DEFAULT_WORKERS, NetworkTemplate, checkpoints, detect_layout, exists_error,
     job_name_and_spec_path, next_steps, path_in_spec, print_dataset_summary, quote_path, write_new,
 };
 use crate::arguments::NewArguments;
@@ -306,11 +306,8 @@ impl Template {
             }
             (false, _) => String::new(),
         };
-        let keep_best = match report.validation_samples {
-            0 => "",
-            _ => "keep_best = 1   # keeps the best checkpoint as well as the latest ones\n",
-        };
         let elastic = self.elastic_table();
+        let checkpoints = checkpoints::for_script(report);
         let python_keys = self.python_keys();
         let (length, precision) = self.default_training_keys();
         let chosen = self.chosen.lines("training");
@@ -326,10 +323,7 @@ script = {script}
 {length}global_batch = {batch}   # samples per step, across all workers{batch_source}
 data_shards = {data_shards}   # maximum number of workers; each call of the script gets one shard
 {precision}{chosen}{ranking}{elastic}
-[checkpoints]
-folder = "checkpoints"
-{CHECKPOINT_INTERVAL}
-{keep_best}{packages_table}"#
+{checkpoints}{packages_table}"#
         )
     }
 
