@@ -6,13 +6,11 @@
     reason = "std can't exit without running the handlers of libraries"
 )]
 
-use std::io::Write;
 use std::thread;
-use std::time::{Duration, Instant};
 
-use convoy_common::ids::WorkerId;
-use convoy_common::stacks::{ProcessStack, group, limited};
+use convoy_common::stacks::ProcessStack;
 use convoy_process::STARTUP_TIMEOUT;
+use convoy_runtime::watchdog::{WorkState, wait_for_hang};
 use convoy_step::activity;
 
 use crate::stacks;
@@ -20,26 +18,21 @@ use crate::stacks;
 /// The activity while Convoy's readers list a dataset. It is exempt from the timeout.
 pub(crate) const OPENING_DATA: &str = "opening the data";
 
-/// The check runs a single worker.
-const WORKER: WorkerId = WorkerId(0);
-
-const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// After this long without progress, a note shows the line of code that is running.
-const NOTE_DELAY: Duration = Duration::from_secs(30);
+const SUBJECT: &str = "the script";
 
 /// Starts a thread that ends this process once one activity has lasted for [`STARTUP_TIMEOUT`].
 pub(crate) fn start() -> std::io::Result<()> {
-    let watch = || {
-        let timeout = STARTUP_TIMEOUT.get();
-        wait_for_hang(timeout);
-        let stacks = current_stacks();
-        let groups = group(stacks.iter().map(|stack| (WORKER, stack)));
-        let groups = Vec::from_iter(groups.iter().map(ToString::to_string)).join("\n");
-        let error = anyhow::anyhow!(
-            "{}; if the script is just slow, raise {}\n{groups}",
-            describe(timeout, &stacks),
-            STARTUP_TIMEOUT.name
-        );
+    let timeout = STARTUP_TIMEOUT.get();
+    let state = move || match activity::current() {
+        activity if activity == OPENING_DATA => WorkState::Untimed,
+        progress => WorkState::Timed { progress, timeout },
+    };
+    let watch = move || {
+        let Some(hang) = wait_for_hang(SUBJECT, state, current_stacks) else {
+            return;
+        };
+        let advice = format!("if the script is just slow, raise {}", STARTUP_TIMEOUT.name);
+        let error = anyhow::Error::msg(hang.describe(SUBJECT, &advice));
         let code = convoy_runtime::report_exit(Err(error));
         // SAFETY: `_exit` has no preconditions. It skips exit handlers, which could wait for the
         // code that hangs.
@@ -49,37 +42,10 @@ pub(crate) fn start() -> std::io::Result<()> {
     builder.spawn::<_, ()>(watch).map(drop)
 }
 
-fn wait_for_hang(timeout: Duration) {
-    let mut latest = String::new();
-    let mut since = Instant::now();
-    let mut is_noted = false;
-    while since.elapsed() < timeout {
-        if since.elapsed() >= NOTE_DELAY && !is_noted {
-            is_noted = true;
-            let note = describe(NOTE_DELAY, &current_stacks());
-            // The check goes on even if nobody reads this.
-            let _ = writeln!(std::io::stderr(), "note: {note}");
-        }
-        thread::sleep(POLL_PERIOD);
-        let current = activity::current();
-        if current != latest || current == OPENING_DATA {
-            latest = current;
-            since = Instant::now();
-            is_noted = false;
-        }
-    }
-}
-
 fn current_stacks() -> Vec<ProcessStack> {
     let mut activity = activity::current();
     if activity.is_empty() {
         "being checked".clone_into(&mut activity);
     }
-    limited(stacks::collect(activity))
-}
-
-fn describe(waited: Duration, stacks: &[ProcessStack]) -> String {
-    let summary = String::from_iter(stacks.first().map(|stack| stack.summary(WORKER)));
-    let seconds = waited.as_secs();
-    format!("the script made no progress for {seconds} s: {summary}")
+    stacks::collect(activity)
 }

@@ -14,6 +14,7 @@ mod relay_port;
 mod replay_server;
 mod replica;
 mod session;
+pub mod watchdog;
 mod write_retry;
 
 use std::sync::Arc;
