@@ -47,6 +47,10 @@ pub(crate) struct ReplayFlags {
     /// Compute on the CPU, even if the job trained on GPUs.
     #[arg(long)]
     cpu: bool,
+    /// Fail with the worker's stack after this long without progress. Default: the job's
+    /// elastic.step_timeout_s.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    step_timeout: Option<u32>,
     #[command(flatten)]
     trust: TrustFlag,
     /// The folder against which the spec's relative paths are resolved on this machine.
@@ -111,6 +115,9 @@ impl ReplayWorker {
             other_causes.push("the job's hardware and libraries are not recorded".to_owned());
         }
 
+        if let Some(seconds) = flags.step_timeout {
+            spec.elastic.step_timeout_s = seconds;
+        }
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let was_on_gpu = ledger.numerics.as_ref().is_some_and(|class| class.on_gpu());
         let on_gpu = was_on_gpu && !flags.cpu && has_gpu();

@@ -80,6 +80,11 @@ impl Progress {
         }
     }
 
+    /// Counts a sign of activity that moves no bytes.
+    pub fn tick(&self) {
+        self.ticks.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Subtracts bytes that need no work from the stage's total, so that they don't distort its
     /// rate.
     pub fn skip(&self, bytes: u64) {
@@ -108,7 +113,7 @@ impl Progress {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// The number of `advance` calls so far. Stall timeouts watch this counter.
+    /// The number of `advance` and `tick` calls so far. Stall timeouts watch this counter.
     #[must_use]
     pub fn ticks(&self) -> u64 {
         self.ticks.load(Ordering::Relaxed)

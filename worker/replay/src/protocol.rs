@@ -2,7 +2,8 @@
 //! debugging. Each message is one line of JSON.
 //!
 //! The worker first sends [`Reply::Loaded`]. It then answers each [`Request`] on its standard
-//! input, and exits at the end of that input or after [`Reply::Failed`].
+//! input, and exits at the end of that input or after [`Reply::Failed`]. A worker that hangs also
+//! sends that reply, but must be killed.
 
 use std::path::PathBuf;
 

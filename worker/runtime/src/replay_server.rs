@@ -1,19 +1,27 @@
 //! The worker's `replay` mode, in which it recomputes steps of a job for the CLI. It serves
 //! [`convoy_replay::protocol`] on its standard input and output.
 
+mod hangs;
+
 use std::fs::File;
 use std::io::stdout;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
+use convoy_common::spec::JobSpec;
+use convoy_data::stream::WaitCheck;
 use convoy_engine::EngineLoader;
-use convoy_replay::protocol::Reply;
+use convoy_replay::protocol::{Reply, Request};
 
 use crate::replica::replay::Replay;
 use crate::session::loading::open_files;
 use crate::{json_lines, read_spec};
+use hangs::{HangWatch, Task};
 
 /// The flags with which a command starts a worker that computes steps again.
 #[derive(Clone, Debug, clap::Args)]
@@ -32,38 +40,95 @@ pub struct ReplayArguments {
     pub parent_pid: Option<u32>,
 }
 
-/// Answers requests on this thread until the input ends or one fails.
+/// Answers requests on this thread until the input ends or one fails. If one hangs, another thread
+/// reports its failure, and the command then kills this process.
 ///
 /// # Errors
 /// If the replies can't be written.
 pub fn serve_replay(arguments: &ReplayArguments, loader: &dyn EngineLoader) -> anyhow::Result<()> {
-    let mut replies = File::from(stdout().as_fd().try_clone_to_owned()?);
+    let replies = File::from(stdout().as_fd().try_clone_to_owned()?);
     // Redirect stdout to stderr, so that a script's output can't get mixed into the replies.
     rustix::stdio::dup2_stdout(std::io::stderr()).context("cannot redirect the output")?;
-    let mut send = |reply: &Reply| json_lines::send_to(&mut replies, reply);
-    match serve(arguments, loader, &mut send) {
+    let send = |reply: &Reply| json_lines::send_to(&mut &replies, reply);
+    match serve(arguments, loader, &send) {
         Ok(()) => Ok(()),
         Err(error) => send(&Reply::Failed(format!("{error:#}"))),
     }
 }
 
+type SendReply<'a> = &'a (dyn Fn(&Reply) -> anyhow::Result<()> + Sync);
+
 fn serve(
     arguments: &ReplayArguments,
     loader: &dyn EngineLoader,
-    send: &mut dyn FnMut(&Reply) -> anyhow::Result<()>,
+    send: SendReply<'_>,
 ) -> anyhow::Result<()> {
+    /// Ends the watching thread, even after a panic.
+    struct Serving<'a>(&'a HangWatch);
+    impl Drop for Serving<'_> {
+        fn drop(&mut self) {
+            self.0.start_task(Task::Ended);
+        }
+    }
+
     let spec = read_spec(&arguments.spec_file)?;
-    let files = open_files(&spec, std::sync::Arc::default())?;
     let me = WorkerRef {
         job: JobId::try_from(arguments.job.clone())?,
         worker: WorkerId(0),
         incarnation: Incarnation(0),
     };
-    let mut replay = Replay::load(spec, &files, me, loader)?;
-    send(&Reply::Loaded(replay.describe_job()))?;
-    while let Some(request) = json_lines::receive()? {
-        let reply = replay.answer(request, send)?;
+    let watch = HangWatch::new(&spec);
+    thread::scope(|scope| {
+        let _serving = Serving(&watch);
+        let report_hang = || {
+            if let Some(reason) = watch.wait(loader) {
+                // An error means that the command has ended, and this process ends with it.
+                let _ = send(&Reply::Failed(reason));
+            }
+        };
+        let watchdog = thread::Builder::new().name("watchdog".to_owned());
+        watchdog
+            .spawn_scoped(scope, report_hang)
+            .context("cannot start the thread that watches for hangs")?;
+        answer_requests(spec, me, loader, &watch, send)
+    })
+}
+
+fn answer_requests(
+    spec: JobSpec,
+    me: WorkerRef,
+    loader: &dyn EngineLoader,
+    watch: &HangWatch,
+    send: SendReply<'_>,
+) -> anyhow::Result<()> {
+    let files = open_files(&spec, Arc::clone(&watch.progress))?;
+    // As in a job, waiting for the store of streamed data counts as progress.
+    let progress = Arc::clone(&watch.progress);
+    let wait_check: Arc<WaitCheck> = Arc::new(move |store_wait: Option<Duration>| {
+        if store_wait.is_some() {
+            progress.tick();
+        }
+        Ok(())
+    });
+    files.set_wait_check(&wait_check);
+    let mut replay = Replay::load(spec, &files, me, loader, Arc::clone(&watch.progress))?;
+    let mut send_step = |reply: &Reply| {
+        if let Reply::Stepped { step, .. } = reply {
+            watch.set_step(*step);
+        }
+        send(reply)
+    };
+    let mut reply = Reply::Loaded(replay.describe_job());
+    loop {
+        watch.start_task(Task::Waiting);
         send(&reply)?;
+        let Some(request) = json_lines::receive::<Request>()? else {
+            return Ok(());
+        };
+        watch.start_task(Task::for_request(&request));
+        if let Request::Restore { step, .. } = &request {
+            watch.set_step(*step);
+        }
+        reply = replay.answer(request, &mut send_step)?;
     }
-    Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::ensure;
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, WeightsFile};
@@ -13,13 +14,14 @@ use convoy_common::order::mix;
 use convoy_common::spec::JobSpec;
 use convoy_data::{Files, Split};
 use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, StepRequest};
+use convoy_inputs::Progress;
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
 use convoy_replay::inspection::{InspectionRequest, layer_sizes};
 use convoy_replay::protocol::{
     self, METRIC_PREFIX, PartDigest, Reply, Request, StateComparison, StepInspection,
 };
-use convoy_step::reduce::{ReduceTag, noop_reducer};
+use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_step::slice_copy::SliceCopy;
 
 use super::epoch_end::EpochEnd;
@@ -35,6 +37,26 @@ pub(crate) struct Replay {
     is_prefetching: bool,
     /// The metrics of the latest evaluation, until a digest has included them.
     new_metrics: Vec<Metric>,
+    /// Ticks with each part of a step, so that slow work is not taken for a hang.
+    progress: Arc<Progress>,
+}
+
+/// The reducer of a group of one, whose values are already the sums. Its calls count as progress.
+struct TickingReducer(Arc<Progress>);
+
+impl Reducer for TickingReducer {
+    fn submit(&self, _region: usize, _tag: ReduceTag) -> Result<(), ReduceError> {
+        Ok(())
+    }
+
+    fn wait(&self, _region: usize) -> Result<(), ReduceError> {
+        self.check()
+    }
+
+    fn check(&self) -> Result<(), ReduceError> {
+        self.0.tick();
+        Ok(())
+    }
 }
 
 impl Replay {
@@ -43,17 +65,20 @@ impl Replay {
         files: &Files,
         me: WorkerRef,
         loader: &dyn EngineLoader,
+        progress: Arc<Progress>,
     ) -> Result<Self, EngineError> {
         let mut loaded = LoadedJob::load(spec, files, me, loader)?;
         // `false`: there are no spares. With one member, the reductions have nothing to add up.
         loaded.engine.prepare_reductions(false);
-        loaded.engine.connect(noop_reducer(), GroupVersion::NEWEST);
+        let reducer = Arc::new(TickingReducer(Arc::clone(&progress)));
+        loaded.engine.connect(reducer, GroupVersion::NEWEST);
         Ok(Self {
             agenda: loaded.agenda(),
             shards: (0..loaded.spec.data_shards()).map(ShardIndex).collect(),
             loaded,
             is_prefetching: false,
             new_metrics: Vec::new(),
+            progress,
         })
     }
 
@@ -120,7 +145,10 @@ impl Replay {
                     self.loaded.spec.has_sampler() || samples.iter().all(|index| *index < count),
                     "the local dataset has fewer training samples ({count}) than the job was trained on"
                 );
-                let describe = |index| self.loaded.engine.describe_sample(index, with_pictures);
+                let describe = |index| {
+                    self.progress.tick();
+                    self.loaded.engine.describe_sample(index, with_pictures)
+                };
                 Reply::Described(
                     samples
                         .into_iter()
@@ -249,7 +277,7 @@ impl Replay {
                 step,
                 shard: *shard,
                 with_pictures,
-                on_progress: &|| {},
+                on_progress: &|| self.progress.tick(),
             })
         };
         let shards = self
