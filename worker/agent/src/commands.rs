@@ -30,7 +30,7 @@ use crate::folders::JobFolders;
 use crate::gpus::GpuLease;
 use crate::inputs::Inputs;
 use crate::interface::interface_name;
-use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
+use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT, has_worker_succeeded};
 use crate::worker_process::{DataPlane, WorkerContext};
 pub(crate) use exits_file::ExitsFile;
 use master_port::MasterPort;
@@ -146,12 +146,15 @@ impl SupervisedCommand {
         self.master_port.as_ref().map(|port| port.number)
     }
 
-    /// Kills the worker's leftover processes, blocks until they are gone, and returns the
-    /// supervisor's failure report, if any. Call it when the supervisor has ended. If the
+    /// Kills the worker's leftover processes, blocks until they are gone, and returns what the
+    /// supervisor has recorded of the result. Call it when the supervisor has ended. If the
     /// supervisor was killed, its ranks died with it, but their children may not have.
-    pub(crate) fn finish(self) -> Option<FailureReport> {
+    pub(crate) fn finish(self) -> Option<RecordedResult> {
         self.marker().kill_processes();
-        take_report(&self.plan.job_folder, &self.plan.report_name())
+        if has_worker_succeeded(&self.plan) {
+            return Some(RecordedResult::Success);
+        }
+        take_report(&self.plan.job_folder, &self.plan.report_name()).map(RecordedResult::Failure)
     }
 
     fn marker(&self) -> ProcessMarker {
@@ -159,10 +162,30 @@ impl SupervisedCommand {
     }
 }
 
+/// What a supervisor has left in the job's folder.
+pub(crate) enum RecordedResult {
+    Success,
+    Failure(FailureReport),
+}
+
+impl RecordedResult {
+    pub(crate) fn add_to(self, exit_report: &mut ExitReport) {
+        match self {
+            // The supervisor was killed while it waited for the children of its ranks.
+            Self::Success if exit_report.cause == ExitCause::Killed => {
+                exit_report.cause = ExitCause::Completed;
+                "exit code 0".clone_into(&mut exit_report.description);
+            }
+            Self::Success => {}
+            Self::Failure(failure) => failure.add_to(exit_report),
+        }
+    }
+}
+
 impl FailureReport {
     /// Adds this explanation to the supervisor's exit report, unless that already has a more
     /// specific cause, such as a limit of the node.
-    pub(crate) fn add_to(self, exit_report: &mut ExitReport) {
+    fn add_to(self, exit_report: &mut ExitReport) {
         if exit_report.cause == ExitCause::Failed {
             exit_report.description = self.description;
             exit_report.last_lines = self.last_lines;

@@ -26,6 +26,7 @@ use convoy_process::{PARENT_PID_FLAG, Signal, die_with_parent, listen_for_shutdo
 use serde::{Deserialize, Serialize};
 
 use ranks::{Outcome, Ranks};
+pub(crate) use success_markers::has_worker_succeeded;
 pub(crate) use working_folder::fill as fill_working_folder;
 
 use crate::tied_process;

@@ -197,7 +197,7 @@ async fn report_exit(
     if let Some(sandbox) = running.sandbox {
         sandbox.finish(context.store.clone()).await;
     }
-    let failure = match running.supervised {
+    let recorded = match running.supervised {
         Some(supervised) => run_on_thread(|| supervised.finish()).await,
         None => None,
     };
@@ -224,8 +224,8 @@ async fn report_exit(
         log_path: Some(started.log_path),
         rank_failure: None,
     };
-    if let Some(failure) = failure {
-        failure.add_to(&mut report);
+    if let Some(recorded) = recorded {
+        recorded.add_to(&mut report);
     }
     report
 }

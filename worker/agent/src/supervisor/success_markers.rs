@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
+use convoy_cleanup::OpenFolder;
+
 use super::Plan;
 
 /// More than the digits of any run number. The job can write to the file too.
@@ -13,9 +15,14 @@ const MAX_MARKER_BYTES: u64 = 32;
 
 /// Stores the number of this run as the last one in which this worker succeeded.
 pub(super) fn write(plan: &Plan) -> io::Result<()> {
-    let mut file = File::create(path(plan, plan.worker.worker.0))?;
+    let mut file = File::create(plan.job_folder.join(name(plan.worker.worker.0)))?;
     write!(file, "{}", plan.rendezvous.run)?;
     file.sync_all()
+}
+
+/// Whether this worker has succeeded in this run.
+pub(crate) fn has_worker_succeeded(plan: &Plan) -> bool {
+    read(plan, plan.worker.worker.0) == Some(plan.rendezvous.run)
 }
 
 /// Whether all workers have succeeded in the same run. Only those that share this folder are seen.
@@ -23,19 +30,19 @@ pub(super) fn has_job_succeeded(plan: &Plan) -> bool {
     let Some(run) = read(plan, 0) else {
         return false;
     };
-    // Without run numbers, the markers of different runs would look alike.
-    run != 0 && (1..plan.rendezvous.workers).all(|worker| read(plan, worker) == Some(run))
+    (1..plan.rendezvous.workers).all(|worker| read(plan, worker) == Some(run))
 }
 
 fn read(plan: &Plan, worker: u32) -> Option<u64> {
     let mut text = String::new();
-    let file = File::open(path(plan, worker)).ok()?;
+    let folder = OpenFolder::open(&plan.job_folder).ok()?;
+    let file = folder.open_file(&name(worker)).ok()?;
     file.take(MAX_MARKER_BYTES).read_to_string(&mut text).ok()?;
-    text.parse().ok()
+    // Without run numbers, the markers of different runs would look alike.
+    text.parse().ok().filter(|run| *run != 0)
 }
 
 /// Files with such names don't count as outputs of the job, and are deleted with it.
-fn path(plan: &Plan, worker: u32) -> PathBuf {
-    let name = format!(".succeeded-{worker}.convoy.tmp");
-    plan.job_folder.join(name)
+fn name(worker: u32) -> PathBuf {
+    format!(".succeeded-{worker}.convoy.tmp").into()
 }
