@@ -53,10 +53,9 @@ pub struct Rendezvous {
 /// Where to fetch the working folder of a worker that has moved to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EarlierFiles {
-    /// The node on which the files were written.
-    pub origin: NodeId,
-    /// The origin, or the node that has the copy from its drain.
     pub holder: InputSource,
+    /// The drained node whose copy the holder has. `None` if the holder wrote the files itself.
+    pub drained_node: Option<NodeId>,
 }
 
 /// The first failure among the ranks of one worker.

@@ -33,7 +33,10 @@ pub fn parse_rendezvous(wire: v1::Rendezvous) -> Rendezvous {
 
 fn earlier_files(files: EarlierFiles) -> v1::EarlierFiles {
     v1::EarlierFiles {
-        origin_node_id: files.origin.to_string(),
+        drained_node_id: files
+            .drained_node
+            .map(|node| node.to_string())
+            .unwrap_or_default(),
         holder_node_id: files.holder.node.to_string(),
         holder_address: files.holder.address,
     }
@@ -41,7 +44,7 @@ fn earlier_files(files: EarlierFiles) -> v1::EarlierFiles {
 
 fn parse_earlier_files(wire: v1::EarlierFiles) -> Option<EarlierFiles> {
     Some(EarlierFiles {
-        origin: wire.origin_node_id.try_into().ok()?,
+        drained_node: wire.drained_node_id.try_into().ok(),
         holder: InputSource {
             node: wire.holder_node_id.try_into().ok()?,
             address: wire.holder_address,

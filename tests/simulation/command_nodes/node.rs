@@ -322,7 +322,8 @@ impl Simulation {
     fn restore_files(&mut self, node: usize, job: &JobId, source: &EarlierFiles) {
         let mut nodes = self.nodes.iter();
         let holder = nodes.find(|other| other.id == source.holder.node).unwrap();
-        let folder = (job.clone(), source.origin.clone());
+        let origin = source.drained_node.as_ref().unwrap_or(&holder.id);
+        let folder = (job.clone(), origin.clone());
         let files = holder.files.get(&folder).cloned().unwrap_or_default();
         let has_files = !files.is_empty();
         self.nodes[node].working_folder(job).extend(files);

@@ -131,17 +131,18 @@ impl Claim {
 /// Writes one file of a writable copy of the code, with its folders, and does not sync it.
 ///
 /// # Errors
-/// If it can't be written.
+/// If it exists, also as a link, or can't be written.
 pub fn write_code_file(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
     fs::create_dir_all(path.with_file_name(""))?;
-    fs::write(path, bytes)?;
+    let mut file = fs::File::create_new(path)?;
+    std::io::Write::write_all(&mut file, bytes)?;
     if PROGRAM_SIGNATURES
         .iter()
         .any(|start| bytes.starts_with(start))
     {
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
+        file.set_permissions(fs::Permissions::from_mode(0o755))?;
     }
-    fs::File::open(path)
+    Ok(file)
 }
 
 /// The script's path within the code folder, if the list records one as its first root.

@@ -14,12 +14,25 @@ use crate::node::Node;
 enum Location<'a> {
     /// It has written none, or all nodes see them.
     NotNeeded,
-    Stored {
-        origin: &'a NodeId,
-        holder: &'a NodeId,
-    },
+    Stored(Source<'a>),
     /// The origin went away before they were copied.
-    Lost { origin: &'a NodeId },
+    Lost {
+        origin: &'a NodeId,
+    },
+}
+
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    origin: &'a NodeId,
+    /// The node that received the files when their origin was drained. It can have the origin's
+    /// name, if the copy has since returned to a new disk there.
+    copy_holder: Option<&'a NodeId>,
+}
+
+impl<'a> Source<'a> {
+    fn holder(self) -> &'a NodeId {
+        self.copy_holder.unwrap_or(self.origin)
+    }
 }
 
 /// The node on which a worker last started, and the number of that run.
@@ -32,12 +45,13 @@ struct LastStart<'a> {
 /// What the agent must fetch before it starts worker `id` of the current run.
 pub(super) fn earlier_files(cluster: &Cluster, job: &Job, id: WorkerId) -> Option<EarlierFiles> {
     let worker = job.workers.get(&id).filter(|worker| worker.pid() == 0)?;
-    let (origin, holder) = source(cluster, job, id)?;
-    if origin == holder && *origin == worker.node {
+    let source = source(cluster, job, id)?;
+    if source.copy_holder.is_none() && *source.origin == worker.node {
         return None;
     }
+    let holder = source.holder();
     Some(EarlierFiles {
-        origin: origin.clone(),
+        drained_node: source.copy_holder.map(|_| source.origin.clone()),
         holder: InputSource {
             node: holder.clone(),
             address: cluster.node(holder)?.offer.copies_address.clone(),
@@ -45,12 +59,19 @@ pub(super) fn earlier_files(cluster: &Cluster, job: &Job, id: WorkerId) -> Optio
     })
 }
 
-/// Whether all nodes of the job's last run are expected to take workers again.
+/// The node to which worker `id` should return. A run in which it did not start does not count.
+fn home_node(job: &Job, id: WorkerId) -> Option<&NodeId> {
+    let assigned = job.workers.get(&id).map(|worker| &worker.node);
+    last_start(job, id).map(|start| start.node).or(assigned)
+}
+
+pub(super) fn home_nodes(job: &Job) -> impl Iterator<Item = &NodeId> {
+    job.workers.keys().filter_map(|id| home_node(job, *id))
+}
+
+/// Whether all of the job's [`home_nodes`] are expected to take workers again.
 pub(super) fn will_nodes_return(cluster: &Cluster, job: &Job) -> bool {
-    let mut nodes = job
-        .workers
-        .values()
-        .map(|worker| cluster.node(&worker.node));
+    let mut nodes = home_nodes(job).map(|node| cluster.node(node));
     nodes.all(|node| node.is_some_and(|node| !node.needs_evacuation()))
 }
 
@@ -65,7 +86,7 @@ pub(super) fn awaited_node<'a>(cluster: &Cluster, job: &'a Job) -> Option<&'a No
         .workers
         .keys()
         .filter_map(|id| source(cluster, job, *id));
-    let mut holders = sources.map(|(_, holder)| holder);
+    let mut holders = sources.map(Source::holder);
     holders.find(|holder| !cluster.node(holder).is_some_and(is_ready))
 }
 
@@ -79,7 +100,10 @@ pub(super) fn warning(cluster: &Cluster, job: &Job) -> Option<String> {
             return None;
         };
         let consequence = match older_copy(cluster, job) {
-            Some((older, _)) => format!("it continues with the older ones from node {older}"),
+            Some(older) => format!(
+                "it continues with the older ones from node {}",
+                older.origin
+            ),
             None => "it starts without them".to_owned(),
         };
         let node = &worker.node;
@@ -99,51 +123,50 @@ pub fn restoring_nodes<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NodeId> {
     }
     let mut nodes = Vec::new();
     for (id, worker) in &job.workers {
-        if source(cluster, job, *id).is_some_and(|(origin, _)| *origin != worker.node) {
+        if source(cluster, job, *id).is_some_and(|source| *source.origin != worker.node) {
             nodes.push(&worker.node);
         }
     }
     nodes
 }
 
-/// The origin and the holder of the newest files that worker `id` can continue with.
-fn source<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Option<(&'a NodeId, &'a NodeId)> {
+/// The newest files that worker `id` can continue with.
+fn source<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Option<Source<'a>> {
     match locate(cluster, job, id) {
         Location::NotNeeded => None,
-        Location::Stored { origin, holder } => Some((origin, holder)),
+        Location::Stored(source) => Some(source),
         Location::Lost { .. } => older_copy(cluster, job),
     }
 }
 
 fn locate<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Location<'a> {
-    let policy = job.spec.command();
-    let is_shared = policy.is_some_and(|policy| policy.names_shared_folder);
-    let Some(LastStart { node: origin, run }) = last_start(job, id).filter(|_| !is_shared) else {
+    let Some(LastStart { node: origin, run }) = last_start(job, id) else {
         return Location::NotNeeded;
     };
     let is_current =
         |copy: &&FileCopy| copy.source == *origin && copy.generation >= Generation(run);
     let copies = Vec::from_iter(job.file_copies.iter().filter(is_current));
     // A copy has no output folder if there were no files, or if the holder shares the folder.
-    if !copies.is_empty() && copies.iter().all(|copy| copy.output_folder.is_none()) {
+    // Until a drain has found out, a folder that the spec names counts as shared.
+    let policy = job.spec.command();
+    let names_shared_folder = policy.is_some_and(|policy| policy.names_shared_folder);
+    let has_copied_files = copies.iter().any(|copy| copy.output_folder.is_some());
+    if !has_copied_files && (names_shared_folder || !copies.is_empty()) {
         return Location::NotNeeded;
     }
-    let holders = copies
-        .into_iter()
-        .filter_map(|copy| known_holder(cluster, copy));
-    let is_alive = |holder: &&NodeId| cluster.node(holder).is_some_and(Node::is_alive);
-    if let Some(holder) = holders.max_by_key(is_alive) {
-        return Location::Stored { origin, holder };
-    }
-    let may_serve = |node: &Node| {
-        let keeps_disk = node.is_alive() || !node.needs_evacuation();
-        keeps_disk && !node.offer.copies_address.is_empty()
-    };
-    if cluster.node(origin).is_some_and(may_serve) {
-        let holder = origin;
-        return Location::Stored { origin, holder };
-    }
-    Location::Lost { origin }
+    let can_serve = |node: &Node| !node.offer.copies_address.is_empty();
+    let original = cluster
+        .node(origin)
+        .is_some_and(can_serve)
+        .then_some(Source {
+            origin,
+            copy_holder: None,
+        });
+    let copies = copies.into_iter().filter_map(|copy| stored(cluster, copy));
+    let is_alive = |source: &Source<'_>| cluster.node(source.holder()).is_some_and(Node::is_alive);
+    // Of equal ones the last is chosen, which is the newest copy: the origin's disk may be new.
+    let best = original.into_iter().chain(copies).max_by_key(is_alive);
+    best.map_or(Location::Lost { origin }, Location::Stored)
 }
 
 /// The last start before the current run, or before the next one if the job has no slots.
@@ -163,20 +186,25 @@ fn last_start(job: &Job, id: WorkerId) -> Option<LastStart<'_>> {
     })
 }
 
-/// The origin and the holder of the newest copy from any run. With several workers, it is not known
-/// whose files that has.
-fn older_copy<'a>(cluster: &Cluster, job: &'a Job) -> Option<(&'a NodeId, &'a NodeId)> {
+/// The newest copy from any run. With several workers, it is not known whose files that has.
+fn older_copy<'a>(cluster: &Cluster, job: &'a Job) -> Option<Source<'a>> {
     if job.max_workers > 1 {
         return None;
     }
-    let copies = job.file_copies.iter();
-    let stored = copies.filter_map(|copy| Some((&copy.source, known_holder(cluster, copy)?)));
-    stored.max_by_key(|(origin, _)| job.runs.nodes.get(*origin))
+    let copies = job
+        .file_copies
+        .iter()
+        .filter_map(|copy| stored(cluster, copy));
+    copies.max_by_key(|source| job.runs.nodes.get(source.origin))
 }
 
-/// The node that received output files with `copy`, unless it has been forgotten.
-fn known_holder<'a>(cluster: &Cluster, copy: &'a FileCopy) -> Option<&'a NodeId> {
+/// `None` if `copy` has no output files, or its holder has been forgotten.
+fn stored<'a>(cluster: &Cluster, copy: &'a FileCopy) -> Option<Source<'a>> {
     copy.output_folder.as_ref()?;
     let holder = copy.holder.as_ref()?;
-    cluster.node(holder).map(|_| holder)
+    cluster.node(holder)?;
+    Some(Source {
+        origin: &copy.source,
+        copy_holder: Some(holder),
+    })
 }

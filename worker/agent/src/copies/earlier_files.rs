@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use convoy_cleanup::{OpenFolder, is_unchanged_code};
 use convoy_client::inputs::run_on_thread;
 use convoy_common::command::{EarlierFiles, WORKING_FOLDER};
@@ -48,8 +48,11 @@ impl Restoration<'_> {
             lists_links: !self.assignment.is_confined,
         };
         let mut remote = RemoteFolder::connect(self.context, &source.holder, folder).await?;
-        let drained_node = Some(&source.origin).filter(|origin| **origin != source.holder.node);
-        let files = remote.list().await?.into_iter();
+        let drained_node = source.drained_node.as_ref();
+        let files = remote.list().await?;
+        let is_copy_gone = drained_node.is_some() && files.is_empty();
+        ensure!(!is_copy_gone, "that node no longer has them");
+        let files = files.into_iter();
         let transfers = Vec::from_iter(files.filter_map(|file| Transfer::new(file, drained_node)));
         if transfers.is_empty() {
             return Ok(());

@@ -41,6 +41,11 @@ impl RemoteFolder {
                 is_within_limits,
                 "the job has too many files to copy, or a file path that is too long"
             );
+            let is_expected = self.folder.lists_links || file.link_target.is_empty();
+            ensure!(
+                is_expected,
+                "the node listed a link, which this job can't have"
+            );
             files.push(file);
         }
         Ok(files)

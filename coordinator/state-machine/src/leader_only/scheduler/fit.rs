@@ -9,7 +9,7 @@ use convoy_common::scheduling::GPU_LABEL;
 use super::reserved::NodeSlot;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
-use crate::moved_commands::will_nodes_return;
+use crate::moved_commands::{home_nodes, will_nodes_return};
 use crate::node::{Node, WithheldSlots};
 
 /// The node label that an admin sets if the nodes have several kinds of CPU.
@@ -114,7 +114,7 @@ impl<'a> NodeFilter<'a> {
             && node.offer.slots >= job.spec.slots_per_worker()
             && fits_in_message(job, node)
             && job.may_run_on(node)
-            && (!self.keeps_nodes || job.workers.values().any(|worker| worker.node == *id))
+            && (!self.keeps_nodes || home_nodes(job).any(|home| home == id))
             && job.request.matches(&node.offer.labels)
             && self.kind.is_none_or(|own_kind| own_kind == kind(node))
     }

@@ -6,6 +6,7 @@ use convoy_common::ids::{NodeId, SlotIndex};
 use super::super::pools::{PoolCounts, Preference};
 use super::CommandBuilder;
 use crate::job::Job;
+use crate::moved_commands::home_nodes;
 use crate::text::saturating_u32;
 
 impl CommandBuilder<'_, '_> {
@@ -21,12 +22,11 @@ impl CommandBuilder<'_, '_> {
             return self.take_slots(job, count, limits);
         }
         let mut previous_slots = Vec::new();
-        for worker in job.workers.values() {
-            previous_slots.push(self.pools.take_on(
-                &worker.node,
-                job.spec.slots_per_worker(),
-                &mut limits,
-            ));
+        for node in home_nodes(job) {
+            previous_slots.push(
+                self.pools
+                    .take_on(node, job.spec.slots_per_worker(), &mut limits),
+            );
         }
         // `previous_slots` has `None` for each worker whose node has no room. Fill these gaps with
         // slots elsewhere, which keeps the order of the workers.
