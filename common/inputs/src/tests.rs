@@ -1,5 +1,7 @@
 //! Tests of the input store and of transfers between stores.
 
+mod hand_made_lists;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
