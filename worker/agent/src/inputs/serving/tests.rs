@@ -32,10 +32,17 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
+        Self::opening("s3://team")
+    }
+
+    /// A node that also has `address` in its `member_folders`.
+    fn opening(address: &str) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let text = "node_id = 'n1'\ncoordinators = ['http://127.0.0.1:1']\nslots = 1\n\
-            work_dir = 'work'\ninput_dir = 'store'\nmember_folders = ['open', 's3://team']";
-        let mut config = AgentConfig::parse(text, "agent.toml").unwrap();
+        let text = format!(
+            "node_id = 'n1'\ncoordinators = ['http://127.0.0.1:1']\nslots = 1\n\
+            work_dir = 'work'\ninput_dir = 'store'\nmember_folders = ['open', '{address}']"
+        );
+        let mut config = AgentConfig::parse(&text, "agent.toml").unwrap();
         convoy_common::document::resolve_paths(&mut config, root.path());
         let node = config.node_id.clone();
         let settings =

@@ -1,6 +1,9 @@
 //! Tests of staging and indexing streamed data.
 
+use std::collections::BTreeMap;
+
 use convoy_common::inputs::{InputOrders, JobInputOrder};
+use convoy_inputs::{EntryKind, FileList, entry_name};
 use convoy_stores::mock::{MockBucket, Outage};
 
 use super::*;
@@ -144,4 +147,61 @@ async fn expired_keys_fail_a_first_start_and_only_delay_a_job_that_has_trained()
         };
         staged.unwrap();
     }
+}
+
+/// Stores a copy of the list `id` whose tables of objects name `name` instead of `original`.
+fn list_with_other_object(node: &Node, id: Digest, original: &str, name: &str) -> Digest {
+    let (store, progress) = (node.service.inputs.store(), Progress::default());
+    let list = store.list(&id).unwrap().unwrap();
+    let mut entries = BTreeMap::new();
+    for (_, entry) in list.entries() {
+        let mut kind = entry.kind;
+        if entry.name.starts_with("objects-1") {
+            let table = store.object_path(&kind.content().unwrap().digest);
+            let table = fs::read_to_string(table).unwrap().replace(original, name);
+            let file = tempfile::NamedTempFile::new_in(node.root.path()).unwrap();
+            fs::write(&file, table).unwrap();
+            node.upload(file.path(), "table");
+            kind = EntryKind::Stored(store.hash_file(file.path(), "", &progress).unwrap());
+        }
+        entries.insert(entry_name(entry.name), kind);
+    }
+    let list = FileList::new(list.origin(), &entries).unwrap();
+    let claim = store.claim(list.id()).unwrap();
+    let missing = claim.reserve(&list, &list.stored_indexes(), &progress);
+    assert!(missing.unwrap().is_empty());
+    claim.mark_complete().unwrap();
+    list.id()
+}
+
+#[tokio::test]
+async fn inherited_list_of_a_member_names_only_objects_that_its_address_leads_to() {
+    let bucket = bucket();
+    for name in ["rows-0.parquet", "rows-1.parquet", "secret.parquet"] {
+        bucket.put(name, bucket.get("rows.parquet").unwrap());
+    }
+    let address = format!("{}/data/rows-{{0..1}}.parquet", bucket.url());
+    let node = Node::opening(&address);
+    let spec = streamed(&node, &address);
+    let genuine = node.survey(&spec, Trust::Confined).await.unwrap();
+    let genuine = Digest::try_from(&genuine[..]).unwrap();
+    let edited = list_with_other_object(&node, genuine, "rows-1.parquet", "secret.parquet");
+    let pin = |id| {
+        let order = JobInputOrder {
+            pins: [(InputKind::Data, id)].into(),
+            all_nodes_reported: true,
+            has_trained: true,
+            ..JobInputOrder::default()
+        };
+        node.service.inputs.apply_orders(InputOrders {
+            jobs: [("toy-1".to_owned().try_into().unwrap(), order)].into(),
+            ..InputOrders::default()
+        });
+    };
+    pin(edited);
+    let error = node.stage(&spec, true).await.unwrap_err();
+    assert!(error.contains("secret.parquet"), "{error}");
+    assert!(error.contains("member_folders"), "{error}");
+    pin(genuine);
+    node.stage(&spec, true).await.unwrap();
 }
