@@ -2,10 +2,12 @@
 //! what the CLI reports.
 
 use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::Command;
 
-use harness::{Run, Site, binary, eventually};
+use harness::{Run, Site, binary, eventually, files_below};
 use serde_json::Value;
 
 use crate::ENDLESS_EPOCHS;
@@ -15,6 +17,7 @@ use crate::machine::mount_namespace;
 
 const JOB: &str = "photos-1";
 const SUBMIT: &str = "submit photos.toml --workers 1";
+const SMALL_DISK_BYTES: usize = 8 << 20;
 
 fn newest_checkpoint(job: &Value) -> &Value {
     job["checkpoints"]
@@ -133,29 +136,93 @@ fn corrupt_copy_is_replaced_from_the_other_node_without_rollback() {
 }
 
 #[test]
-fn node_with_a_full_disk_fails_no_job_and_is_unusable_until_space_is_freed() {
-    const DISK_BYTES: usize = 8 << 20;
-    let Some(namespace) = mount_namespace() else {
-        return;
+fn slices_of_an_uncommitted_checkpoint_go_once_a_newer_one_is_complete() {
+    let (site, paused) = paused_job();
+    let folder = site.node("a").join("checkpoints").join(JOB);
+    let leftovers = folder.join("step-00000001");
+    fs::create_dir(&leftovers).unwrap();
+    let slice = "slice-g000001-a0.1-r0000-of-0002.safetensors";
+    fs::write(leftovers.join(slice), "of a lost worker").unwrap();
+    site.convoy("resume photos-1").unwrap();
+    assert_continues_without_rollback(&site, &paused);
+    eventually("the slices are deleted", || !leftovers.exists());
+}
+
+#[test]
+fn prune_sums_up_the_output_files_of_commands_and_deletes_them_on_request() {
+    let site = Site::start(&["a"]);
+    fs::write(site.laptop().join("run.sh"), "echo result > out.txt").unwrap();
+    let _socket = UnixListener::bind(site.laptop().join("s.sock")).unwrap();
+    let notes = [0, 1].map(|_| site.convoy("exec -- sh run.sh").unwrap());
+    let output_count = || {
+        let files = files_below(&site.node("a")).into_iter();
+        files.filter(|file| file.ends_with("out.txt")).count()
     };
-    let site = start_site(&["b"], 1);
+    let summary = site.convoy("prune --older-than 0s").unwrap();
+    assert_eq!(summary.matches("--files").count(), 1, "{summary}");
+    assert!(!summary.contains("working-folder"), "{summary}");
+    assert_contains_all(&summary, &["2 jobs", "`convoy prune --files`"]);
+    site.convoy("prune --older-than 0s --files --dry-run")
+        .unwrap();
+    site.convoy("prune --older-than 1h --files").unwrap();
+    assert_eq!(output_count(), 2);
+    site.convoy("prune --older-than 0s --files").unwrap();
+    assert_eq!(output_count(), 0);
+
+    // No line in `.convoyignore` would make Convoy copy a socket.
+    let note = notes[0].lines().find(|line| line.contains("s.sock"));
+    assert!(!note.unwrap().contains(".convoyignore"), "{note:?}");
+}
+
+/// Starts node `a` on a disk of [`SMALL_DISK_BYTES`]. Also returns the path at which the test sees
+/// that disk.
+fn start_node_with_small_disk(site: &Site, namespace: &str) -> (Run, PathBuf) {
     let mut agent = Command::new("unshare");
     agent
         .args([namespace, "sh", "-c", ON_TMPFS_SCRIPT, "sh"])
         .arg(site.node("a"))
-        .arg(format!("size={DISK_BYTES}"))
+        .arg(format!("size={SMALL_DISK_BYTES}"))
         .arg(binary("convoy-agent"))
         .args(["--coordinator", &site.endpoints()])
         .args(["--node-id", "a", "--slots", "1", "--work-dir"])
         .arg(site.node("a"));
     let agent = Run::start(agent, &site.laptop());
     eventually("the node is alive", || site.node_state("a") == "alive");
-    let filler = PathBuf::from(format!(
-        "/proc/{}/root{}/filler",
-        agent.pid(),
-        site.node("a").display()
-    ));
-    fs::write(&filler, vec![1; DISK_BYTES + 1]).unwrap_err();
+    let disk = format!("/proc/{}/root{}", agent.pid(), site.node("a").display());
+    (agent, disk.into())
+}
+
+#[test]
+#[ignore = "waits for several checks of the disk"]
+fn long_full_node_names_its_largest_job_and_its_advice_frees_the_disk() {
+    let Some(namespace) = mount_namespace() else {
+        return;
+    };
+    let site = Site::start(&[]);
+    let (_agent, disk) = start_node_with_small_disk(&site, namespace);
+    for name in ["small", "large"] {
+        site.convoy(&format!("exec --name {name} -- true")).unwrap();
+    }
+    let filler = disk.join("checkpoints/large-2/working-folder/filler");
+    let error = fs::write(filler, vec![1; SMALL_DISK_BYTES + 1]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::StorageFull);
+    let reason = || site.json("nodes")["nodes"][0]["reason"].to_string();
+    eventually("the job is named", || reason().contains("are large-2 (8."));
+    let advice = "prune --older-than 0s --files";
+    assert_contains_all(&reason(), &[advice]);
+    site.convoy(advice).unwrap();
+    eventually("the node is alive", || site.node_state("a") == "alive");
+}
+
+#[test]
+fn node_with_a_full_disk_fails_no_job_and_is_unusable_until_space_is_freed() {
+    let Some(namespace) = mount_namespace() else {
+        return;
+    };
+    let site = start_site(&["b"], 1);
+    let (_agent, disk) = start_node_with_small_disk(&site, namespace);
+    let filler = disk.join("filler");
+    fs::write(&filler, vec![1; SMALL_DISK_BYTES + 1]).unwrap_err();
 
     // Usually one of these jobs is placed on the full node before its agent notices.
     site.convoy(SUBMIT).unwrap();

@@ -164,6 +164,23 @@ fn retention_spares_milestones_and_what_other_jobs_have_or_need() {
 }
 
 #[test]
+fn slices_without_a_manifest_go_once_a_newer_checkpoint_is_complete() {
+    let fixture = Fixture::with(&[1]);
+    let fault = Some(WriteFault::FailsPrecondition);
+    fixture.mock.set_write_fault(MANIFEST_FILE, fault);
+    for step in [2, 3, 5] {
+        fixture.try_upload(OWN, step).unwrap_err();
+    }
+    fixture.mock.set_write_fault("", None);
+    fixture.upload(OWN, 4);
+    fixture.bucket.mark_continued(OWN, StepIndex(4)).unwrap();
+    // Steps 3 and 5 are retained, so their uploads may still be completed.
+    assert_eq!(fixture.commit(1, &[3, 4, 5]).0, [1, 4]);
+    let has_slices = |step| fixture.key_with(&format!("step-{step:08}")).is_some();
+    assert_eq!([2, 3, 5].map(has_slices), [false, true, true]);
+}
+
+#[test]
 fn inherited_checkpoint_is_found_and_verified() {
     let (fixture, local) = (Fixture::with(&[1]), TempDir::new().unwrap());
     let mut manifest = checkpoint(1).0;
