@@ -107,10 +107,7 @@ impl Read for BundleReader {
         if count == 0 || object.file.limit() == 0 {
             let digest = object.content.digest;
             if *object.hasher.finalize().as_bytes() != digest.0 {
-                self.store.discard(&digest);
-                return Err(io::Error::other(
-                    "a cached input file is damaged (checksum mismatch)",
-                ));
+                return Err(self.store.mismatch_error(&digest));
             }
             self.current = None;
         }

@@ -32,6 +32,7 @@ pub use error::InputError;
 pub use lease::Lease;
 pub use list::{
     ContentId, Entry, EntryKind, FileList, ListOrigin, MAX_FILES, MAX_LIST_BYTES, Root, entry_name,
+    is_plain_name,
 };
 pub use pinned::{FileMismatches, PinnedFiles, STORE_VARIABLE};
 pub use progress::{Progress, StagingStatus};

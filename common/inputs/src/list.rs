@@ -102,6 +102,13 @@ pub fn entry_name(path: &Path) -> Vec<u8> {
     parts.collect::<PathBuf>().into_os_string().into_vec()
 }
 
+/// Whether `name` stays inside the folder that it is joined to. A list may contain any name.
+#[must_use]
+pub fn is_plain_name(name: &Path) -> bool {
+    let mut parts = name.components();
+    parts.all(|part| matches!(part, Component::Normal(_)))
+}
+
 impl ListOrigin {
     /// A hash of the root paths, independent of their content and of the node.
     #[must_use]

@@ -162,8 +162,7 @@ impl PinnedFiles {
             return Ok(bytes);
         }
         if path == self.store.object_path(&content.digest) {
-            self.store.discard(&content.digest);
-            return Err(io::Error::other("the cached copy of the file was damaged"));
+            return Err(self.store.mismatch_error(&content.digest));
         }
         Err(io::Error::other(
             "the file has changed since the job was submitted; restore the original file, or \

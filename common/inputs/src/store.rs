@@ -12,13 +12,18 @@
 //! | `complete/ID` | an empty marker: the whole input has arrived |
 //! | `incoming/ID/` | partial or unsynced objects |
 //! | `unpacked/DIGEST` | the decompressed form of an object |
-//! | `views/ID/` | symlinks to an input's objects, under their file names |
+//! | `views/ID.links/` | symlinks to an input's objects, under their file names |
 //! | `views/ID/code/` | a copy of a script's folder, from which workers import |
 //! | `views/ID/built/` | what a program has built, such as a Python environment, or its cache |
 //! | `views/ID/uses/` | a marker for each use of a cache that has not ended |
 //! | `deleted/ID/` | such a folder while it is deleted |
 //! | `blocks/HOST_ID/` | the cache of a streamed dataset, which has a limit of its own |
 //! | `stamps/KEY` | cached digests of files outside the store ([`Stamps`]) |
+//!
+//! Earlier releases put the symlinks into `views/ID/`. Those stay until the input is evicted.
+//!
+//! **Invariant:** a list may come from any user and name any object. So an object counts as damaged
+//! only if the hash of all its bytes is wrong, and no name in a list can be one of the store's.
 
 mod built_folder;
 mod cache_folder;
@@ -56,6 +61,8 @@ const VIEWS: &str = "views";
 const DAMAGED: &str = "damaged";
 /// The most damage reports checked in one call, because each check reads the whole object.
 const MAX_DAMAGE_REPORTS: usize = 100;
+
+const WRONG_LENGTH: &str = "the file list states a wrong length for a file; submit the job again";
 
 /// A cloneable handle to a store. Nothing is created on disk until the first write.
 #[derive(Clone, Debug)]
@@ -155,7 +162,7 @@ impl Store {
 
     /// Deletes an object that was found damaged, so that it is fetched again. If this process can't
     /// delete it, for example in a sandbox, it leaves a report for [`Store::discard_reported`].
-    pub fn discard(&self, digest: &Digest) {
+    pub(crate) fn discard(&self, digest: &Digest) {
         let path = self.object_path(digest);
         tracing::warn!(path = %path.display(), "deleting a damaged file from the input cache");
         if fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -187,6 +194,21 @@ impl Store {
         let actual = Stamps::default().hash_file(&path, "checking its inputs", progress);
         if actual.is_ok_and(|actual| actual.digest != *digest) {
             self.discard(digest);
+        }
+    }
+
+    /// The error for an object that does not match its entry in a list. Deletes the object if it is
+    /// the one at fault.
+    pub(crate) fn mismatch_error(&self, digest: &Digest) -> io::Error {
+        let path = self.object_path(digest);
+        let actual = Stamps::default().hash_file(&path, "", &Progress::default());
+        match actual {
+            Ok(actual) if actual.digest == *digest => io::Error::other(WRONG_LENGTH),
+            Ok(_) => {
+                self.discard(digest);
+                io::Error::other("the cached copy of the file was damaged")
+            }
+            Err(error) => io::Error::other(error),
         }
     }
 
@@ -276,6 +298,11 @@ impl Store {
         // Some cluster file systems have no locks. Pinned inputs are safe regardless.
         let _ = file.lock();
         Ok(file)
+    }
+
+    /// Where [`Claim::view`] puts its symlinks.
+    fn links_folder(&self, id: &Digest) -> PathBuf {
+        self.path(VIEWS, id).with_extension("links")
     }
 
     fn path(&self, subfolder: &str, name: &Digest) -> PathBuf {

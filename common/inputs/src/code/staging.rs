@@ -15,6 +15,7 @@ use convoy_files::{FileError, ensure_folder};
 
 use super::rules::is_always_ignored;
 use super::{MAX_CODE_BYTES, is_module};
+use crate::lease::remove_if_present;
 use crate::{Claim, FileList, InputError, PinnedFiles, Progress, parallel_map};
 
 /// The number of files written concurrently, since each write waits for the disk.
@@ -98,8 +99,11 @@ impl Claim {
         let subfolders =
             BTreeSet::from_iter(names.iter().flat_map(|name| name.ancestors().skip(1)));
         // A command's folder may be empty.
+        remove_if_link(&folder)?;
         ensure_folder(&folder)?;
+        // Each folder sorts after its parent.
         for subfolder in &subfolders {
+            remove_if_link(&folder.join(subfolder))?;
             ensure_folder(&folder.join(subfolder))?;
         }
         progress.start_stage("copying the code", files.list().totals().1);
@@ -159,7 +163,17 @@ fn script_in_subfolder(list: &FileList, names: &[&Path]) -> Result<Option<PathBu
     }
 }
 
+/// Keeps a write from reaching the target of a link. An earlier release may have made the link for
+/// an entry of a list, or a script may have put it into its copy.
+fn remove_if_link(path: &Path) -> Result<(), FileError> {
+    if path.is_symlink() {
+        remove_if_present(path)?;
+    }
+    Ok(())
+}
+
 fn write_if_different(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    remove_if_link(path)?;
     if !fs::read(path).is_ok_and(|existing| existing == bytes) {
         convoy_files::replace(path, |file| file.write_all(bytes))?;
     }

@@ -2,17 +2,19 @@
 //! one input, such as a job's dataset. Claimed objects count against the store's size limit, and
 //! can't be evicted while the claim is held.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use convoy_files::{FileError, ensure_folder};
 
-use super::{CLAIMS, COMPLETE, INCOMING, Store, VIEWS, open_to_append};
+use super::{CLAIMS, COMPLETE, INCOMING, Store, VIEWS, WRONG_LENGTH, open_to_append};
 use crate::stamps::{copy, regular_file_metadata};
-use crate::{ContentId, Digest, FileList, InputError, MissingFiles, ObjectWriter, Progress};
+use crate::{
+    ContentId, Digest, FileList, InputError, MissingFiles, ObjectWriter, Progress, is_plain_name,
+};
 
 /// The size of a record in a claim file: an object's digest and its length.
 const RECORD_BYTES: usize = 32 + 8;
@@ -24,6 +26,16 @@ pub struct Claim {
     id: Digest,
     /// The claim file, holding a shared `flock`.
     file: File,
+}
+
+/// How the objects of a list relate to the store and to a claim.
+#[derive(Default)]
+struct Inventory {
+    /// The objects that are new to the claim, whether or not the store has them.
+    added: Vec<ContentId>,
+    missing: MissingFiles,
+    /// The objects that are stored with another length, so that they or the list must be wrong.
+    disputed: Vec<Digest>,
 }
 
 impl Store {
@@ -118,7 +130,7 @@ impl Claim {
     /// stores the list. Returns the files that are still missing.
     ///
     /// # Errors
-    /// If the files don't fit. Nothing is evicted in that case.
+    /// If the files don't fit, or the list states a wrong length. Nothing is evicted in that case.
     pub fn reserve(
         &self,
         list: &FileList,
@@ -126,36 +138,23 @@ impl Claim {
         progress: &Progress,
     ) -> Result<MissingFiles, InputError> {
         let lock = self.store.lock()?;
-        let partial = self.partial_objects();
-        let already_claimed = self.store.claimed_objects(&self.id);
-        let already_claimed: HashSet<Digest> = already_claimed
-            .into_iter()
-            .map(|object| object.digest)
-            .collect();
-        let mut missing = MissingFiles::default();
-        // `added` collects the objects that are new to this claim, and `missing` those that are not
-        // in the store. An object may be in either or both.
-        let (mut added, mut seen) = (Vec::new(), HashSet::new());
-        for index in indexes {
-            let content = list.get(*index).and_then(|entry| entry.kind.content());
-            // Files with the same content share one object, which is reserved and sent once.
-            let Some(content) = content.filter(|content| seen.insert(content.digest)) else {
-                continue;
-            };
-            if !already_claimed.contains(&content.digest) {
-                added.push(content);
+        let Inventory {
+            added,
+            missing,
+            disputed,
+        } = self.take_inventory(list, indexes)?;
+        if !disputed.is_empty() {
+            // Hashing an object takes too long to hold the lock.
+            drop(lock);
+            for digest in &disputed {
+                self.store.discard_if_damaged(digest, progress);
+                // Fails if the hashing was cancelled.
+                progress.advance(0)?;
+                if self.store.has(digest) {
+                    return Err(InputError::Malformed(WRONG_LENGTH));
+                }
             }
-            if !self.store.has(&content.digest) {
-                // Resume an interrupted transfer, unless the partial file is too long to be right.
-                let offset = partial.get(&content.digest).copied();
-                let offset = offset.filter(|offset| *offset <= content.bytes);
-                missing.insert(*index, offset.unwrap_or(0));
-            }
-        }
-        // The list itself is an object too.
-        let (digest, bytes) = (list.id(), list.as_bytes().len() as u64);
-        if !already_claimed.contains(&digest) {
-            added.push(ContentId { digest, bytes });
+            return self.reserve(list, indexes, progress);
         }
         if !added.is_empty() || !missing.is_empty() {
             self.store
@@ -168,12 +167,54 @@ impl Claim {
         if list.stored_indexes().iter().any(is_missing) {
             let _ = fs::remove_file(self.store.path(COMPLETE, &self.id));
         }
-        if !self.store.has(&digest) {
-            let path = self.store.object_path(&digest);
+        if !self.store.has(&list.id()) {
+            let path = self.store.object_path(&list.id());
             ensure_folder(path.parent().unwrap_or(&path))?;
             convoy_files::create_new(&path, |file| file.write_all(list.as_bytes()))?;
         }
         Ok(missing)
+    }
+
+    /// Compares `list` and its entries at `indexes` with the store, whose lock the caller holds.
+    fn take_inventory(&self, list: &FileList, indexes: &[u32]) -> Result<Inventory, InputError> {
+        let partial = self.partial_objects();
+        let already_claimed = self.store.claimed_objects(&self.id);
+        let already_claimed: HashSet<Digest> = already_claimed
+            .into_iter()
+            .map(|object| object.digest)
+            .collect();
+        let mut inventory = Inventory::default();
+        let mut lengths = HashMap::new();
+        for index in indexes {
+            let Some(content) = list.get(*index).and_then(|entry| entry.kind.content()) else {
+                continue;
+            };
+            match lengths.insert(content.digest, content.bytes) {
+                // Files with the same content share one object, which is reserved and sent once.
+                Some(bytes) if bytes == content.bytes => continue,
+                Some(_) => return Err(InputError::Malformed(WRONG_LENGTH)),
+                None => {}
+            }
+            if !already_claimed.contains(&content.digest) {
+                inventory.added.push(content);
+            }
+            match regular_file_metadata(&self.store.object_path(&content.digest)) {
+                Ok(object) if object.len() == content.bytes => {}
+                Ok(_) => inventory.disputed.push(content.digest),
+                Err(_) => {
+                    // Resume an interrupted transfer, unless the partial file is too long.
+                    let offset = partial.get(&content.digest).copied();
+                    let offset = offset.filter(|offset| *offset <= content.bytes);
+                    inventory.missing.insert(*index, offset.unwrap_or(0));
+                }
+            }
+        }
+        // The list itself is an object too.
+        let (digest, bytes) = (list.id(), list.as_bytes().len() as u64);
+        if !already_claimed.contains(&digest) {
+            inventory.added.push(ContentId { digest, bytes });
+        }
+        Ok(inventory)
     }
 
     /// Claims `objects`, and frees space for them and for `pending_bytes` whose digests are not
@@ -223,19 +264,12 @@ impl Claim {
     /// # Errors
     /// If a link can't be created.
     pub fn view(&self, list: &FileList, prefix: &Path) -> Result<PathBuf, InputError> {
-        let folder = self.store.path(VIEWS, &self.id);
+        let folder = self.store.links_folder(&self.id);
         let prefix = PathBuf::from_iter(prefix.components());
         // Skip entries without content, and names that are not below `prefix` or that contain `..`.
         for (_, entry) in list.entries() {
-            let has_only_normal_components = |name: &&Path| {
-                name.components()
-                    .all(|part| matches!(part, Component::Normal(_)))
-            };
-            let name = entry
-                .name
-                .strip_prefix(&prefix)
-                .ok()
-                .filter(has_only_normal_components);
+            let name = entry.name.strip_prefix(&prefix).ok();
+            let name = name.filter(|name| is_plain_name(name));
             let (Some(name), Some(content)) = (name, entry.kind.content()) else {
                 continue;
             };

@@ -256,8 +256,12 @@ impl Store {
     fn delete(&self, Victim { id, objects }: &Victim, progress: &Progress) {
         tracing::info!(input = id.short(), files = objects.len(), "input deleted");
         let _ = fs::remove_file(self.path(COMPLETE, id));
-        for folder in [INCOMING, VIEWS] {
-            let _ = folder_tree::remove(&self.path(folder, id));
+        for folder in [
+            self.path(INCOMING, id),
+            self.path(VIEWS, id),
+            self.links_folder(id),
+        ] {
+            let _ = folder_tree::remove(&folder);
         }
         let unpacked = self.unpacked_files().into_iter().map(|file| file.digest);
         let unpacked: BTreeSet<Digest> = unpacked.collect();
@@ -279,10 +283,10 @@ impl Store {
 impl StoreUsage {
     fn add(&mut self, object: ContentId) {
         let (claims, bytes) = self.objects.entry(object.digest).or_default();
-        if *claims == 0 {
-            *bytes = size_on_disk(object.bytes);
-            self.bytes = self.bytes.saturating_add(*bytes);
-        }
+        // Claims may disagree about an object's length, and the largest is the safe one.
+        let growth = size_on_disk(object.bytes).saturating_sub(*bytes);
+        *bytes += growth;
+        self.bytes = self.bytes.saturating_add(growth);
         *claims += 1;
     }
 

@@ -1,13 +1,13 @@
 //! Verifies and locates the files of a job's model or starting weights, after they were fetched
 //! into this node's store.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::bail;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::inputs::Digest;
-use convoy_inputs::{PinnedFiles, Progress};
+use convoy_inputs::{PinnedFiles, Progress, is_plain_name};
 
 use crate::inputs::Inputs;
 use crate::inputs::fetching::FetchedInput;
@@ -47,8 +47,7 @@ pub(in crate::inputs) async fn single_file(
         };
         let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
         // An uploaded list may contain any name, including one that points to another local file.
-        let is_plain = |part| matches!(part, Component::Normal(_));
-        if entry.name.components().all(is_plain) && link.is_file() {
+        if is_plain_name(entry.name) && link.is_file() {
             return Ok(link);
         }
         Ok(files.locate(entry.name)?)
