@@ -7,6 +7,7 @@
 //! nodes may resolve the spec's paths differently.
 
 mod digest;
+mod layout;
 mod location;
 mod rules;
 mod secrets;
@@ -28,6 +29,7 @@ use crate::{
     Claim, ContentId, Digest, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress,
     Root, Store, digest_of, entry_name,
 };
+pub use layout::CodeLayout;
 use rules::{IgnoreRules, RuleSet, Verdict};
 use secrets::SecretSearch;
 pub use staging::{StagedCode, write_code_file};

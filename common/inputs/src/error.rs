@@ -34,6 +34,12 @@ pub enum InputError {
         limit: String,
         largest: String,
     },
+    /// The file list of a job's code exceeds this limit, which includes its unit.
+    #[error(
+        "the job's code exceeds the limit of {0}; leave out files that are not code, and submit \
+         the job again"
+    )]
+    CodeListTooLarge(String),
     #[error(
         "the script is in {}, which is outside python.project ({}); set python.project to a \
          folder that contains the script, relative to the spec file",
@@ -89,6 +95,7 @@ impl InputError {
             Self::Malformed(_)
             | Self::TooManyFiles
             | Self::CodeTooLarge { .. }
+            | Self::CodeListTooLarge(_)
             | Self::ScriptOutsideProject { .. }
             | Self::Cancelled => false,
         }

@@ -26,7 +26,7 @@ mod writer;
 
 pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
 pub use bundle::BundleReader;
-pub use code::{CodeFiles, MAX_CODE_BYTES, StagedCode, write_code_file};
+pub use code::{CodeFiles, CodeLayout, MAX_CODE_BYTES, StagedCode, write_code_file};
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;
 pub use lease::Lease;

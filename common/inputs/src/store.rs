@@ -28,6 +28,7 @@
 mod built_folder;
 mod cache_folder;
 mod claim;
+mod code_copy;
 mod eviction;
 
 use std::collections::BTreeSet;

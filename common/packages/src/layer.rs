@@ -2,14 +2,14 @@
 //! packages in the job's own code. This module prepares a layer's build, and creates the uv
 //! commands for it.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
 
 use convoy_files::FileError;
 use convoy_inputs::{
-    CacheFolder, Claim, FolderBuild, MAX_CODE_BYTES, PinnedFiles, Progress, digest_of,
+    CacheFolder, Claim, CodeLayout, FolderBuild, MAX_CODE_BYTES, PinnedFiles, Progress, digest_of,
     write_code_file,
 };
 use convoy_process::Environment;
@@ -148,18 +148,10 @@ impl Layer {
     fn write_sources(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
         if let LayerKind::Local { code, .. } = &self.kind {
-            for (_, entry) in code.list().entries() {
-                if !entry
-                    .name
-                    .components()
-                    .all(|part| matches!(part, Component::Normal(_)))
-                {
-                    return Err(io::Error::other(
-                        "a file path points outside the code folder",
-                    ));
-                }
-                let bytes = code.read(entry.name, MAX_CODE_BYTES)?;
-                write_code_file(&folder.join(entry.name), &bytes)?;
+            let layout = CodeLayout::new(code.list()).map_err(io::Error::other)?;
+            for name in layout.files {
+                let bytes = code.read(name, MAX_CODE_BYTES)?;
+                write_code_file(&folder.join(name), &bytes)?;
             }
         } else {
             // Even an empty `uv.toml` stops uv from using the settings of a parent folder.

@@ -4,17 +4,16 @@
 //! The files are copied rather than symlinked, because scripts resolve `__file__`, which would
 //! follow a link into the store.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use convoy_common::spec::PythonSpec;
 use convoy_files::{FileError, ensure_folder};
 
 use super::rules::is_always_ignored;
-use super::{MAX_CODE_BYTES, is_module};
+use super::{CodeLayout, MAX_CODE_BYTES, is_module};
 use crate::lease::remove_if_present;
 use crate::{Claim, FileList, InputError, PinnedFiles, Progress, parallel_map};
 
@@ -79,25 +78,21 @@ impl Claim {
     /// ignored data files relative to `__file__`.
     ///
     /// # Errors
-    /// If a name leaves the folder, or the store can't be read or written.
+    /// If [`CodeLayout::new`] refuses the list, the copy does not fit, or the store can't be read
+    /// or written.
     pub fn stage_code(
         &self,
         files: &PinnedFiles,
         original: Option<&Path>,
         progress: &Progress,
     ) -> Result<StagedCode, InputError> {
-        let folder = self.code_folder();
-        let names = Vec::from_iter(files.list().entries().map(|(_, entry)| entry.name));
-        let is_plain = |part| matches!(part, Component::Normal(_));
-        if !names.iter().all(|name| name.components().all(is_plain)) {
-            return Err(InputError::Malformed(
-                "a file path points outside the job's code folder",
-            ));
-        }
-        // `subfolders` includes the empty path, which stands for `folder` itself.
+        let CodeLayout {
+            files: names,
+            folders: subfolders,
+            disk_bytes,
+        } = CodeLayout::new(files.list())?;
         let script_in_subfolder = script_in_subfolder(files.list(), &names)?;
-        let subfolders =
-            BTreeSet::from_iter(names.iter().flat_map(|name| name.ancestors().skip(1)));
+        let folder = self.reserve_code_copy(disk_bytes, progress)?;
         // A command's folder may be empty.
         remove_if_link(&folder)?;
         ensure_folder(&folder)?;

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use convoy_files::{FileError, ensure_folder};
 
-use super::{CLAIMS, COMPLETE, INCOMING, Store, VIEWS, WRONG_LENGTH, open_to_append};
+use super::{CLAIMS, COMPLETE, INCOMING, Store, WRONG_LENGTH, open_to_append};
 use crate::stamps::{copy, regular_file_metadata};
 use crate::{
     ContentId, Digest, FileList, InputError, MissingFiles, ObjectWriter, Progress, is_plain_name,
@@ -287,11 +287,6 @@ impl Claim {
         Ok(folder)
     }
 
-    /// Where [`Claim::stage_code`] puts its copy, which is evicted with the input.
-    pub(crate) fn code_folder(&self) -> PathBuf {
-        self.store.path(VIEWS, &self.id).join("code")
-    }
-
     pub(crate) fn incoming_folder(&self) -> PathBuf {
         self.store.path(INCOMING, &self.id)
     }
@@ -307,7 +302,7 @@ impl Claim {
     }
 
     /// Durably appends `objects` to the claim file.
-    fn append(&self, objects: &[ContentId]) -> Result<(), InputError> {
+    pub(super) fn append(&self, objects: &[ContentId]) -> Result<(), InputError> {
         if objects.is_empty() {
             return Ok(());
         }

@@ -4,7 +4,7 @@
 //! *objects* (file contents) that belong to it. Inputs may share objects, so an object is deleted
 //! only with the last input that claims it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File, TryLockError};
 use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
@@ -26,8 +26,11 @@ pub(crate) fn size_on_disk(bytes: u64) -> u64 {
 
 /// The reference counts and total size of all claimed objects.
 struct StoreUsage {
-    /// Maps each object to (number of claims, bytes on disk).
-    objects: HashMap<Digest, (u32, u64)>,
+    /// The number of claims of each object. A list may state a wrong length, so each length of a
+    /// digest counts on its own.
+    claims: BTreeMap<ContentId, u32>,
+    /// The size of the decompressed copies of claimed objects.
+    unpacked: HashMap<Digest, u64>,
     bytes: u64,
 }
 
@@ -108,8 +111,12 @@ impl Store {
             .flat_map(|digest| [self.object_path(digest), self.path(UNPACKED, digest)]);
         let paths = complete.chain(partial.flatten().map(|entry| entry.path()));
         let files = paths.filter_map(|path| path.metadata().ok());
-        let built_bytes = folder_tree::used_bytes(&self.built_folder(id)).unwrap_or(0);
-        built_bytes + files.map(|file| size_on_disk(file.len())).sum::<u64>()
+        let folders = [self.built_folder(id), self.code_folder(id)];
+        let folder_bytes: u64 = folders
+            .iter()
+            .filter_map(|folder| folder_tree::used_bytes(folder))
+            .sum();
+        folder_bytes + files.map(|file| size_on_disk(file.len())).sum::<u64>()
     }
 
     /// Evicts other inputs until the objects `added` to `claim_id` fit in the store and
@@ -147,7 +154,7 @@ impl Store {
         }
         let folder = self.folder.clone();
         if usage.bytes > self.limit_bytes {
-            let own_objects = [&self.claimed_objects(claim_id), added].concat();
+            let own_objects = [&self.counted_objects(claim_id), added].concat();
             let needed_bytes = total_size_on_disk(BTreeSet::from_iter(own_objects));
             return Err(InputError::OverLimit {
                 folder,
@@ -184,25 +191,26 @@ impl Store {
     /// claim.
     fn usage_upper_bound(&self, added: &[ContentId]) -> u64 {
         let claims = self.claimed_inputs().into_iter();
-        let claims = claims.map(|id| total_size_on_disk(self.claimed_objects(&id)));
+        let claims = claims.map(|id| total_size_on_disk(self.counted_objects(&id)));
         let others = [added.to_vec(), self.unpacked_files()].map(total_size_on_disk);
         claims.chain(others).fold(0, u64::saturating_add)
     }
 
     fn usage(&self) -> StoreUsage {
         let mut usage = StoreUsage {
-            objects: HashMap::new(),
+            claims: BTreeMap::new(),
+            unpacked: HashMap::new(),
             bytes: 0,
         };
         for id in self.claimed_inputs() {
-            self.claimed_objects(&id)
+            self.counted_objects(&id)
                 .into_iter()
                 .for_each(|object| usage.add(object));
         }
         // A decompressed copy counts as part of its object.
         for file in self.unpacked_files() {
-            if let Some((_, bytes)) = usage.objects.get_mut(&file.digest) {
-                *bytes = bytes.saturating_add(file.bytes);
+            if usage.is_claimed(file.digest) {
+                usage.unpacked.insert(file.digest, file.bytes);
                 usage.bytes = usage.bytes.saturating_add(file.bytes);
             }
         }
@@ -282,31 +290,45 @@ impl Store {
 
 impl StoreUsage {
     fn add(&mut self, object: ContentId) {
-        let (claims, bytes) = self.objects.entry(object.digest).or_default();
-        // Claims may disagree about an object's length, and the largest is the safe one.
-        let growth = size_on_disk(object.bytes).saturating_sub(*bytes);
-        *bytes += growth;
-        self.bytes = self.bytes.saturating_add(growth);
+        let claims = self.claims.entry(object).or_default();
+        if *claims == 0 {
+            self.bytes = self.bytes.saturating_add(size_on_disk(object.bytes));
+        }
         *claims += 1;
+    }
+
+    /// Whether the object is claimed with any length.
+    fn is_claimed(&self, digest: Digest) -> bool {
+        let mut from_shortest = self.claims.range(ContentId { digest, bytes: 0 }..);
+        from_shortest
+            .next()
+            .is_some_and(|(object, _)| object.digest == digest)
     }
 
     /// Subtracts an input from the totals, without deleting anything.
     fn remove(&mut self, store: &Store, id: Digest) -> Victim {
         let mut objects = Vec::new();
-        for object in store.claimed_objects(&id) {
-            if let Some((claims, bytes)) = self.objects.get_mut(&object.digest) {
-                *claims = claims.saturating_sub(1);
-                if *claims == 0 {
-                    self.bytes = self.bytes.saturating_sub(*bytes);
-                    objects.push(object.digest);
-                }
+        for object in store.counted_objects(&id) {
+            let Some(claims) = self.claims.get_mut(&object) else {
+                continue;
+            };
+            *claims -= 1;
+            if *claims > 0 {
+                continue;
+            }
+            self.claims.remove(&object);
+            self.bytes = self.bytes.saturating_sub(size_on_disk(object.bytes));
+            if !self.is_claimed(object.digest) {
+                let unpacked_bytes = self.unpacked.remove(&object.digest).unwrap_or(0);
+                self.bytes = self.bytes.saturating_sub(unpacked_bytes);
+                objects.push(object.digest);
             }
         }
         Victim { id, objects }
     }
 }
 
-fn total_size_on_disk(objects: impl IntoIterator<Item = ContentId>) -> u64 {
+pub(super) fn total_size_on_disk(objects: impl IntoIterator<Item = ContentId>) -> u64 {
     let sizes = objects.into_iter().map(|object| size_on_disk(object.bytes));
     sizes.fold(0, u64::saturating_add)
 }

@@ -113,6 +113,17 @@ fn wrong_length_in_an_earlier_list_hides_no_bytes_from_the_limit() {
 }
 
 #[test]
+fn wrong_length_is_evicted_with_its_list_and_leaves_the_object() {
+    let (_folder, store) = store(1);
+    let overstated = list_of(&[("a", with_length(900_000))]);
+    reserve(&store.claim(overstated.id()).unwrap(), &overstated).unwrap();
+    let _in_use = upload(&store, &[("weights", OTHERS_FILE)]);
+    upload(&store, &[("b", &random_bytes(1, 600_000))]);
+    assert!(!store.has(&overstated.id()));
+    assert_others_file_is_intact(&store);
+}
+
+#[test]
 fn entry_that_is_named_like_a_file_of_the_store_overwrites_no_object() {
     for name in ["code.list", "code", "code/a.py", "built"] {
         let (_folder, store) = store(1);
