@@ -256,7 +256,8 @@ impl Confinement {
         }
     }
 
-    fn allows_address(&self, address: &str) -> bool {
+    /// Whether `member_folders` contains `address`.
+    pub(crate) fn allows_address(&self, address: &str) -> bool {
         let mut prefixes = self.addresses.iter();
         prefixes.any(|prefix| addresses::is_within(address, prefix))
     }

@@ -19,7 +19,7 @@ use convoy_stores::Environment;
 use crate::error::DataError;
 use crate::files::{Files, PathPolicy, PathUse};
 use crate::images::{self, ImagesError, download, remote};
-use crate::stream::{BlockServer, IndexOptions, IndexPeer, ScanStore};
+use crate::stream::{BlockServer, IndexOptions, IndexPeer, ScanStore, find_foreign_object};
 
 /// A job's data, with the spec's paths resolved on one machine.
 #[derive(Clone)]
@@ -121,7 +121,12 @@ impl DataSource {
         };
         let addresses = self.data.files.locations();
         for address in &addresses {
-            ScanStore::open(store, address)?.adopt(pinned)?;
+            let scans = ScanStore::open(store, address)?;
+            // A restricted job's list may be hand-made, so other jobs must not reuse its scans.
+            if self.policy.is_none() {
+                scans.adopt(pinned)?;
+            }
+            scans.free_kept()?;
         }
         BlockServer::start(
             &addresses,
@@ -131,6 +136,28 @@ impl DataSource {
             stream.cache_bytes(),
         )
         .map(Some)
+    }
+
+    /// The address of a streamed object in `pinned` that is not `is_open`, and to which the spec's
+    /// addresses don't lead either. Only a hand-made list has one, unless the data has changed.
+    ///
+    /// # Errors
+    /// If the list or a store can't be read.
+    pub fn find_foreign_object(
+        &self,
+        pinned: &PinnedFiles,
+        is_open: &dyn Fn(&str) -> bool,
+    ) -> Result<Option<String>, DataError> {
+        if self.stream.is_none() {
+            return Ok(None);
+        }
+        for address in self.data.files.locations() {
+            let found = find_foreign_object(&address, &self.environment(), pinned, is_open)?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 
     /// The addresses of streamed objects that were written after `time`. The result may be

@@ -43,6 +43,7 @@ pub use self::blocks::Blocks;
 use self::counted::CountedShard;
 pub use self::index_writing::{ExistingIndexes, IndexReport, write_indexes};
 pub use self::indexing::{IndexOptions, IndexPeer, ScanStore, ScanTask, SendToPeer};
+pub(crate) use self::objects::find_foreign_object;
 use self::shard_index::ShardIndex;
 pub use self::shard_index::{
     INDEX_EXTENSION, INFO_FILE, is_index_file, parse_index_file, write_index_file,

@@ -163,9 +163,8 @@ impl Stager<'_> {
         self.staged.environment.extend(files.environment());
         let progress = Arc::clone(&self.task.progress);
         let order = self.inputs.wait_for_order(self.job, |_| true).await;
-        let cache = self
-            .inputs
-            .cache(self.job, self.spec, files, order.has_trained, progress);
+        let (job, spec, has_trained) = (self.job, self.spec, order.has_trained);
+        let cache = (self.inputs).cache(job, spec, self.trust, files, has_trained, progress);
         self.staged.cache = cache.await?;
         if let Some(cache) = &self.staged.cache {
             let socket = cache.socket.clone().into();

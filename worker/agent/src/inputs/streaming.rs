@@ -9,12 +9,14 @@ use convoy_client::inputs::run_on_thread;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_data::stream::BlockServer;
-use convoy_data::{DataError, ImagesError};
+use convoy_data::{DataError, DataSource, ImagesError};
 use convoy_inputs::{InputError, PinnedFiles, Progress};
 use convoy_stores::StoreError;
 use tokio::runtime::Handle;
 
+use super::members::Trust;
 use super::{Inputs, locked};
+use crate::confinement::{Confinement, ConfinementError};
 
 /// How long to retry a store that has never answered. After this time, its address is probably
 /// wrong.
@@ -45,6 +47,7 @@ impl Inputs {
         &self,
         job: &JobId,
         spec: &JobSpec,
+        trust: Trust,
         files: &Arc<PinnedFiles>,
         has_trained: bool,
         progress: Arc<Progress>,
@@ -52,9 +55,20 @@ impl Inputs {
         let key = (job.clone(), files.list().id());
         let running = locked(&self.caches).get(&key).and_then(Weak::upgrade);
         // Return the running cache, or `None` if the job has no data source.
-        let (None, Some(data)) = (&running, self.data_source(spec)) else {
+        let (None, Some(mut data)) = (&running, self.data_source(spec)) else {
             return Ok(running);
         };
+        if trust == Trust::Confined {
+            let (context, files) = (Arc::clone(&self.context), Arc::clone(files));
+            let progress = Arc::clone(&progress);
+            let check = move || {
+                let confinement = &context.confinement;
+                check_member_objects(confinement, &data, &files, has_trained, &progress)?;
+                data.restrict(Arc::new(confinement.paths()));
+                anyhow::Ok(data)
+            };
+            data = run_on_thread(check).await?;
+        }
         let (files, store) = (Arc::clone(files), self.store().clone());
         let Some(server) = run_on_thread(move || data.serve(&files, &store)).await? else {
             return Ok(None);
@@ -71,6 +85,30 @@ impl Inputs {
         caches.retain(|_, cache| cache.strong_count() > 0);
         caches.insert(key, Arc::downgrade(&cache));
         Ok(Some(cache))
+    }
+}
+
+/// Checks that a member may read each object in `files`, which the cache would fetch with this
+/// node's credentials. Checking the spec is not enough, because a job that continues another can
+/// inherit any list. Blocks, and waits for the store as [`wait_for_access`] does.
+fn check_member_objects(
+    confinement: &Confinement,
+    data: &DataSource,
+    files: &PinnedFiles,
+    has_trained: bool,
+    progress: &Progress,
+) -> anyhow::Result<()> {
+    let is_open = |address: &str| confinement.allows_address(address);
+    loop {
+        match wait_for_store(progress, || data.find_foreign_object(files, &is_open)) {
+            Ok(None) => return Ok(()),
+            Ok(Some(address)) => return Err(ConfinementError::Address(address).into()),
+            Err(DataError::Images(error)) if has_trained && error.is_temporary_denial() => {
+                report_denial(&error, progress)?;
+                std::thread::sleep(RETRY_DELAY);
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
 }
 

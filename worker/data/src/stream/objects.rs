@@ -12,6 +12,7 @@ use convoy_stores::{Environment, Remote, RemoteFile, StoreError};
 
 use super::block::{Block, DecodedBlock, Encoding, check_block_size, length};
 use super::tar_parts::{PartLocations, RemoteShard};
+use crate::files::Files;
 use crate::images::error::unusable;
 use crate::images::{ImagesError, download, remote};
 
@@ -68,6 +69,31 @@ pub(super) fn read_table(
             version,
         })
         .collect())
+}
+
+/// The address of an object in the pinned table of `address` that is not `is_open`, and to which
+/// `address` does not lead either, as a pattern or a manifest does. Sends requests only if some
+/// object is not open.
+pub(crate) fn find_foreign_object(
+    address: &Path,
+    environment: &Environment,
+    pinned: &PinnedFiles,
+    is_open: &dyn Fn(&str) -> bool,
+) -> Result<Option<String>, ImagesError> {
+    let (root, address) = (download::root_name(address), address.to_string_lossy());
+    let entry = remote::entry_of(&address)?;
+    let base = download::base_of(&root, &entry).display();
+    let address_of = |file: &RemoteFile| format!("{base}/{}", file.name);
+    let mut files = read_table(pinned, &root)?;
+    files.retain(|file| !is_open(&address_of(file)));
+    if !files.is_empty() {
+        let listed = remote::remote_files(&Files::default(), &address, environment)?.files;
+        files.retain(|file| {
+            let found = listed.binary_search_by(|other| other.name.cmp(&file.name));
+            found.is_err()
+        });
+    }
+    Ok(files.first().map(address_of))
 }
 
 /// Whether the error may be specific to this node, so that another node with its own credentials

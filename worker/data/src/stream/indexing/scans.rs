@@ -100,8 +100,7 @@ impl<'a> ScanStore<'a> {
         }
     }
 
-    /// Records the scans in a job's list of data files so that later jobs can find them, and frees
-    /// the scans that were kept on behalf of other nodes.
+    /// Records the scans in a job's list of data files so that later jobs can find them.
     pub(crate) fn adopt(&self, pinned: &PinnedFiles) -> Result<(), ImagesError> {
         let files = objects::read_table(pinned, &self.root)?;
         // Caches the check below by content, because many shards may share one index.
@@ -119,6 +118,11 @@ impl<'a> ScanStore<'a> {
                 self.remember(shard, content);
             }
         }
+        Ok(())
+    }
+
+    /// Frees the scans that were kept on behalf of other nodes, now that a job's list has them.
+    pub(crate) fn free_kept(&self) -> Result<(), ImagesError> {
         let dry_run = false;
         self.store.free(&[self.claim_id()], dry_run)?;
         Ok(())
