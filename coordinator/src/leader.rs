@@ -71,8 +71,8 @@ use clock::{ClockReading, LeaderClock};
 use coordinators::Coordinators;
 use copies::Copies;
 pub(crate) use copies::{
-    CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy, KeepCopy, SyncBucket,
-    SyncResult, SyncedBucket,
+    CheckpointRef, CopyOutcome, CopyReport, CopySource, DeleteAbandonedSlices, ExpectedCopy,
+    KeepCopy, SyncBucket, SyncResult, SyncedBucket,
 };
 use decide::RoundTask;
 pub(crate) use error::LeaderError;

@@ -25,7 +25,7 @@ impl Folder {
         Self::open(parent_of(path))
     }
 
-    fn open(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let handle = rustix::fs::openat(CWD, path, flags, Mode::empty())
             .map_err(|errno| FileError::for_folder("open folder", path, errno))?;

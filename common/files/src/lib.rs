@@ -100,6 +100,14 @@ pub fn replace_private(
     replace_with_mode(path, pending::PRIVATE_MODE, write)
 }
 
+/// Removes the temporary files that killed writers have left in `folder`, as the next write there
+/// would. Best effort.
+pub fn remove_abandoned_temporaries(folder: &Path) {
+    if let Ok(folder) = Folder::open(folder) {
+        temporary::sweep(&folder);
+    }
+}
+
 fn replace_with_mode(
     path: &Path,
     mode: rustix::fs::Mode,

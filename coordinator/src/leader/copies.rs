@@ -2,6 +2,7 @@
 //! to delete the obsolete ones that no worker is left to delete. The bytes go from node to node,
 //! never through the coordinator. A node that has a copy is called a holder.
 
+mod abandoned;
 mod ephemeral_nodes;
 mod garbage;
 mod inventory;
@@ -25,6 +26,8 @@ use convoy_state_machine::{Cluster, Command};
 use super::AgentDirective;
 use super::planner::Planner;
 use super::sessions::{SessionId, Sessions};
+use abandoned::AbandonedSlices;
+pub(crate) use abandoned::DeleteAbandonedSlices;
 use ephemeral_nodes::LostEphemeralNodes;
 pub(crate) use inventory::ExpectedCopy;
 use inventory::Inventory;
@@ -91,6 +94,7 @@ pub(crate) enum CopyOutcome {
 pub(super) struct Copies {
     planner: Planner<(JobId, StepIndex), CopyOrder>,
     pub(super) inventory: Inventory,
+    pub(super) abandoned: AbandonedSlices,
     uploads: Uploads,
     lost_ephemeral_nodes: LostEphemeralNodes,
     /// The numbers of all jobs that lack a copy. May also contain jobs that don't.
@@ -150,6 +154,7 @@ impl Copies {
     /// Call when the job's checkpoints or workers may have changed.
     pub(super) fn on_job_changed(&mut self, job: &Job) {
         self.uploads.on_job_changed(job);
+        self.abandoned.on_job_changed(job);
         if self.inventory.index(job) {
             self.backlog.insert(job.number);
         }

@@ -44,6 +44,8 @@ impl<L: Log> Leader<L> {
             self.propose_plan();
         }
         self.copies.collect_garbage(&self.cluster, &self.sessions);
+        let abandoned = &mut self.copies.abandoned;
+        abandoned.send_orders(&self.cluster, &self.sessions, self.clock.now());
         let jobs = self.cluster.started_jobs().map(|job| job.id.clone());
         self.round.extend(jobs.map(RoundTask::Decide));
         let workers = self.sessions.workers().cloned();

@@ -223,6 +223,7 @@ pub(crate) enum AgentDirective {
     },
     KeepCopy(Box<super::KeepCopy>),
     DeleteCopy(CheckpointRef),
+    DeleteAbandonedSlices(Box<super::DeleteAbandonedSlices>),
     SyncBucket(Box<super::SyncBucket>),
     CancelUpload,
     VerifyCopies(Vec<super::ExpectedCopy>),

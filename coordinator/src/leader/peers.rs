@@ -118,6 +118,7 @@ impl<L: Log> Leader<L> {
             verifies_copies: hello.verifies_copies,
             cancels_uploads: hello.cancels_uploads,
             restores_files: hello.restores_files,
+            deletes_abandoned_slices: hello.deletes_abandoned_slices,
             offer,
             load: None,
             restarts_workers,

@@ -65,6 +65,7 @@ pub(super) struct AgentSession {
     pub(super) verifies_copies: bool,
     pub(super) cancels_uploads: bool,
     pub(super) restores_files: bool,
+    pub(super) deletes_abandoned_slices: bool,
     /// The agent's full offer. At older cluster versions the replicated state stores only part of
     /// it.
     pub(super) offer: NodeOffer,

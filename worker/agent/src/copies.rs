@@ -5,6 +5,7 @@
 //! **Invariant:** only committed checkpoints are served as checkpoints, and files are served only
 //! to authenticated peers. A copy gets its manifest only when it is complete and verified.
 
+pub(crate) mod abandoned;
 pub(crate) mod bucket;
 mod download;
 mod earlier_files;

@@ -176,6 +176,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         verifies_copies: true,
         cancels_uploads: true,
         restores_files: true,
+        deletes_abandoned_slices: true,
         // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,

@@ -207,8 +207,9 @@ impl CheckpointBucket {
         // higher, as it can be after a rollback. `continued` is the highest step that another job
         // needs; if it is `None`, the comparison with it is false.
         for (name, files) in listed.checkpoints.range(..newest) {
-            let is_needed =
-                is_kept(&name) || milestones.contains(name) || Some(name.step) <= listed.continued;
+            // The other job can't use the slices of an upload that was given up.
+            let is_continued = Some(name.step) <= listed.continued && listing::is_complete(files);
+            let is_needed = is_kept(&name) || milestones.contains(name) || is_continued;
             if !is_needed && name.step <= newest.step {
                 self.delete(files)?;
             }

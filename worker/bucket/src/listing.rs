@@ -110,7 +110,7 @@ impl JobFolder {
 
 /// Whether a checkpoint has its manifest and all its slices. The name of each slice includes the
 /// total number of slices.
-fn is_complete(files: &[RemoteFile]) -> bool {
+pub(crate) fn is_complete(files: &[RemoteFile]) -> bool {
     let [manifest, slices @ ..] = files else {
         return false;
     };

@@ -64,23 +64,28 @@ pub fn delete_slices(
     let Some(opened) = CheckpointFolder::open(root, job, step)? else {
         return Ok(DeleteOutcome::FolderRemoved);
     };
-    let CheckpointFolder { path, folder, .. } = &opened;
-    let read_error = |errno: Errno| FileError::new("read folder", path, errno);
     let prefix = file_prefix(generation, attempt);
-    let entries: Vec<DirEntry> = Dir::read_from(folder)
-        .and_then(Iterator::collect)
-        .map_err(read_error)?;
-    let names = entries
-        .iter()
-        .filter_map(|entry| entry.file_name().to_str().ok());
-    for name in names.filter(|name| name.starts_with(&prefix)) {
-        remove(folder, name, path)?;
+    for name in file_names(&opened)? {
+        if name.starts_with(&prefix) {
+            remove(&opened.folder, &name, &opened.path)?;
+        }
     }
     remove_folder_if_empty(root, &opened)
 }
 
+/// The names in a checkpoint's folder that are valid UTF-8, as all of Convoy's are.
+pub(crate) fn file_names(opened: &CheckpointFolder) -> Result<Vec<String>, FileError> {
+    let entries: Vec<DirEntry> = Dir::read_from(&opened.folder)
+        .and_then(Iterator::collect)
+        .map_err(|errno: Errno| FileError::new("read folder", &opened.path, errno))?;
+    let names = entries
+        .iter()
+        .filter_map(|entry| entry.file_name().to_str().ok());
+    Ok(names.map(str::to_owned).collect())
+}
+
 /// Syncs the removals, and removes the folder if it is empty.
-fn remove_folder_if_empty(
+pub(crate) fn remove_folder_if_empty(
     root: &Path,
     opened: &CheckpointFolder,
 ) -> Result<DeleteOutcome, CheckpointError> {
@@ -105,7 +110,7 @@ fn may_delete_manifest(folder: &CheckpointFolder, manifest: &Manifest) -> bool {
     })
 }
 
-fn remove(folder: &OwnedFd, name: &str, path: &Path) -> Result<(), CheckpointError> {
+pub(crate) fn remove(folder: &OwnedFd, name: &str, path: &Path) -> Result<(), CheckpointError> {
     match rustix::fs::unlinkat(folder, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(FileError::new("remove", &path.join(name), errno).into()),

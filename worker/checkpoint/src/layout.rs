@@ -1,5 +1,6 @@
 //! The folder layout of checkpoints, and how to find a job's newest one.
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,12 @@ pub fn checkpoint_folder(root: &Path, job: &JobId, step: StepIndex) -> PathBuf {
     // Zero-padded, so that names sort in step order.
     root.join(job.as_str())
         .join(format!("{STEP_PREFIX}{step:08}"))
+}
+
+/// The step in the name of a [`checkpoint_folder`].
+pub(crate) fn parse_step_folder(name: &OsStr) -> Option<StepIndex> {
+    let digits = name.to_str()?.strip_prefix(STEP_PREFIX)?;
+    digits.parse().ok().map(StepIndex)
 }
 
 /// The highest-step checkpoint of `job` that has a manifest. Its slices are not verified.
@@ -65,13 +72,10 @@ fn newest_step_folder(job_folder: &Path) -> Result<Option<PathBuf>, FileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(read_error(error)),
     };
-    let mut newest: Option<(u64, PathBuf)> = None;
+    let mut newest: Option<(StepIndex, PathBuf)> = None;
     for entry in entries {
         let path = entry.map_err(read_error)?.path();
-        let name = path.file_name().and_then(|name| name.to_str());
-        let step = name
-            .and_then(|name| name.strip_prefix(STEP_PREFIX))
-            .and_then(|digits| digits.parse().ok());
+        let step = path.file_name().and_then(parse_step_folder);
         let Some(step) = step else { continue };
         if path.join(MANIFEST_FILE).exists() && newest.as_ref().is_none_or(|(best, _)| step > *best)
         {

@@ -12,6 +12,7 @@
 //! overwrite another's files. A folder is a checkpoint only once it has a manifest, which is
 //! written after the coordinator has committed the checkpoint.
 
+mod abandoned;
 mod container;
 mod deletion;
 mod description;
@@ -36,6 +37,7 @@ mod weights_file;
 #[cfg(test)]
 mod tests;
 
+pub use abandoned::{CommittedCheckpoints, delete_abandoned_slices};
 pub use deletion::{DeleteOutcome, delete, delete_slices};
 pub use description::{NETWORK_KEY, SCRIPT_KEY, describe};
 pub use digest::Digest;

@@ -52,6 +52,17 @@ pub(crate) fn file_prefix(generation: Generation, attempt: Attempt) -> String {
     format!("slice-g{generation:06}-a{attempt}-r")
 }
 
+/// The attempt in the [file name](SliceIdentity::file_name) of a slice. `None` for other names.
+pub(crate) fn parse_attempt(name: &str) -> Option<Attempt> {
+    let name = name.strip_prefix("slice-g")?.strip_suffix(".safetensors")?;
+    let (attempt, _) = name.split_once("-a")?.1.split_once("-r")?;
+    let (term, counter) = attempt.split_once('.')?;
+    Some(Attempt {
+        term: term.parse().ok()?,
+        counter: counter.parse().ok()?,
+    })
+}
+
 impl SliceIdentity {
     /// The slice's file name. Generation, attempt and rank make it unique to one writer.
     #[must_use]

@@ -1,3 +1,4 @@
+mod abandoned;
 mod corruption;
 mod deletion;
 mod fetching;

@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::incoming::job_id;
 use crate::leader::{
-    AgentReport, CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy, KeepCopy,
-    SyncBucket, SyncedBucket,
+    AgentReport, CheckpointRef, CopyOutcome, CopyReport, CopySource, DeleteAbandonedSlices,
+    ExpectedCopy, KeepCopy, SyncBucket, SyncedBucket,
 };
 
 pub(super) fn checkpoint_ref(checkpoint: &CheckpointRef) -> v1::KeptCheckpoint {
@@ -23,6 +23,19 @@ pub(super) fn checkpoint_ref(checkpoint: &CheckpointRef) -> v1::KeptCheckpoint {
         attempt: Some(common_wire::attempt(checkpoint.key.attempt)),
         step: checkpoint.key.step.0,
         owner: Some(job_owner(checkpoint.owner)),
+    }
+}
+
+pub(super) fn delete_abandoned_slices(order: DeleteAbandonedSlices) -> v1::DeleteAbandonedSlices {
+    let complete = checkpoint_ref(&order.complete);
+    let slice = |(step, file): (StepIndex, String)| v1::CommittedSlice { step: step.0, file };
+    v1::DeleteAbandonedSlices {
+        job_id: complete.job_id,
+        spec_json: complete.spec_json,
+        owner: complete.owner,
+        step: complete.step,
+        attempt: complete.attempt,
+        committed: order.committed.into_iter().map(slice).collect(),
     }
 }
 

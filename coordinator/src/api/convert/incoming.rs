@@ -104,6 +104,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         cancels_uploads: hello.cancels_uploads,
         restores_files: hello.restores_files,
         command_exits: super::exits::parse_command_exits(hello.command_exits)?,
+        deletes_abandoned_slices: hello.deletes_abandoned_slices,
     })
 }
 

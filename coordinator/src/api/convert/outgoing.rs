@@ -122,12 +122,11 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::CancelUpload => ToAgent::CancelUpload(v1::CancelUpload {}),
         AgentDirective::ClearFaults => ToAgent::ClearFaults(v1::ClearFaults {}),
         AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
-        AgentDirective::VerifyCopies(expected) => {
-            ToAgent::VerifyCopies(copies::verify_copies(&expected))
+        AgentDirective::VerifyCopies(list) => ToAgent::VerifyCopies(copies::verify_copies(&list)),
+        AgentDirective::DeleteAbandonedSlices(order) => {
+            ToAgent::DeleteAbandonedSlices(copies::delete_abandoned_slices(*order))
         }
-        AgentDirective::DeleteCopy(checkpoint) => {
-            ToAgent::DeleteCopy(copies::checkpoint_ref(&checkpoint))
-        }
+        AgentDirective::DeleteCopy(target) => ToAgent::DeleteCopy(copies::checkpoint_ref(&target)),
     };
     v1::AgentDirective {
         directive: Some(directive),

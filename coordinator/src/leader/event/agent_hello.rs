@@ -20,6 +20,8 @@ pub(crate) struct AgentHello {
     pub(crate) verifies_copies: bool,
     /// Whether the agent supports [`super::AgentDirective::CancelUpload`].
     pub(crate) cancels_uploads: bool,
+    /// Whether the agent supports the directive `DeleteAbandonedSlices`.
+    pub(crate) deletes_abandoned_slices: bool,
     /// The exits that this agent or its predecessor could not report.
     pub(crate) command_exits: Vec<WorkerExit>,
     /// Whether the agent fetches the files of a command that moves to its node.

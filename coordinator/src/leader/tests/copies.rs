@@ -1,12 +1,15 @@
-//! Tests how the leader handles checkpoint copies that agents report without its request.
+//! Tests how the leader handles checkpoint copies that agents report without its request, and the
+//! slices of checkpoints that were never committed.
 
-use convoy_common::ids::{Attempt, EpochIndex, Generation, StepIndex};
+use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex};
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::CheckpointKey;
 
-use super::super::{AgentDirective, AgentReport, CheckpointRef, CopyOutcome, CopyReport};
-use super::fixture::{Fixture, agent_hello, job_id};
+use super::super::{
+    AgentDirective, AgentReport, CheckpointRef, CopyOutcome, CopyReport, WorkerReport,
+};
+use super::fixture::{self, Fixture, agent_hello, job_id};
 use crate::command_log::Log;
 
 fn checkpoint(token: OwnerToken) -> CheckpointRef {
@@ -77,4 +80,40 @@ fn copy_for_another_job_with_the_same_id_is_not_deleted() {
     let is_deletion =
         |directive: &AgentDirective| matches!(directive, AgentDirective::DeleteCopy(_));
     assert!(!fixture.take_agent_directives().iter().any(is_deletion));
+}
+
+/// For each order to delete abandoned slices, the complete step and the committed ones.
+fn take_slice_orders(fixture: &mut Fixture<impl Log>) -> Vec<(u64, Vec<u64>)> {
+    fixture.advance_ms(500, &[0, 1]);
+    let mut orders = Vec::new();
+    for directive in fixture.take_agent_directives() {
+        if let AgentDirective::DeleteAbandonedSlices(order) = directive {
+            let committed = order.committed.iter().map(|(step, _)| step.0);
+            orders.push((order.complete.key.step.0, committed.collect()));
+        }
+    }
+    orders
+}
+
+#[test]
+fn agent_that_can_delete_abandoned_slices_is_told_of_each_complete_checkpoint_once() {
+    for is_supported in [true, false] {
+        let mut fixture = Fixture::training();
+        let mut hello = agent_hello("n1", 2);
+        hello.deletes_abandoned_slices = is_supported;
+        fixture.attach_agent_with(hello).unwrap();
+        let (generation, step) = (Generation(1), StepIndex(1));
+        for number in [1, 2] {
+            let key = fixture::checkpoint((generation, fixture.attempt), number, false);
+            for rank in [0, 1] {
+                fixture.report_slice((rank, Rank(rank)), key.clone(), 4);
+            }
+        }
+        assert_eq!(take_slice_orders(&mut fixture), []);
+
+        fixture.report(0, WorkerReport::ManifestWritten { generation, step });
+        let expected = Vec::from_iter(is_supported.then(|| (1, vec![1, 2])));
+        assert_eq!(take_slice_orders(&mut fixture), expected);
+        assert_eq!(take_slice_orders(&mut fixture), []);
+    }
 }

@@ -40,6 +40,7 @@ fn take_request_ids<L: Log>(fixture: &mut Fixture<L>) -> Vec<u64> {
         | AgentDirective::ClearFaults
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::DeleteAbandonedSlices(_)
         | AgentDirective::VerifyCopies(_)
         | AgentDirective::SyncBucket(_)
         | AgentDirective::CancelUpload

@@ -48,6 +48,7 @@ fn take_slice_request(fixture: &mut Fixture<InMemoryLog>) -> Option<(u64, SliceF
         | AgentDirective::ClearFaults
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::DeleteAbandonedSlices(_)
         | AgentDirective::VerifyCopies(_)
         | AgentDirective::SyncBucket(_)
         | AgentDirective::CancelUpload

@@ -28,6 +28,9 @@ impl Agent {
             Directive::Revocations(revocations) => self.listeners.revoke(revocations),
             Directive::KeepCopy(order) => self.copy_checkpoint(order),
             Directive::DeleteCopy(checkpoint) => self.delete_copy(checkpoint),
+            Directive::DeleteAbandonedSlices(order) => {
+                crate::copies::abandoned::start_deletion(&self.context, order)
+            }
             Directive::VerifyCopies(request) => {
                 self.respond_in_session(|| crate::copies::verify(request))
             }
