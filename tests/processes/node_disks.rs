@@ -208,9 +208,8 @@ fn long_full_node_names_its_largest_job_and_its_advice_frees_the_disk() {
     assert_eq!(error.kind(), ErrorKind::StorageFull);
     let reason = || site.json("nodes")["nodes"][0]["reason"].to_string();
     eventually("the job is named", || reason().contains("are large-2 (8."));
-    let advice = "prune --older-than 0s --files";
-    assert_contains_all(&reason(), &[advice]);
-    site.convoy(advice).unwrap();
+    assert_contains_all(&reason(), &["`convoy rm JOB --files`"]);
+    site.convoy("rm large-2 --files").unwrap();
     eventually("the node is alive", || site.node_state("a") == "alive");
 }
 

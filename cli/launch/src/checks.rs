@@ -79,8 +79,8 @@ pub fn free_space(folder: &Path) -> Option<Finding> {
     let bytes = convoy_files::free_bytes(folder)?;
     let message = format!("{} free in {}", size(bytes), folder.display());
     let finding = Finding::new("space", message);
-    let hint =
-        "free up space, for example with `convoy prune --older-than 7d`, or use another --work-dir";
+    let hint = "free up space, for example with `convoy prune --older-than 7d --files` (for jobs \
+                of `convoy run`, add --work-dir .convoy), or use another --work-dir";
     Some(match bytes {
         0 => finding.problem(hint),
         1..LOW_SPACE_BYTES => finding.note(hint),

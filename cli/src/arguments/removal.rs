@@ -16,9 +16,6 @@ pub(crate) struct RmArguments {
     /// In a bucket, also delete checkpoints that another job needs, or that may be the best.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Also delete the files and images written by the jobs' scripts.
-    #[arg(long)]
-    pub(crate) files: bool,
     #[command(flatten)]
     pub(crate) options: RemovalOptions,
 }
@@ -34,6 +31,9 @@ pub(crate) struct PruneArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct RemovalOptions {
+    /// Also delete the files and images written by the jobs' scripts and commands.
+    #[arg(long)]
+    pub(crate) files: bool,
     /// List what would be deleted, and delete nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod cluster;
+mod kept_outputs;
 mod report;
 mod runs;
 
@@ -12,6 +13,7 @@ use anyhow::{bail, ensure};
 use convoy_cli::failure::UsageError;
 use convoy_common::ids::JobId;
 
+use self::kept_outputs::KeptOutputs;
 use self::report::RemovalReport;
 use super::block_on;
 use crate::arguments::{PruneArguments, RemovalOptions, RmArguments};
@@ -21,22 +23,8 @@ use crate::job_locator::JobSource;
 #[derive(Clone, Copy)]
 enum Selection<'a> {
     /// Jobs given by id. If any of them can't be removed, none is removed.
-    Named {
-        jobs: &'a [JobId],
-        /// Whether to also delete the output files that the jobs' scripts wrote. Selecting jobs by
-        /// age never deletes these files.
-        with_outputs: bool,
-    },
+    Named(&'a [JobId]),
     OlderThan(Duration),
-}
-
-impl Selection<'_> {
-    fn includes_outputs(self) -> bool {
-        match self {
-            Self::Named { with_outputs, .. } => with_outputs,
-            Self::OlderThan(_) => false,
-        }
-    }
 }
 
 /// Frees the files of the named jobs.
@@ -56,18 +44,14 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
                     .to_owned()
             )
         );
-        let selection = Selection::Named {
-            jobs: &ids,
-            with_outputs: arguments.files,
-        };
-        return remove(selection, &arguments.options);
+        return remove(Selection::Named(&ids), &arguments.options);
     }
     ensure!(
         ids.is_empty(),
         UsageError("specify either job ids or bucket addresses, not both".to_owned())
     );
     ensure!(
-        !arguments.files,
+        !arguments.options.files,
         UsageError("a script's output files are not stored in the bucket: omit --files".to_owned())
     );
     bucket::remove(&addresses, arguments)?;
@@ -84,6 +68,7 @@ pub(crate) fn prune(arguments: &PruneArguments) -> anyhow::Result<ExitCode> {
 
 fn remove(selection: Selection<'_>, options: &RemovalOptions) -> anyhow::Result<ExitCode> {
     let mut report = RemovalReport::new(options.dry_run);
+    report.kept_outputs = KeptOutputs::new(selection, options);
     match &options.work_dir {
         Some(work_dir) => runs::remove(work_dir, selection, options, &mut report)?,
         None if options.unfinished => bail!(UsageError(

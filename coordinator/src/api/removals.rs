@@ -49,6 +49,7 @@ impl Removals for Api {
                 list_after: options.list_after,
                 uploads_idle_s: options.uploads_idle_s,
                 output_files: options.output_files,
+                counts_kept_outputs: options.counts_kept_outputs,
             },
         };
         // These options delete files that belong to no known job. There is no owner to check, so
@@ -118,6 +119,7 @@ pub(super) fn directive(
             list_after: options.list_after,
             uploads_idle_s: options.uploads_idle_s,
             output_files: options.output_files,
+            counts_kept_outputs: options.counts_kept_outputs,
         }),
         known_inputs: known_inputs.iter().map(|id| id.0.to_vec()).collect(),
     }

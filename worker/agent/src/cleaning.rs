@@ -76,37 +76,64 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
     }
     let start = Instant::now();
     for job in &directive.jobs {
-        let mut files = v1::JobFiles {
-            job_id: job.job_id.clone(),
-            ..v1::JobFiles::default()
-        };
-        match cleanup_plans(context, job, &forgotten, &options) {
-            Ok(plans) => {
-                for plan in &plans {
-                    clean_folders(plan, options.dry_run, &mut files);
-                    match clean_bucket(context, job, plan, options.dry_run) {
-                        Ok(cleaned) => {
-                            files.groups.extend(cleaned.groups);
-                            files.notes.extend(cleaned.notes);
-                        }
-                        Err(error) => files.errors.push(format!("{error:#}")),
-                    }
-                }
-            }
-            Err(error) => files.errors.push(format!("{error:#}")),
-        }
-        if let Some(known) = &job.known {
-            match free_inputs(context, &known.inputs, options.dry_run) {
-                Ok(group) => files.groups.extend(group),
-                Err(error) => files.errors.push(format!("{error:#}")),
-            }
-        }
-        reply.jobs.push(files);
+        reply
+            .jobs
+            .push(clean_job(context, job, &forgotten, &options));
         if start.elapsed() >= TIME_BUDGET || reply.encoded_len() >= MAX_REPLY_BYTES {
             break;
         }
     }
     Ok(reply)
+}
+
+/// Cleans one job's folders, its folder in a bucket, and its inputs.
+fn clean_job(
+    context: &WorkerContext,
+    job: &v1::JobToClean,
+    forgotten: &[WorkFolder],
+    options: &v1::CleanOptions,
+) -> v1::JobFiles {
+    let mut files = v1::JobFiles {
+        job_id: job.job_id.clone(),
+        ..v1::JobFiles::default()
+    };
+    match cleanup_plans(context, job, forgotten, options) {
+        Ok(plans) => {
+            for plan in &plans {
+                clean_folders(plan, options.dry_run, &mut files);
+                match clean_bucket(context, job, plan, options.dry_run) {
+                    Ok(cleaned) => {
+                        files.groups.extend(cleaned.groups);
+                        files.notes.extend(cleaned.notes);
+                    }
+                    Err(error) => files.errors.push(format!("{error:#}")),
+                }
+            }
+        }
+        Err(error) => files.errors.push(format!("{error:#}")),
+    }
+    if let Some(known) = &job.known {
+        match free_inputs(context, &known.inputs, options.dry_run) {
+            Ok(group) => files.groups.extend(group),
+            Err(error) => files.errors.push(format!("{error:#}")),
+        }
+    }
+    if !options.counts_kept_outputs {
+        turn_kept_outputs_into_notes(&mut files);
+    }
+    files
+}
+
+/// For older clients, which take every kept group of files for a model.
+fn turn_kept_outputs_into_notes(files: &mut v1::JobFiles) {
+    let is_kept_output =
+        |group: &mut v1::FileGroup| group.is_kept && group.kind() == v1::FileKind::Outputs;
+    for group in files.groups.extract_if(.., is_kept_output) {
+        files.notes.push(format!(
+            "kept the output files in {}; `convoy rm --files` deletes them",
+            group.folder
+        ));
+    }
 }
 
 /// Frees the inputs that no known job uses and that have been idle for `min_idle`. Complete inputs
@@ -188,6 +215,7 @@ fn clean_folders(plan: &CleanupPlan, dry_run: bool, files: &mut v1::JobFiles) {
     let cleaned = convoy_cleanup::clean(plan, dry_run);
     if !dry_run && cleaned.groups.iter().any(|group| !group.is_kept) {
         tracing::info!(job = %plan.job, "deleted the files of a removed job");
+        crate::disk::largest_jobs::forget();
     }
     files.groups.extend(cleaned.groups);
     files.errors.extend(cleaned.errors);

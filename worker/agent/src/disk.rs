@@ -1,5 +1,7 @@
 //! Checks that the agent's folders are writable and have enough free space.
 
+pub(crate) mod largest_jobs;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::folders::Folders;
 use crate::worker_process::WorkerContext;
 
 /// A disk with less free space counts as full: specs and logs must still fit.
@@ -23,8 +26,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct DiskStatus {
     /// Free space on the fullest disk.
     pub(crate) free_bytes: Option<u64>,
-    /// Why no worker can start. The text contains no changing numbers, because every change is
-    /// committed to the cluster state.
+    /// Why no worker can start. The text must change rarely, because every change is committed to
+    /// the cluster state.
     pub(crate) problem: Option<String>,
 }
 
@@ -34,27 +37,36 @@ pub(crate) async fn check(context: &WorkerContext) -> Option<DiskStatus> {
     static ONE_AT_A_TIME: Semaphore = Semaphore::const_new(1);
     let mut folders = vec![context.work_dir.clone(), context.store.folder().to_owned()];
     folders.extend(context.log_dir.clone());
+    let job_folders = context.folders.clone();
     let task = async {
         let permit = ONE_AT_A_TIME.acquire().await.ok()?;
         let check = move || {
             let _permit = permit;
-            check_folders(&folders)
+            check_folders(&folders, &job_folders)
         };
         spawn_blocking(check).await.ok()
     };
     timeout(CHECK_TIMEOUT, task).await.ok()?
 }
 
-fn check_folders(folders: &[PathBuf]) -> DiskStatus {
+fn check_folders(folders: &[PathBuf], job_folders: &Folders) -> DiskStatus {
     let mut folders = Vec::from_iter(folders.iter().map(|folder| existing_ancestor(folder)));
     folders.dedup();
     let result = folders.iter().try_for_each(|folder| {
         // With 0 bytes, this checks only that the reserve is free.
-        check_free_space(folder, 0)?;
+        if let Err(error) = check_free_space(folder, 0) {
+            return Err(match largest_jobs::describe(job_folders, folder) {
+                Some(jobs) => anyhow!("{error}. The largest jobs there are {jobs}"),
+                None => error,
+            });
+        }
         // No fsync, which would put load on a shared file server.
         let written = tempfile::tempfile_in(folder).and_then(|mut file| file.write_all(&[0]));
         written.map_err(|error| anyhow!("cannot write to {}: {}", folder.display(), error.kind()))
     });
+    if result.is_ok() {
+        largest_jobs::forget();
+    }
     DiskStatus {
         free_bytes: folders
             .into_iter()
@@ -75,8 +87,9 @@ pub(crate) fn check_free_space(folder: &Path, bytes: u64) -> anyhow::Result<()> 
     let needed = bytes.saturating_add(reserve);
     ensure!(
         disk.f_bavail.saturating_mul(disk.f_frsize) >= needed,
-        "the disk of {} is full, with less than {} MB free; delete files, for example with \
-         `convoy prune --older-than 7d`",
+        "the disk of {} is full, with less than {} MB free; delete the files of an ended job \
+         with `convoy rm JOB --files`, or of old jobs on all nodes with \
+         `convoy prune --older-than 7d --files` (try --dry-run first)",
         folder.display(),
         needed.div_ceil(1_000_000)
     );

@@ -244,20 +244,20 @@ impl<'a> Cleaner<'a> {
         }
     }
 
-    /// Tells the user that `folder` was kept because it contains `name`, which Convoy did not
-    /// create. If a dry run is going to list that entry among the outputs to delete, no note is
-    /// needed.
+    /// Tells the user that `folder` was kept because it contains the unknown entry `name`, unless
+    /// the report already counts that entry among the outputs.
     fn note_unknown_entry(&mut self, folder: &Folder, name: &str) {
-        let mut reason = format!("Convoy did not write {name:?}");
         let path = folder.path.canonicalize().ok();
         // Whether this is the checkpoint folder, where unknown entries are the script's outputs.
         let has_outputs = path.is_some() && path == self.output_folder;
-        if has_outputs && !self.plan.deletes_outputs {
-            reason.push_str("; to delete output files too, use `convoy rm --files`, which works only until the job is removed");
-        } else if has_outputs && self.dry_run {
-            return;
+        if !has_outputs || self.removes_outputs() {
+            let reason = format!("{name:?} is not a checkpoint, log or record of the job");
+            self.note_skipped(folder, &reason);
         }
-        self.note_skipped(folder, &reason);
+    }
+
+    fn removes_outputs(&self) -> bool {
+        self.plan.deletes_outputs && !self.dry_run
     }
 
     fn note_skipped(&mut self, folder: &Folder, reason: &str) {

@@ -15,6 +15,7 @@ mod folder;
 pub mod names;
 pub mod open_folder;
 mod outputs;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod work_folder;
@@ -29,6 +30,7 @@ use convoy_common::owner::OwnerToken;
 pub use cleaner::clean;
 pub use open_folder::OpenFolder;
 pub use outputs::{OutputFolder, is_unchanged_code};
+pub use sizes::job_sizes;
 pub use work_folder::WorkFolder;
 
 /// Where a job's files may be, and which to delete. Each path is a root with one folder per job.
@@ -47,7 +49,8 @@ pub struct CleanupPlan {
     /// The spec's `checkpoints.folder`.
     pub checkpoints: Option<PathBuf>,
     pub keep: KeepCheckpoints,
-    /// Whether to delete the files that the job's script wrote beside its checkpoints.
+    /// Whether to delete the files that the job's script wrote beside its checkpoints. Otherwise
+    /// they are reported as kept.
     pub deletes_outputs: bool,
     /// Whether logs, TensorBoard files and records in a folder without an owner file count as the
     /// job's.

@@ -3,9 +3,10 @@
 //!
 //! **Invariant:** no link is followed and no path leaves the folder. Only regular files are read.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use convoy_common::output_files::MAX_PATH_BYTES;
@@ -15,6 +16,8 @@ use rustix::fs::{Mode, OFlags};
 /// and draining a node holds the whole list of files to copy.
 pub const MAX_ENTRIES: usize = 100_000;
 
+const OWNER_ACCESS: u32 = 0o700;
+
 /// An open folder. The handle stays valid even if its path is replaced by a symlink.
 pub struct OpenFolder(File);
 
@@ -22,6 +25,20 @@ impl OpenFolder {
     /// Follows links in all components of `path` but the last.
     pub fn open(path: &Path) -> io::Result<Self> {
         open_without_following(path, OFlags::DIRECTORY).map(Self)
+    }
+
+    /// As [`Self::open`], but first restores the owner's permissions, which a job may have removed.
+    pub(crate) fn open_for_deletion(path: &Path) -> io::Result<Self> {
+        let handle = Self(open_without_following(
+            path,
+            OFlags::DIRECTORY | OFlags::PATH,
+        )?);
+        let mode = handle.0.metadata()?.mode();
+        if mode & OWNER_ACCESS != OWNER_ACCESS {
+            // If this fails, so does the access that needs the permissions.
+            let _ = fs::set_permissions(handle.path(), Permissions::from_mode(mode | OWNER_ACCESS));
+        }
+        File::open(handle.path()).map(Self)
     }
 
     /// A path that leads to this folder while it is open.
@@ -130,11 +147,6 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
                 return Ok(Some(WalkEntry { path, metadata }));
             }
         }
-    }
-
-    /// Skips the content of the folder that [`Self::next_entry`] has just returned.
-    pub fn skip_folder(&mut self) {
-        self.unread = None;
     }
 
     fn read_folder(&mut self, folder: &Path) -> io::Result<()> {

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
@@ -157,6 +157,13 @@ fn clean_ok(plan: &CleanupPlan) -> JobFiles {
     let files = clean(plan, false);
     assert_eq!(files.errors, [""; 0]);
     files
+}
+
+/// The number and size of the output files in each group that is kept.
+fn kept_outputs(files: &JobFiles) -> Vec<(u64, u64)> {
+    let groups = files.groups.iter();
+    let kept = groups.filter(|group| group.is_kept && group.kind() == FileKind::Outputs);
+    kept.map(|group| (group.file_count, group.bytes)).collect()
 }
 
 fn freed_bytes(files: &JobFiles) -> u64 {
@@ -326,7 +333,7 @@ fn user_files_are_kept_and_reported() {
     let remaining = ["convoy-owner", "model.safetensors", "step-00000001"];
     assert_eq!(disk.names("saved/mine-1"), remaining);
     assert_eq!(disk.names("saved/mine-1/step-00000001"), ["notes.txt"]);
-    assert!(files.notes[0].contains("model.safetensors"), "{files:?}");
+    assert_eq!(kept_outputs(&files), [(2, 12)]);
 }
 
 #[test]
@@ -433,11 +440,9 @@ fn files_of_a_script_are_named_and_kept_until_the_plan_asks_for_them() {
         write(&folder.join("plots/a/b.txt"), "mine");
         write(&folder.join("step-00000003/grid.png"), "mine");
         symlink(disk.path("outside"), folder.join("plots/link")).unwrap();
-        let notes = clean_ok(&plan).notes;
-        assert!(
-            notes.len() == 1 && notes[0].contains("--files"),
-            "{notes:?}"
-        );
+        let files = clean_ok(&plan);
+        assert!(matches!(kept_outputs(&files)[..], [(3, _)]), "{files:?}");
+        assert_eq!(files.notes, [""; 0]);
         let after_plain_removal = disk.files();
 
         plan.deletes_outputs = true;
@@ -474,4 +479,36 @@ fn files_of_a_script_are_deleted_only_in_the_jobs_own_folder() {
         assert_eq!(folder.join("notes.txt").exists(), token != Some(OWN_TOKEN));
         assert!(nested.join("mine-1/notes.txt").exists());
     }
+}
+
+#[test]
+fn sizes_of_jobs_include_their_output_files_and_no_folder_of_people() {
+    let disk = Disk::new();
+    disk.write_job_files(Some(OWN_TOKEN), "saved", "");
+    write(&disk.path("saved/mine-1/out.bin"), &"a".repeat(1 << 20));
+    write(&disk.path("saved/photos-2024/a.jpg"), "not of a job");
+    let sizes = job_sizes(&disk.path("work"), None, &disk.path(""));
+    assert!(
+        matches!(&sizes[..], [(id, bytes)] if *id == job() && *bytes > 1 << 20),
+        "{sizes:?}"
+    );
+}
+
+#[test]
+fn outputs_that_are_too_many_to_count_or_too_deep_to_list_are_still_deleted() {
+    let disk = Disk::new();
+    let folder = disk.claim("saved", Some(OWN_TOKEN)).join("mine-1");
+    write(&folder.join("folder/".repeat(400)).join("file"), "deep");
+    write(&folder.join("locked/0"), "one of many");
+    for number in 1..6_000 {
+        let link = folder.join(format!("locked/{number}"));
+        fs::hard_link(folder.join("locked/0"), link).unwrap();
+    }
+    fs::set_permissions(folder.join("locked"), fs::Permissions::from_mode(0o500)).unwrap();
+    let mut plan = disk.plan(KeepCheckpoints::Nothing);
+    let kept = clean_ok(&plan).groups.remove(0);
+    assert!(kept.is_partial && kept.file_count < 6_000, "{kept:?}");
+    plan.deletes_outputs = true;
+    clean_ok(&plan);
+    assert!(!folder.exists());
 }

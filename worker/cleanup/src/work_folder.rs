@@ -225,7 +225,7 @@ impl WorkFolder {
 }
 
 /// Job ids end with a hyphen and the job's number.
-fn parse_job_id(name: &str) -> Option<JobId> {
+pub(crate) fn parse_job_id(name: &str) -> Option<JobId> {
     name.rsplit_once('-')?.1.parse::<u64>().ok()?;
     JobId::try_from(name.to_owned()).ok()
 }

@@ -73,7 +73,8 @@ pub(super) async fn remove(
                 dry_run: options.dry_run,
                 models: options.models,
                 forgotten_idle_s: options.forgotten.then_some(min_idle.as_secs()),
-                output_files: selection.includes_outputs(),
+                output_files: options.files,
+                counts_kept_outputs: true,
                 ..v1::CleanOptions::default()
             },
         };
@@ -110,7 +111,7 @@ fn select(
         job_and_user.is_some_and(|(job, user)| job.owner != user)
     };
     match selection {
-        Selection::Named { jobs, .. } => {
+        Selection::Named(jobs) => {
             let ids = check_removable(jobs, known_jobs, options.forgotten)?;
             if let Some(job) = ids.iter().find(|id| has_other_owner(id)) {
                 bail!("job {job} is not yours, so nothing was removed: ask its owner or an admin");

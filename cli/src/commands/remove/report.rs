@@ -8,6 +8,8 @@ use convoy_cli::formatting::{count, one_line, size};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
+use super::KeptOutputs;
+
 /// Shown instead of a job id for uploaded files that belong to no job.
 const UPLOADS: &str = "uploads without a job";
 
@@ -16,6 +18,7 @@ pub(super) struct RemovalReport {
     dry_run: bool,
     freed_bytes: u64,
     retained_bytes: u64,
+    pub(super) kept_outputs: KeptOutputs,
     /// Jobs that had files freed.
     jobs: BTreeSet<String>,
     /// The groups of undeleted files that were already counted. Nodes that share a folder all
@@ -39,6 +42,11 @@ impl RemovalReport {
         let location = node.map_or_else(String::new, |node| format!(" on node {node}"));
         for group in &files.groups {
             if self.is_duplicate(&job, group) {
+                continue;
+            }
+            let is_kept_output = group.is_kept && group.kind() == FileKind::Outputs;
+            if is_kept_output {
+                self.kept_outputs.add(&job, &location, group);
                 continue;
             }
             let (verb, sum) = match (group.is_kept, self.dry_run) {
@@ -112,6 +120,7 @@ impl RemovalReport {
                 "{retained_size} of final models kept; --models deletes them"
             ));
         }
+        self.kept_outputs.print_summary();
         ensure!(
             self.failures == 0,
             "{} (see above) prevented some files from being {}: fix the cause and run the same command again",

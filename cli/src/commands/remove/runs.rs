@@ -38,7 +38,7 @@ pub(super) fn remove(
         "there is no folder {path}: pass the same --work-dir as for `convoy run`"
     );
     let is_selected = |job: &JobId| match selection {
-        Selection::Named { jobs, .. } => jobs.contains(job),
+        Selection::Named(jobs) => jobs.contains(job),
         Selection::OlderThan(_) => true,
     };
     let mut folders = WorkFolder::list(work_dir, None, is_selected)?;
@@ -46,7 +46,7 @@ pub(super) fn remove(
     folders.retain(|folder| folder.is_run);
     match selection {
         Selection::OlderThan(age) => folders.retain(|folder| folder.is_idle_for(age)),
-        Selection::Named { jobs, .. } => {
+        Selection::Named(jobs) => {
             if let Some(job) = jobs
                 .iter()
                 .find(|job| folders.iter().all(|folder| folder.job != **job))
@@ -67,7 +67,7 @@ pub(super) fn remove(
     }
     let mut removed = Vec::new();
     for folder in &folders {
-        match remove_run(folder, selection, options, report) {
+        match remove_run(folder, options, report) {
             Ok(is_removed) => removed.extend(is_removed.then_some(folder)),
             Err(error) => report.fail(&format!("{}: {error:#}", folder.job)),
         }
@@ -147,7 +147,6 @@ fn check_removable(folder: &WorkFolder, allow_unfinished: bool) -> Result<Remova
 /// Returns `false` if the run was skipped.
 fn remove_run(
     folder: &WorkFolder,
-    selection: Selection<'_>,
     options: &RemovalOptions,
     report: &mut RemovalReport,
 ) -> anyhow::Result<bool> {
@@ -160,7 +159,7 @@ fn remove_run(
     };
     let mut plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
     convoy_launch::archive::follow_project(&mut plan)?;
-    plan.deletes_outputs = selection.includes_outputs();
+    plan.deletes_outputs = options.files;
     // Remove the coordinator's data first, so that the run can't be resumed while its checkpoints
     // are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;

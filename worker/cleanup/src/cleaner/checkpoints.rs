@@ -60,7 +60,6 @@ impl Cleaner<'_> {
         // Delete the script's output files first, since some may be inside checkpoint folders,
         // which must be empty to be removed.
         if job.has_owner
-            && self.plan.deletes_outputs
             && let Err(error) = self.clean_outputs(&job.folder)
         {
             push_message(&mut self.report.errors, error.to_string());
