@@ -51,30 +51,50 @@ pub(crate) fn copy_code(
     let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);
     let (list, _) = code.import(&store, &Progress::default())?;
-    if spec.command.is_some()
-        && let Some(note) = omission_note(&list)
-    {
-        print_line(&note);
+    if spec.command.is_some() {
+        for note in omission_notes(&list) {
+            print_line(&note);
+        }
     }
     Ok((PinnedFiles::new(list, store, folder.into()), temporary))
 }
 
 /// Names the top-level entries that a command will not find in its copy of the folder.
-fn omission_note(list: &FileList) -> Option<String> {
+fn omission_notes(list: &FileList) -> Vec<String> {
     let copied = BTreeSet::from_iter(
         list.entries()
             .filter_map(|(_, entry)| entry.name.iter().next()),
     );
-    let entries = fs::read_dir(&list.origin().base).ok()?.flatten();
-    let mut omitted = BTreeSet::from_iter(entries.map(|entry| entry.file_name()));
-    omitted.retain(|name| {
+    let (mut ignored, mut unsupported) = (BTreeSet::new(), BTreeSet::new());
+    for entry in fs::read_dir(&list.origin().base)
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let (name, path) = (entry.file_name(), entry.path());
         let is_hidden = name.as_encoded_bytes().starts_with(b".") || name == "__pycache__";
-        !is_hidden && !copied.contains(name.as_os_str())
-    });
-    let names = short_list(omitted.iter().map(|name| format!("{name:?}")));
+        if is_hidden || copied.contains(name.as_os_str()) {
+            continue;
+        }
+        let is_empty_folder = || fs::read_dir(&path).is_ok_and(|mut rest| rest.next().is_none());
+        if path.is_file() || (path.is_dir() && !is_empty_folder()) {
+            ignored.insert(name);
+        } else {
+            unsupported.insert(name);
+        }
+    }
     let cure = "to include an ignored file or folder, add a line !NAME to .convoyignore";
-    (!omitted.is_empty())
-        .then(|| format!("note: excluded from the job's copy of this folder: {names}; {cure}"))
+    let cause = "sockets, pipes, devices, broken links and empty folders are never copied";
+    let mut notes = Vec::new();
+    for (names, hint) in [(ignored, cure), (unsupported, cause)] {
+        if !names.is_empty() {
+            let names = short_list(names.iter().map(|name| format!("{name:?}")));
+            notes.push(format!(
+                "note: excluded from the job's copy of this folder: {names}; {hint}"
+            ));
+        }
+    }
+    notes
 }
 
 /// A temporary copy of a job's code, in which its script is checked. It is removed on drop.
