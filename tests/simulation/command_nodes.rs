@@ -37,6 +37,8 @@ pub(crate) enum Fault {
 pub(crate) struct Plan {
     seed: u64,
     fault: Fault,
+    /// Agents neither stop commands after a notice nor report stored exits, as up to ef832ff.
+    has_old_agents: bool,
 }
 
 pub(crate) const SPOT_NOTICES: Suite<Plan> = Suite {
@@ -53,6 +55,7 @@ pub(crate) const SPOT_NOTICES: Suite<Plan> = Suite {
     generate: |seed| Plan {
         seed,
         fault: Fault::SpotNotice,
+        has_old_agents: false,
     },
     run,
     shrink_candidates: |_| Vec::new(),
@@ -65,6 +68,7 @@ pub(crate) const AGENT_RESTARTS: Suite<Plan> = Suite {
     generate: |seed| Plan {
         seed,
         fault: Fault::AgentRestart,
+        has_old_agents: false,
     },
     ..SPOT_NOTICES
 };
@@ -77,6 +81,25 @@ fn spot_notices_lose_no_file_of_a_command() {
 #[test]
 fn command_that_has_succeeded_never_runs_again() {
     run_suite(&AGENT_RESTARTS);
+}
+
+#[test]
+fn lost_files_and_second_runs_are_found_with_old_agents() {
+    let cases = [
+        (Fault::SpotNotice, "is lost"),
+        (Fault::AgentRestart, "runs again after its success"),
+    ];
+    for (fault, violation) in cases {
+        let is_found = (0..SPOT_NOTICES.default_runs).any(|seed| {
+            let plan = Plan {
+                seed,
+                fault,
+                has_old_agents: true,
+            };
+            run(plan, false).is_err_and(|failure| failure.message.contains(violation))
+        });
+        assert!(is_found, "{fault:?}");
+    }
 }
 
 /// A file is named after the incarnation of the worker that wrote it.
@@ -105,6 +128,7 @@ impl JobHistory {
 struct Simulation {
     random: Random,
     recorder: Recorder,
+    has_old_agents: bool,
     now_ms: u64,
     coordinator: OnlyCoordinator,
     /// A reclaimed machine stays in the list, without an agent or files.
@@ -116,6 +140,7 @@ fn run(plan: Plan, keep_trace: bool) -> RunResult {
     let mut simulation = Simulation {
         random: Random::new(plan.seed),
         recorder: Recorder::new(plan.seed, keep_trace),
+        has_old_agents: plan.has_old_agents,
         now_ms: 0,
         coordinator: OnlyCoordinator::new(plan.seed),
         nodes: Vec::new(),
@@ -184,6 +209,7 @@ impl Simulation {
             self.pass_time(TICK_MS)?;
         }
         self.trace(format!("node {node} is reclaimed"));
+        self.record_unsaved_files(node);
         self.nodes[node].destroy();
         self.check_files()
     }

@@ -186,7 +186,9 @@ impl Simulation {
         while let Some(directive) = self.next_directive(node) {
             self.on_directive(node, directive)?;
         }
-        self.stop_commands_for_drain(node);
+        if !self.has_old_agents {
+            self.stop_commands_for_drain(node);
+        }
         self.end_processes(node)?;
         self.copy_files(node);
         self.send_reports(node);
@@ -199,8 +201,18 @@ impl Simulation {
         Ok(())
     }
 
+    /// The commands that still run have written files too, which go with the node's disk.
+    pub(super) fn record_unsaved_files(&mut self, node: usize) {
+        let agents = self.nodes[node].agent.iter();
+        for worker in agents.flat_map(|agent| agent.processes.keys()) {
+            let history = self.jobs.get_mut(&worker.job).unwrap();
+            history.files.insert(worker.incarnation.0);
+        }
+    }
+
     fn exit_agent(&mut self, node: usize) {
         self.trace(format!("the agent of node {node} exits"));
+        self.record_unsaved_files(node);
         let session = self.nodes[node]
             .agent
             .take()
@@ -382,7 +394,9 @@ impl Simulation {
             };
             let Node { agent, exits, .. } = &mut self.nodes[node];
             let roster = &mut agent.as_mut().unwrap().roster;
-            exits.record(roster, &exit);
+            if !self.has_old_agents {
+                exits.record(roster, &exit);
+            }
             let actions = roster.on_exited(exit);
             self.perform(node, actions)?;
         }
