@@ -16,7 +16,6 @@ mod platform;
 pub(crate) mod writer;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 
 use ureq::Body;
@@ -59,8 +58,6 @@ pub(crate) struct Bucket {
     /// Maps normalized file names to their keys, for keys that contain `//` or `/./`.
     irregular_keys: Mutex<HashMap<String, String>>,
     searched_irregular_keys: Once,
-    /// Whether the store has accepted any request, which shows that the keys were once right.
-    was_accepted: AtomicBool,
 }
 
 enum Service {
@@ -109,7 +106,6 @@ impl Bucket {
             },
             irregular_keys: Mutex::default(),
             searched_irregular_keys: Once::new(),
-            was_accepted: AtomicBool::new(false),
         }
     }
 
@@ -302,7 +298,6 @@ impl Bucket {
             // Status 412 for a write is left to the writer, since it may mean that the object
             // exists.
             if is_file_response(status) || (!is_read && status == StatusCode::PRECONDITION_FAILED) {
-                self.was_accepted.store(true, Ordering::Relaxed);
                 return Ok(response);
             }
             let error = ErrorBody::read(&mut response);

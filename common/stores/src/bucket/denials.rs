@@ -1,7 +1,5 @@
 //! Explains why a bucket has denied a request, and decides whether the denial may end by itself.
 
-use std::sync::atomic::Ordering;
-
 use ureq::http::StatusCode;
 
 use super::{Bucket, Service};
@@ -17,8 +15,7 @@ const WRONG_SECRET_ERROR: &str = "SignatureDoesNotMatch";
 const CLOCK_ERROR: &str = "RequestTimeTooSkewed";
 
 impl Bucket {
-    /// Distinguishes credentials that are no longer valid from wrong ones, and from valid ones that
-    /// lack a permission.
+    /// Distinguishes credentials that are no longer valid from valid ones that lack a permission.
     pub(super) fn denial(
         &self,
         status: StatusCode,
@@ -40,9 +37,8 @@ impl Bucket {
         }
         let is_temporary = match code {
             // A denial without an error code comes from a CDN or a proxy, not from the bucket.
-            None | Some(UNKNOWN_KEY_ERROR) => true,
-            // A secret that worked before has been rotated. Any other is a mistake.
-            Some(WRONG_SECRET_ERROR) => self.was_accepted.load(Ordering::Relaxed),
+            // Keys may have been rotated; callers wait for new ones only if the old ones worked.
+            None | Some(UNKNOWN_KEY_ERROR | WRONG_SECRET_ERROR) => true,
             Some(_) => status == StatusCode::UNAUTHORIZED,
         };
         let reason = format!(
