@@ -214,11 +214,11 @@ impl<L: Log> Leader<L> {
         self.needs_round |= effects.impact == CommandImpact::Decisions;
         if let Ok(Outcome::Submitted(job)) = result {
             self.views.mark_changed(job);
-            self.views.prune(&self.cluster);
-            // A submission may have pushed the oldest ended job out of the state.
-            if self.jobs.len() > self.cluster.job_count() {
-                self.jobs.retain(|id, _| self.cluster.job(id).is_some());
-            }
+        }
+        // The command may have pushed ended jobs out of the state.
+        self.views.prune(&self.cluster);
+        if self.jobs.len() > self.cluster.job_count() {
+            self.jobs.retain(|id, _| self.cluster.job(id).is_some());
         }
         if result
             .as_ref()

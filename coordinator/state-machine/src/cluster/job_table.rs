@@ -1,7 +1,8 @@
 //! Stores all jobs by number, with indexes by id, of open and started jobs, and of occupied slots.
 //!
 //! **Invariant:** the indexes are derived from the jobs, and only the jobs are stored in snapshots.
-//! Every change of a job's phase, owner or size, or of a worker's slot, goes through this table.
+//! Every change of a job's phase, owner, end time or size, or of a worker's slot, goes through this
+//! table.
 
 use std::collections::BTreeMap;
 
@@ -92,13 +93,13 @@ impl JobTable {
             .map(|((_, slot), worker)| (*slot, worker))
     }
 
-    /// The caller must not change what is indexed: the job's phase, owner and size, and its
-    /// workers' slots.
+    /// The caller must not change what is indexed: the job's phase, owner, end time and size, and
+    /// its workers' slots.
     pub(super) fn get_mut(&mut self, id: &JobId) -> Option<&mut Job> {
         self.jobs.get_mut(self.numbers.get(id)?)
     }
 
-    /// Like [`Self::get_mut`], but `change` may also set the job's owner and size.
+    /// Like [`Self::get_mut`], but `change` may also set the job's owner, end time and size.
     pub(super) fn update(&mut self, id: &JobId, change: impl FnOnce(&mut Job)) {
         if let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) {
             self.totals.subtract(job);

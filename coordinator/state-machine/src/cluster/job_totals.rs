@@ -50,8 +50,24 @@ pub(super) struct JobTotals {
     all: Totals,
     /// Has no entry for an owner without jobs.
     by_owner: SharedMap<Owner, Totals>,
-    /// The owner and number of each ended job.
-    ended: SharedMap<(Owner, u64), ()>,
+    ended: SharedMap<(Owner, EndOrder), ()>,
+}
+
+/// Orders ended jobs. A job that has trained for a week is among the first by its number, although
+/// its owner has yet to fetch its results.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct EndOrder {
+    ended_unix_ms: Option<u64>,
+    number: u64,
+}
+
+impl EndOrder {
+    fn new(job: &Job) -> Self {
+        Self {
+            ended_unix_ms: job.times.ended,
+            number: job.number,
+        }
+    }
 }
 
 impl JobTotals {
@@ -69,14 +85,16 @@ impl JobTotals {
     }
 
     /// The numbers of the ended jobs. The owner with the largest `weight` of ended jobs comes
-    /// first, and each owner's jobs are in submission order.
+    /// first, and each owner's jobs are in the order in which they ended.
     pub(super) fn ended_by_weight(&self, weight: fn(Amount) -> u64) -> impl Iterator<Item = u64> {
         let mut owners = Vec::from_iter(self.by_owner.iter());
         owners.sort_by_key(|(_, totals)| Reverse(weight(totals.ended)));
         owners.into_iter().flat_map(move |(owner, _)| {
-            let from_first = self.ended.starting_at(&(owner.clone(), 0_u64));
+            let from_first = self
+                .ended
+                .starting_at(&(owner.clone(), EndOrder::default()));
             let own = from_first.take_while(move |((other, _), ())| other == owner);
-            own.map(|((_, number), ())| *number)
+            own.map(|((_, order), ())| order.number)
         })
     }
 
@@ -86,19 +104,19 @@ impl JobTotals {
         totals.add(job);
         self.all.add(job);
         if job.phase.is_over() {
-            self.ended.insert((owner.clone(), job.number), ());
+            self.ended.insert((owner.clone(), EndOrder::new(job)), ());
         }
         self.by_owner.insert(owner, totals);
     }
 
-    /// `job` must have the owner, phase and size with which it was added.
+    /// `job` must have the owner, phase, end time and size with which it was added.
     pub(super) fn subtract(&mut self, job: &Job) {
         let owner = job.owner_name().cloned();
         let mut totals = self.for_owner(job.owner_name());
         totals.subtract(job);
         self.all.subtract(job);
         if job.phase.is_over() {
-            self.ended.remove(&(owner.clone(), job.number));
+            self.ended.remove(&(owner.clone(), EndOrder::new(job)));
         }
         if totals == Totals::default() {
             self.by_owner.remove(&owner);

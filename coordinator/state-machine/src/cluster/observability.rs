@@ -35,6 +35,7 @@ impl Cluster {
         let event_command = facts::is_event(&command).then(|| command.clone());
         let slot_change = facts::slot_change(self, &command);
         let is_progress = matches!(command, Command::RecordProgress { .. });
+        // A client can add annotations without waiting for the workers to end.
         let is_annotation = matches!(command, Command::AnnotateJob { .. });
         let existing = job.as_ref().and_then(|job| self.jobs.get(job));
         let before = JobStage::from_job(existing);
@@ -80,6 +81,10 @@ impl Cluster {
         if after == before && !is_progress {
             return;
         }
+        let has_just_ended = before < JobStage::Over && after == JobStage::Over;
+        if has_just_ended {
+            self.jobs.update(id, |job| job.times.ended = Some(unix_ms));
+        }
         // Not `job_mut`: a missing job must not reject the command here.
         let Some(job) = self.jobs.get_mut(id) else {
             return;
@@ -90,8 +95,7 @@ impl Cluster {
         if before < JobStage::Started && has_started(job) {
             job.times.started = Some(unix_ms);
         }
-        if before < JobStage::Over && after == JobStage::Over {
-            job.times.ended = Some(unix_ms);
+        if has_just_ended {
             job.curve.compact();
             job.value_curves.compact();
             if self.version >= ClusterVersion::OUTCOME_COUNTS {

@@ -110,8 +110,10 @@ impl Cluster {
 
     /// Makes an ended job open again, and clears the failure counts that ended it.
     fn reopen(&mut self, id: &JobId) -> Result<(), Rejection> {
+        self.jobs.update(id, |job| job.times.ended = None);
         let job = self.job_mut(id)?;
-        (job.crashes, job.suspicion, job.times.ended) = (None, None, None);
+        job.crashes = None;
+        job.suspicion = None;
         // A worker that exceeded its limit would fail the job again at once, so its exit now counts
         // as an ordinary kill.
         for worker in job.workers.values_mut() {

@@ -112,12 +112,12 @@ impl Cluster {
         let reason = format!(
             "the cluster was recovered from a backup, so the command's result is unknown; `convoy resume {id}` runs it again"
         );
-        if self.fail_job(id, reason).is_ok()
-            && let Some(job) = self.jobs.get_mut(id)
-        {
+        if self.fail_job(id, reason).is_ok() {
             let unix_ms = self.events.latest_unix_ms();
-            job.times.ended = Some(unix_ms);
-            job.measure_running_time(None, unix_ms);
+            self.jobs.update(id, |job| {
+                job.times.ended = Some(unix_ms);
+                job.measure_running_time(None, unix_ms);
+            });
         }
     }
 }

@@ -104,14 +104,14 @@ impl Cluster {
     /// too many bytes.
     ///
     /// Measuring takes time in proportion to the size, and each worker of a large job sends
-    /// reports. So a job with worker processes is skipped unless it `is_annotated`.
-    pub(super) fn measure_jobs(&mut self, ids: &[JobId], is_annotated: bool) {
+    /// reports. So a job with worker processes is measured only if `includes_running` is set.
+    pub(super) fn measure_jobs(&mut self, ids: &[JobId], includes_running: bool) {
         if self.version < ClusterVersion::STORAGE_LIMITS {
             return;
         }
         for id in ids {
             let job = self.jobs.get(id);
-            if let Some(job) = job.filter(|job| is_annotated || !job.has_processes()) {
+            if let Some(job) = job.filter(|job| includes_running || !job.has_processes()) {
                 let bytes = u32::try_from(encoded_bytes(job)).unwrap_or(u32::MAX);
                 self.jobs.update(id, |job| job.stored_bytes = bytes);
             }
@@ -126,8 +126,9 @@ impl Cluster {
     /// Gives the jobs from before this cluster version their sizes.
     pub(super) fn measure_all_jobs(&mut self) {
         let ids = Vec::from_iter(self.jobs().map(|job| job.id.clone()));
+        let includes_running = true;
         for id in ids {
-            self.measure_jobs(&[id], true);
+            self.measure_jobs(&[id], includes_running);
         }
     }
 
@@ -145,8 +146,8 @@ impl Cluster {
         }
     }
 
-    /// The oldest ended job of the user who has the most by `weight`, so that one user's many jobs
-    /// don't displace those of the others.
+    /// The job that ended first among those of the user who has the most by `weight`, so that one
+    /// user's many jobs don't displace those of the others.
     fn ended_job_to_drop(&self, weight: fn(Amount) -> u64, spared: &[JobId]) -> Option<u64> {
         let mut candidates = self.jobs.totals().ended_by_weight(weight);
         candidates.find(|number| {

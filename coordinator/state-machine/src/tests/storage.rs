@@ -49,8 +49,9 @@ impl Team {
             _ => Role::Member,
         };
         self.sequence += 1;
-        self.cluster
-            .apply(from_user(user, role, self.sequence, command))
+        let mut envelope = from_user(user, role, self.sequence, command);
+        envelope.unix_ms = Some(self.sequence);
+        self.cluster.apply(envelope)
     }
 
     fn submit(&mut self, user: &str, spec: &StoredSpec) -> Result<JobId, Rejection> {
@@ -266,17 +267,42 @@ fn upgrade_keeps_the_jobs_of_a_member_above_the_limit() {
 }
 
 #[test]
-fn queued_jobs_wait_while_their_owner_is_above_the_share_and_has_paused_jobs() {
+fn interrupted_job_of_an_owner_above_the_share_continues_before_any_other() {
     let mut team = Team::new();
-    team.cluster.apply(register("a", 1, 1)).unwrap();
+    team.cluster.apply(register("a", 1, 2)).unwrap();
     let jobs = team.fill(ADMIN, &spec_of(MAX_SPEC_BYTES));
-    assert_eq!(plan(&team.cluster).commands.len(), 1);
-    team.apply(ADMIN, pause(&jobs[0], "later")).unwrap();
-    assert!(plan(&team.cluster).commands.is_empty());
-    let reason = status_message(&team.cluster, &jobs[1]);
+    let starting = |team: &Team| {
+        let commands = plan(&team.cluster).commands;
+        Vec::from_iter(commands.iter().filter_map(Command::job).cloned())
+    };
+    assert_eq!(starting(&team), jobs[..2]);
+
+    let place = place_workers(&jobs[5], &[("a", 0)]);
+    team.cluster.apply(place).unwrap();
+    team.apply(ADMIN, pause(&jobs[5], "later")).unwrap();
+    let exit = worker_exited(worker(&jobs[5], 0, 1));
+    team.cluster.apply(exit).unwrap();
+    assert!(starting(&team).is_empty());
+    let reason = status_message(&team.cluster, &jobs[0]);
     assert!(reason.contains("coordinators' storage"), "{reason}");
-    team.cancel(ADMIN, &jobs[0]);
-    assert_eq!(plan(&team.cluster).commands.len(), 1);
+
+    team.apply(ADMIN, resume(&jobs[5])).unwrap();
+    assert_eq!(starting(&team), jobs[5..6]);
+    team.cancel(ADMIN, &jobs[5]);
+    assert_eq!(starting(&team), jobs[..2]);
+}
+
+#[test]
+fn long_job_that_has_just_ended_is_not_the_next_to_be_dropped() {
+    let (mut team, large) = (Team::new(), spec_of(MAX_SPEC_BYTES));
+    let long = team.submit("ada", &large).unwrap();
+    for _ in 0..1_000 {
+        team.submit_and_cancel("ada", &large);
+    }
+    team.cancel("ada", &long);
+    team.submit_and_cancel("ada", &large);
+    assert!(team.cluster.job(&long).is_some());
+    team.cluster.check_indexes();
 }
 
 #[test]

@@ -76,7 +76,7 @@ pub enum WaitReason {
     PreviousNodes { nodes: String },
     /// The job's `slots` and those of its owner's other jobs would exceed the owner's `cap`.
     SlotCap { slots: u32, cap: u32 },
-    /// The owner's jobs, of which some are paused, store more than their share.
+    /// The owner's jobs, of which some are paused or preempted, store more than their share.
     StoredBytes,
     /// A job with the same placement constraint is ahead in the queue.
     Behind {
@@ -196,7 +196,8 @@ impl fmt::Display for WaitReason {
             ),
             Self::StoredBytes => f.write_str(
                 "waiting because the unfinished jobs of its owner take too much of the \
-                 coordinators' storage: cancel some of them, or resume the paused ones",
+                 coordinators' storage: cancel some of them, or let the paused and preempted ones \
+                 finish",
             ),
             Self::GrantedToOthers => {
                 f.write_str("waiting for slots: jobs ahead in the queue get the free ones")
