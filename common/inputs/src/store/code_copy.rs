@@ -33,8 +33,9 @@ impl Store {
 }
 
 impl Claim {
-    /// Reserves `bytes` for the copy of this code, and returns its folder, which may not exist. A
-    /// copy that exists is never refused, so that its job can restart in a full store.
+    /// Reserves `bytes` for the copy of this code, and returns its folder, which may not exist. The
+    /// job has been accepted, so the inputs of others must not keep it from starting: if they are
+    /// all in use, the copy may exceed the store's limit, though not fill the disk.
     pub(crate) fn reserve_code_copy(
         &self,
         bytes: u64,
@@ -46,7 +47,18 @@ impl Claim {
             let _lock = store.lock()?;
             let digest = copy_digest(&id);
             let copy = [ContentId { digest, bytes }];
-            store.ensure_space(&id, &copy, bytes, progress)?;
+            match store.ensure_space(&id, &copy, bytes, progress) {
+                Err(InputError::OverLimit {
+                    needed_bytes,
+                    in_use_bytes,
+                    ..
+                }) => {
+                    let mut enlarged = store.clone();
+                    enlarged.limit_bytes = needed_bytes.saturating_add(in_use_bytes);
+                    enlarged.ensure_space(&id, &copy, bytes, progress)?;
+                }
+                result => result?,
+            }
             if !store.claimed_objects(&id).contains(&copy[0]) {
                 self.append(&copy)?;
             }

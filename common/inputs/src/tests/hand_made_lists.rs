@@ -174,6 +174,17 @@ fn copies_of_code_count_toward_the_limit() {
 }
 
 #[test]
+fn code_is_staged_beyond_the_limit_if_all_other_inputs_are_in_use() {
+    let (_folder, store) = store(1);
+    let (list, _claim) = upload(&store, &[("lib.so", &random_bytes(0, 300_000))]);
+    let _in_use = upload(&store, &[("data", &random_bytes(1, 600_000))]);
+    let (idle, _) = upload(&store, &[("weights", OTHERS_FILE)]);
+    stage(&store, list).unwrap();
+    assert!(!store.has(&idle.id()));
+    assert_eq!(store.complete_inputs().len(), 2);
+}
+
+#[test]
 fn copies_of_an_earlier_release_are_counted_and_stay_usable_in_a_full_store() {
     let (folder, store) = store(1);
     let library = random_bytes(0, 200_000);
