@@ -8,6 +8,7 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::command::{LEASE, LOST_NODE_TIMEOUT};
 use convoy_common::config::SpotCloud;
 use convoy_common::ids::{JobId, WorkerRef};
 use convoy_common::scheduling::JobRequest;
@@ -64,7 +65,10 @@ pub(crate) const SPOT_NOTICES: Suite<Plan> = Suite {
 pub(crate) const AGENT_RESTARTS: Suite<Plan> = Suite {
     name: "commands whose agents restart",
     test_filter: "never_runs_again",
-    required_coverage: &["successes without a coordinator"],
+    required_coverage: &[
+        "successes without a coordinator",
+        "nodes that were given up",
+    ],
     generate: |seed| Plan {
         seed,
         fault: Fault::AgentRestart,
@@ -112,6 +116,7 @@ struct JobHistory {
     /// The number of workers that succeeded in each run, by the incarnation of the run's worker 0.
     successes: BTreeMap<u64, u32>,
     workers: u32,
+    was_given_up: bool,
 }
 
 impl JobHistory {
@@ -167,6 +172,7 @@ impl Simulation {
             self.pass_time(delay_ms)?;
             match fault {
                 Fault::SpotNotice => self.reclaim(node)?,
+                Fault::AgentRestart if self.random.chance(200) => self.cut_off(node)?,
                 Fault::AgentRestart => self.restart_agent_unseen(node)?,
             }
         }
@@ -225,6 +231,25 @@ impl Simulation {
         self.pass_time(3_000)
     }
 
+    /// Cuts the node off until the leader has given up on its workers.
+    fn cut_off(&mut self, node: usize) -> CheckResult {
+        self.trace(format!("node {node} is cut off"));
+        self.recorder.cover("nodes that were given up", 1);
+        self.nodes[node].disconnect(self.now_ms);
+        self.nodes[node].is_cut_off = true;
+        self.pass_time(LEASE.as_millis() as u64)?;
+        self.stop_all_processes(node);
+        self.pass_time((LOST_NODE_TIMEOUT - LEASE).as_millis() as u64 + 10_000)?;
+        // Those that could not be restarted have failed, even if they succeeded unseen.
+        for job in self.coordinator.running().cluster().jobs() {
+            if let Some(history) = self.jobs.get_mut(&job.id) {
+                history.was_given_up |= job.state() == PhaseName::Failed;
+            }
+        }
+        self.nodes[node].is_cut_off = false;
+        self.pass_time(3_000)
+    }
+
     fn stop_coordinator(&mut self) {
         self.trace("the coordinator is killed".to_owned());
         self.coordinator.kill();
@@ -260,7 +285,8 @@ impl Simulation {
         let cluster = self.coordinator.running().cluster();
         for (id, history) in &self.jobs {
             let state = cluster.job(id).unwrap().state();
-            if history.has_succeeded() != (state == PhaseName::Finished) {
+            let is_finished = state == PhaseName::Finished;
+            if history.has_succeeded() != is_finished && !history.was_given_up {
                 return violated(format!("{id} is {state:?}, which is not what happened"));
             }
         }

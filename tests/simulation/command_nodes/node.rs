@@ -32,6 +32,7 @@ const STOP_GRACE_MS: u64 = 30_000;
 pub(super) struct Node {
     id: NodeId,
     is_spot: bool,
+    pub(super) is_cut_off: bool,
     /// By job and by the node that wrote them. The node's own are in the working folder.
     files: BTreeMap<(JobId, NodeId), Files>,
     /// The agent keeps these on disk.
@@ -145,6 +146,7 @@ impl Simulation {
         self.nodes.push(Node {
             id: format!("n{node}").try_into().unwrap(),
             is_spot,
+            is_cut_off: false,
             files: BTreeMap::new(),
             exits: CommandExits::default(),
             agent: None,
@@ -227,7 +229,7 @@ impl Simulation {
     /// Opens a session if there is none.
     fn next_directive(&mut self, node: usize) -> Option<Directive> {
         let coordinator = self.coordinator.process.as_mut()?;
-        let node = &mut self.nodes[node];
+        let node = Some(&mut self.nodes[node]).filter(|node| !node.is_cut_off)?;
         if node.agent().session.is_none() {
             let now = MonotonicTime::from_ms(self.now_ms);
             node.agent().session = coordinator.open_agent(node.hello(), now).ok();
@@ -349,11 +351,15 @@ impl Simulation {
         let Some(stop) = agent.drain.command_stop(now) else {
             return;
         };
-        for worker in Vec::from_iter(agent.processes.keys().cloned()) {
-            self.stop_process(node, &worker);
-        }
+        self.stop_all_processes(node);
         if stop == CommandStop::Kill {
             self.nodes[node].hasten_commands(self.now_ms);
+        }
+    }
+
+    pub(super) fn stop_all_processes(&mut self, node: usize) {
+        for worker in Vec::from_iter(self.nodes[node].agent().processes.keys().cloned()) {
+            self.stop_process(node, &worker);
         }
     }
 
