@@ -7,14 +7,10 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 
-use convoy_files::{CreateOutcome, ensure_folder, folder_tree};
+use convoy_files::{CreateOutcome, ensure_folder, folder_tree, free_bytes};
 
 use super::{Claim, Store, VIEWS};
 use crate::{ContentId, Digest, InputError, digest_of};
-
-/// A cache only grows, so it starts afresh once it takes half of the store. What is built from it
-/// may need the other half.
-const MAX_SHARE_DIVISOR: u64 = 2;
 
 /// One use of a cache. Dropping it records the cache's size, which blocks.
 #[derive(Debug)]
@@ -76,8 +72,11 @@ impl CacheFolder {
 
     /// Counts and syncs what was written. `None` if the cache must not be kept.
     fn settle(&self, claim: &Claim) -> Option<()> {
-        let bytes = folder_tree::used_bytes(&self.path())
-            .filter(|bytes| *bytes <= self.store.limit_bytes / MAX_SHARE_DIVISOR)?;
+        let bytes = folder_tree::used_bytes(&self.path())?;
+        let free_bytes = free_bytes(&self.store.folder).unwrap_or(u64::MAX);
+        if is_too_large(bytes, self.store.limit_bytes, free_bytes) {
+            return None;
+        }
         let objects = self.store.claimed_objects(&self.id);
         let counted_bytes: u64 = objects.iter().map(|object| object.bytes).sum();
         if bytes > counted_bytes {
@@ -104,6 +103,12 @@ impl Drop for CacheFolder {
             tracing::warn!(%error, "cannot delete a cache of downloaded packages");
         }
     }
+}
+
+/// A cache only grows, so it starts afresh once it takes half of the store's limit, or more of the
+/// disk than is left.
+fn is_too_large(bytes: u64, limit_bytes: u64, free_bytes: u64) -> bool {
+    bytes > limit_bytes / 2 || bytes > free_bytes
 }
 
 #[cfg(test)]
@@ -152,6 +157,12 @@ mod tests {
         assert!(files[0].exists());
         drop(other_use);
         assert!(!files[0].exists());
+    }
+
+    #[test]
+    fn cache_that_has_filled_a_disk_is_too_large_under_any_limit() {
+        assert!(is_too_large(900, u64::MAX, 100));
+        assert!(!is_too_large(100, u64::MAX, 900));
     }
 
     #[test]
