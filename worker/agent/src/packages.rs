@@ -47,6 +47,8 @@ pub(crate) struct UvFailure {
     reason: String,
     log: PathBuf,
     pub(crate) last_lines: Vec<String>,
+    /// The build was filling a disk or had too many processes, so no node should try it again.
+    pub(crate) is_over_limit: bool,
 }
 
 impl Installation<'_> {

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
+use convoy_common::exit::ExitCause;
 use convoy_common::units::duration;
 use convoy_packages::Build;
 use convoy_process::{Child, Signal};
 use tokio::sync::oneshot;
 
 use super::{Installation, UvFailure};
-use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits, wait_until_exceeded};
+use crate::limits::{DiskMonitor, Violation, WorkerCgroup, WorkerLimits, wait_until_exceeded};
 use crate::log_file::LogFile;
 use crate::reaper::Reaper;
 use crate::sandbox::{BuildNeeds, SandboxProcess};
@@ -88,20 +89,22 @@ impl UvRunner<'_> {
         tracing::debug!(worker = %assignment.worker, pid, "uv started");
         cgroup.iter().try_for_each(|cgroup| cgroup.add(pid))?;
         container.start(pid).await;
-        // The reason why the command failed, or `None` if it succeeded.
+        // `None` if the command succeeded.
         let failure = tokio::select! {
             exit = &mut exited => {
                 let exit = exit.context("cannot get uv's exit status")?;
                 let violation = cgroup.as_ref().and_then(WorkerCgroup::violation);
-                let cause = violation.map_or(exit.message, |violation| violation.to_string());
-                (!exit.success).then_some(cause)
+                (!exit.success).then(|| match violation {
+                    Some(violation) => self.limit_failure(&violation),
+                    None => self.failure(&exit.message),
+                })
             }
             violation = wait_until_exceeded(pid, cgroup.as_ref(), context.limits.memory_mib) => {
-                Some(violation.to_string())
+                Some(self.limit_failure(&violation))
             }
-            violation = disks.wait_until_filling(pid) => Some(violation.to_string()),
+            violation = disks.wait_until_filling(pid) => Some(self.limit_failure(&violation)),
             () = tokio::time::sleep(MAX_RUN_TIME) => {
-                Some(format!("it did not finish within {}", duration(MAX_RUN_TIME)))
+                Some(self.failure(&format!("it did not finish within {}", duration(MAX_RUN_TIME))))
             }
         };
         // Kill uv if it is still running.
@@ -110,7 +113,7 @@ impl UvRunner<'_> {
             Container::Sandbox(sandbox) => sandbox.finish(context.store.clone()).await,
             Container::Reaper(reaper) => drop(reaper),
         }
-        failure.map_or(Ok(()), |cause| Err(self.failure(&cause).into()))
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
     }
 
     /// Returns the container, and the command to spawn: the sandbox's launcher or the reaper, which
@@ -146,6 +149,14 @@ impl UvRunner<'_> {
             reason: format!("uv failed ({cause}) on this node, which has {python}"),
             log: self.log.path.clone(),
             last_lines: self.log.last_lines(),
+            is_over_limit: false,
+        }
+    }
+
+    fn limit_failure(&self, violation: &Violation) -> UvFailure {
+        UvFailure {
+            is_over_limit: violation.cause() == ExitCause::OverLimit,
+            ..self.failure(&violation.to_string())
         }
     }
 }

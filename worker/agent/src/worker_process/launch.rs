@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use convoy_client::inputs::run_on_thread;
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::SpecErrors;
 use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SiblingError, SpawnError};
@@ -98,6 +99,9 @@ pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> E
         && let Some(failure) = error.downcast_ref::<UvFailure>()
     {
         report.last_lines.clone_from(&failure.last_lines);
+        if failure.is_over_limit {
+            report.cause = ExitCause::OverLimit;
+        }
     }
     if let LaunchError::Check(failure) = error {
         match failure {
