@@ -34,7 +34,7 @@ pub use daemon::Daemon;
 pub use hosted_cluster::{AGENTS, COORDINATORS, HostedCluster};
 pub use network::{Host, Network};
 pub use shared_node::{SharedNode, User};
-pub use site::Site;
+pub use site::{OUTLAST_OUTAGES, Site};
 pub use team::Team;
 pub use test_folder::TestFolder;
 pub use thread_freezer::ThreadFreezer;

@@ -11,6 +11,9 @@ use serde_json::Value;
 use crate::coordinators::Coordinators;
 use crate::{Daemon, binary, convoy, eventually};
 
+/// The flag with which an agent outlasts any outage of the coordinator that a test causes.
+pub const OUTLAST_OUTAGES: [&str; 2] = ["--coordinator-timeout-ms", "600000"];
+
 /// A running cluster. Its processes and folders are removed on drop.
 pub struct Site {
     // Drop order matters: agents must exit before `coordinators` removes their folders.
@@ -41,6 +44,7 @@ impl Site {
                 .args(["--coordinator", &self.coordinators.endpoints()])
                 .args(["--node-id", node, "--slots", "1", "--untried", "--work-dir"])
                 .arg(self.node(node))
+                .args(OUTLAST_OUTAGES)
                 .env_remove("CONVOY_CACHE")
                 .envs(variables.iter().copied());
             let log = self.coordinators.folder().join(format!("{node}.log"));

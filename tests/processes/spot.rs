@@ -5,7 +5,7 @@ mod commands;
 use std::process::Command;
 
 use convoy_stores::mock::MockBucket;
-use harness::{Daemon, Run, Site, TestBench, binary, eventually};
+use harness::{Daemon, OUTLAST_OUTAGES, Run, Site, TestBench, binary, eventually};
 use serde_json::Value;
 
 use crate::ENDLESS_EPOCHS;
@@ -56,6 +56,7 @@ fn start_spot_node(site: &Site, node: &str, slots: u32, metadata: &Metadata) -> 
         .args(["--coordinator", &site.endpoints(), "--node-id", node])
         .args(["--slots", &slots.to_string(), "--untried", "--work-dir"])
         .arg(site.node(node))
+        .args(OUTLAST_OUTAGES)
         .env_remove("CONVOY_CACHE");
     metadata.be_watched_by(&mut command);
     let agent = Daemon::start(command, &site.node(node).with_extension("log"));
