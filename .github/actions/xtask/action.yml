@@ -27,4 +27,5 @@ runs:
       env:
         ARGUMENTS: ${{ inputs.arguments }}
         CARGO_INCREMENTAL: "0" # A runner builds only once.
+        CARGO_PROFILE_CI_CODEGEN_UNITS: "16"
       run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask $ARGUMENTS
