@@ -116,7 +116,8 @@ pub(crate) fn misnamed_ignored_tests(file: &File) -> Vec<Finding> {
 }
 
 /// Finds sleeps in tests, which make them slow or flaky. Conditions that can't be awaited must be
-/// polled in the harness or in a function named `eventually`.
+/// polled in the harness or in a function named `eventually`. A mock that must outlast a real
+/// timeout sleeps in a function named `simulate_latency`.
 pub(crate) fn sleeps_in_tests(file: &File) -> Vec<Finding> {
     if !file.is_rust() || file.path.starts_with("tests/harness/") {
         return Vec::new();
@@ -132,8 +133,8 @@ pub(crate) fn sleeps_in_tests(file: &File) -> Vec<Finding> {
     for (index, line) in code.lines().enumerate() {
         function = function_name(line).unwrap_or(function);
         let is_test = tests_begin.is_some_and(|begin| index >= begin);
-        if is_test && function != "eventually" && has_word(line, "sleep") && line.contains("sleep(")
-        {
+        let may_sleep = matches!(function, "eventually" | "simulate_latency");
+        if is_test && !may_sleep && has_word(line, "sleep") && line.contains("sleep(") {
             let message = "a test waits for an event, or polls in a function named eventually";
             findings.push(Finding::new(&file.path, index + 1, message));
         }

@@ -88,6 +88,11 @@ fn service_of_another_cloud_gives_a_warning_and_no_notice() {
     }
 }
 
+/// Takes longer than the usual timeout of a request.
+fn simulate_latency() {
+    thread::sleep(Duration::from_secs(6));
+}
+
 #[test]
 #[ignore = "the service takes longer than the usual timeout"]
 fn long_first_answer_of_azure_is_awaited() {
@@ -95,7 +100,7 @@ fn long_first_answer_of_azure_is_awaited() {
         if !request.target.starts_with("/metadata/scheduledevents") {
             return Reply::new(200, "pool_1");
         }
-        thread::sleep(Duration::from_secs(6));
+        simulate_latency();
         Reply::new(200, r#"{"Events": []}"#)
     });
     let mut service = connect(SpotCloud::Azure, &server);
