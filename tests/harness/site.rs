@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use crate::coordinators::Coordinators;
-use crate::{Daemon, binary, convoy, eventually};
+use crate::{Daemon, binary, convoy, eventually, interruptible};
 
 /// The flag with which an agent outlasts any outage of the coordinator that a test causes.
 pub const OUTLAST_OUTAGES: [&str; 2] = ["--coordinator-timeout-ms", "600000"];
@@ -39,7 +39,7 @@ impl Site {
     /// Starts agents with these environment variables, and waits until their nodes are alive.
     pub fn add_nodes(&mut self, nodes: &[&str], variables: &[(&str, &str)]) {
         for node in nodes {
-            let mut agent = Command::new(binary("convoy-agent"));
+            let mut agent = interruptible(binary("convoy-agent"));
             agent
                 .args(["--coordinator", &self.coordinators.endpoints()])
                 .args(["--node-id", node, "--slots", "1", "--untried", "--work-dir"])

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{Daemon, Site, eventually};
+use harness::{Daemon, Site, eventually, signal};
 
 use super::{Metadata, NOTICE, start_spot_node};
 
@@ -113,4 +113,67 @@ fn long_resumable_command_takes_its_folder_from_one_spot_machine_to_the_next() {
         "saved\nsaved\noriginal\nedited\nedited\n"
     );
     assert_eq!(fetch(&site, "count-1", "state"), "saved\nsaved\n");
+}
+
+#[test]
+#[ignore = "moves a command"]
+fn long_worker_that_stays_waits_for_the_files_of_one_that_joins_it() {
+    let mut site = Site::start(&[]);
+    let notices = [Metadata::start(), Metadata::start()];
+    let _staying = start_spot_node(&site, "a", 2, &notices[0]);
+    submit(&site, "busy", "--detach", "echo ready; sleep 1000");
+    wait_until_ready_on(&site, "busy-1", "a");
+    let leaving = start_spot_node(&site, "b", 1, &notices[1]);
+    let script = "[ -e started-$CONVOY_WORKER ] && exec test -e part-1-99
+        for part in $(seq 10 99); do echo data > part-$CONVOY_WORKER-$part; done
+        touch started-$CONVOY_WORKER; echo ready; sleep 1000";
+    submit(&site, "pair", "--detach --resumable --workers 2", script);
+    wait_until_ready_on(&site, "pair-2", "a");
+    eventually("both workers to be ready", || {
+        logs(&site, "pair-2").matches("ready").count() == 2
+    });
+    // This node receives the copy, but has no free slot.
+    site.add_nodes(&["stable"], &[]);
+    submit(&site, "other", "--detach", "echo ready; sleep 1000");
+    wait_until_ready_on(&site, "other-3", "stable");
+    site.convoy("cancel busy-1").unwrap();
+
+    notices[1].give_notice();
+    reclaim(&site, "b", leaving);
+    site.wait_for_job("pair-2", "the end", |view| view["state"] == "finished");
+}
+
+#[test]
+#[ignore = "waits until the agent gives up fetching the files"]
+fn long_command_whose_copy_is_gone_starts_without_it_also_after_an_interrupted_start() {
+    let mut site = Site::start(&[]);
+    let metadata = Metadata::start();
+    let spot = start_spot_node(&site, "spot", 1, &metadata);
+    let script = r#"[ "$1" = again ] && exit; touch state; echo ready; sleep 1000"#;
+    let flags = "--detach --resumable --restart-arg again";
+    submit(&site, "moved", flags, script);
+    wait_until_ready_on(&site, "moved-1", "spot");
+    site.add_nodes(&["stable"], &[]);
+    submit(&site, "busy", "--detach", "echo ready; sleep 1000");
+    wait_until_ready_on(&site, "busy-2", "stable");
+    metadata.give_notice();
+    reclaim(&site, "spot", spot);
+
+    let folder = site.node("stable").join("checkpoints/moved-1");
+    fs::remove_dir_all(&folder).unwrap();
+    site.convoy("cancel busy-2").unwrap();
+    eventually("the agent to prepare the start", || folder.exists());
+    site.kill_coordinator();
+    signal(site.agent_pid("stable"), "INT");
+    eventually("the agent to stop the start", || {
+        let log = site.agent_log("stable");
+        log.contains("it was stopped because the agent received SIGINT")
+    });
+    site.kill("stable");
+    site.restart_coordinator();
+    site.add_nodes(&["stable"], &[]);
+
+    site.wait_for_job("moved-1", "the end", |view| view["state"] == "finished");
+    let output = logs(&site, "moved-1");
+    assert!(output.contains("no files of the command's earlier runs"));
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use convoy_bench::{ModelCluster, ModelJob};
 use convoy_common::accounts::{Actor, Role};
 use convoy_common::command::RankFailure;
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, UserName, WorkerRef};
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
@@ -24,6 +25,7 @@ pub(super) const USERS: [&str; 2] = ["a", "b"];
 pub(super) enum Exit {
     Success,
     Stopped,
+    NotStarted,
     /// A rank failed at this time, which is also its exit code.
     FailedAt(u8),
 }
@@ -212,15 +214,15 @@ impl Lab {
                 unix_ms: exit_code.into(),
                 exit_code,
             }),
-            Exit::Success | Exit::Stopped => None,
+            Exit::Success | Exit::Stopped | Exit::NotStarted => None,
         };
         let exit_report = ExitReport {
-            pid: 1,
+            pid: u32::from(exit != Exit::NotStarted),
             description: "it ended".to_owned(),
             clean: exit == Exit::Success,
             last_lines: Vec::new(),
             log_path: String::new(),
-            cause: None,
+            cause: (exit == Exit::NotStarted).then_some(ExitCause::NotStarted),
             rank_failure,
         };
         self.apply(Command::WorkerEnded {

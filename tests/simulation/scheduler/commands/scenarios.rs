@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 use super::lab::{Exit, Lab, node, user};
 
+mod moves;
+
 const LONG_S: u64 = 1_000_000;
 
 fn plain() -> JobRequest {
@@ -390,16 +392,18 @@ fn success_counts_although_the_command_was_paused_before_it_was_known() {
 
 #[test]
 fn success_on_a_node_that_was_given_up_counts_when_the_node_returns() {
-    let mut lab = Lab::new(&[1]);
-    let job = lab.exec("a", 1, json!({"max_restarts": 1}), plain());
-    let worker = lab.workers(&job).remove(0);
-    lab.apply(Command::NodeLost {
-        agent: ModelCluster::agent(node(0)),
-        reason: "it is silent".to_owned(),
-    });
-    lab.exit(&worker, Exit::Stopped);
-    lab.settle();
-    assert_eq!(lab.states([&job]), [Waiting]);
-    lab.exit(&worker, Exit::Success);
-    assert_eq!(lab.states([&job]), [PhaseName::Finished]);
+    for (max_restarts, meanwhile) in [(1, Waiting), (0, Failed)] {
+        let mut lab = Lab::new(&[1]);
+        let job = lab.exec("a", 1, json!({"max_restarts": max_restarts}), plain());
+        let worker = lab.workers(&job).remove(0);
+        lab.apply(Command::NodeLost {
+            agent: ModelCluster::agent(node(0)),
+            reason: "it is silent".to_owned(),
+        });
+        lab.exit(&worker, Exit::Stopped);
+        lab.settle();
+        assert_eq!(lab.states([&job]), [meanwhile]);
+        lab.exit(&worker, Exit::Success);
+        assert_eq!(lab.states([&job]), [PhaseName::Finished]);
+    }
 }
