@@ -75,19 +75,28 @@ pub(super) fn will_nodes_return(cluster: &Cluster, job: &Job) -> bool {
     nodes.all(|node| node.is_some_and(|node| !node.needs_evacuation()))
 }
 
-/// The node for whose files a queued command waits before it moves. That node is either unreachable
-/// or about to go away, in which case its bandwidth is needed for the copy of the drain.
+/// The node for whose files a queued command waits before it starts. That node is either
+/// unreachable or about to go away, in which case its bandwidth is needed for the drain's copy.
 pub(super) fn awaited_node<'a>(cluster: &Cluster, job: &'a Job) -> Option<&'a NodeId> {
-    if !job.is_command() || job.phase != JobPhase::Waiting || will_nodes_return(cluster, job) {
+    if !job.is_command() || job.phase != JobPhase::Waiting {
         return None;
     }
-    let is_ready = |node: &Node| node.is_alive() && node.leaving.is_none();
-    let sources = job
-        .workers
-        .keys()
-        .filter_map(|id| source(cluster, job, *id));
-    let mut holders = sources.map(Source::holder);
-    holders.find(|holder| !cluster.node(holder).is_some_and(is_ready))
+    let is_moving = !will_nodes_return(cluster, job);
+    let ids = job.workers.keys();
+    let sources = ids.filter_map(|id| source(cluster, job, *id));
+    let fetched = sources.filter(|source| is_moving || source.copy_holder.is_some());
+    let mut holders = fetched.map(Source::holder);
+    holders.find(|holder| !is_ready(cluster, holder))
+}
+
+/// Whether worker `id` needs files from a node that can't send them now.
+pub(super) fn lacks_files(cluster: &Cluster, job: &Job, id: WorkerId) -> bool {
+    earlier_files(cluster, job, id).is_some_and(|files| !is_ready(cluster, &files.holder.node))
+}
+
+fn is_ready(cluster: &Cluster, holder: &NodeId) -> bool {
+    let node = cluster.node(holder);
+    node.is_some_and(|node| node.is_alive() && node.leaving.is_none())
 }
 
 /// Warns of the first worker of the current run that lacks its newest files.
@@ -154,19 +163,20 @@ fn locate<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Location<'a> {
     if !has_copied_files && (names_shared_folder || !copies.is_empty()) {
         return Location::NotNeeded;
     }
-    let can_serve = |node: &Node| !node.offer.copies_address.is_empty();
-    let original = cluster
-        .node(origin)
-        .is_some_and(can_serve)
-        .then_some(Source {
-            origin,
-            copy_holder: None,
-        });
     let copies = copies.into_iter().filter_map(|copy| stored(cluster, copy));
     let is_alive = |source: &Source<'_>| cluster.node(source.holder()).is_some_and(Node::is_alive);
-    // Of equal ones the last is chosen, which is the newest copy: the origin's disk may be new.
-    let best = original.into_iter().chain(copies).max_by_key(is_alive);
-    best.map_or(Location::Lost { origin }, Location::Stored)
+    // Any copy is better than the origin, whose disk may have been replaced since the drain.
+    if let Some(copy) = copies.max_by_key(is_alive) {
+        return Location::Stored(copy);
+    }
+    let can_serve = |node: &Node| !node.offer.copies_address.is_empty();
+    if !cluster.node(origin).is_some_and(can_serve) {
+        return Location::Lost { origin };
+    }
+    Location::Stored(Source {
+        origin,
+        copy_holder: None,
+    })
 }
 
 /// The last start before the current run, or before the next one if the job has no slots.

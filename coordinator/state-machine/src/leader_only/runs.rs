@@ -11,7 +11,7 @@ use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_common::units;
 
 use super::failed_installations::try_other_nodes;
-use super::moved_commands::earlier_files;
+use super::moved_commands::{earlier_files, lacks_files};
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize, RunChange};
 use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
@@ -48,7 +48,7 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
     let failure = first_failure(job)?;
     let reason = failure.describe();
     let is_requeued = job.can_be_requeued(cluster.version())
-        && failure.is_interruption(cluster)
+        && failure.is_interruption(cluster, job)
         && job.runs.number < MAX_REQUEUED_RUNS;
     if !is_requeued
         && let Some(command) = try_other_nodes(cluster, job, nodes_at_fault(job), &reason)
@@ -214,12 +214,13 @@ impl Failure<'_> {
     }
 
     /// Whether the worker was ended by its agent or with its node, or did not start because its
-    /// node began to drain.
-    fn is_interruption(&self, cluster: &Cluster) -> bool {
+    /// node began to drain or its files were out of reach.
+    fn is_interruption(&self, cluster: &Cluster, job: &Job) -> bool {
         let cause = self.report.cause();
         let node = cluster.node(&self.worker.node);
         let is_in_service = node.is_some_and(Node::is_in_service);
-        cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !is_in_service)
+        let could_start = is_in_service && !lacks_files(cluster, job, self.id);
+        cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !could_start)
     }
 
     /// One sentence, followed by the last lines of output.
