@@ -15,10 +15,11 @@ use crate::version::ClusterVersion;
 impl Cluster {
     pub(super) fn change_run(&mut self, id: &JobId, run: u64, change: RunChange) -> CommandResult {
         let job = self.open_job(id)?;
+        let is_success = self.version >= ClusterVersion::LATE_SUCCESSES && job.has_succeeded();
         let is_possible = match change {
             RunChange::Stop => job.has_failed_run(),
             RunChange::Restart { .. } => {
-                !job.has_processes() && job.has_restarts_left() && !job.has_succeeded()
+                !job.has_processes() && job.has_restarts_left() && !is_success
             }
             RunChange::SetMasterPort(_) | RunChange::Fail { .. } => true,
             RunChange::Finish => !job.has_processes() && !job.has_failed_run(),
@@ -67,8 +68,9 @@ impl Cluster {
         self.finish_command(id)
     }
 
-    /// Handles a further report about a worker that has ended. It counts only if the worker of an
-    /// open command was given up with its node, and turns out to have succeeded.
+    /// Handles a further report about a worker that has ended. It counts only if the worker of a
+    /// command was given up with its node, and turns out to have succeeded. If that loss has failed
+    /// the job, it is finished after all, so that nobody resumes it.
     pub(super) fn accept_late_success(
         &mut self,
         worker: &WorkerRef,
@@ -76,13 +78,17 @@ impl Cluster {
     ) -> CommandResult {
         let (job, assigned) = self.current_worker(worker)?;
         let has_failed = matches!(&assigned.process, WorkerProcess::Ended(exit) if !exit.clean);
-        let is_open_command = job.is_command() && !job.phase.is_over();
-        let is_correction = is_open_command && has_failed && exit_report.clean;
+        let has_job_failed = matches!(job.phase, JobPhase::Failed { .. }) && job.removed.is_none();
+        let may_run_again = job.is_command() && (has_job_failed || !job.phase.is_over());
+        let is_correction = may_run_again && has_failed && exit_report.clean;
         if self.version < ClusterVersion::LATE_SUCCESSES || !is_correction {
             return Ok(Outcome::Unchanged);
         }
         if let Some(assigned) = self.job_mut(&worker.job)?.workers.get_mut(&worker.worker) {
             assigned.process = WorkerProcess::Ended(truncate_exit_report(exit_report));
+        }
+        if has_job_failed && self.require_job(&worker.job)?.has_succeeded() {
+            return self.finish_command(&worker.job);
         }
         self.finish_if_succeeded_in_queue(&worker.job)
     }
