@@ -17,14 +17,14 @@ use anyhow::Context;
 use convoy_cleanup::OpenFolder;
 use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
 use convoy_common::exit::ExitCause;
-use convoy_common::ids::{WorkerId, WorkerRef};
+use convoy_common::ids::{JobId, WorkerId, WorkerRef};
 use convoy_inputs::StagedCode;
 use convoy_process::sibling_binary;
 use convoy_session::agent::{Assignment, ExitReport};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::copies::Restoration;
+use crate::copies::{Restoration, Restored};
 use crate::environment::network_environment;
 use crate::folders::JobFolders;
 use crate::gpus::GpuLease;
@@ -63,6 +63,13 @@ impl RendezvousTable {
 
     fn earlier_files(&self, worker: &WorkerRef) -> Option<EarlierFiles> {
         self.0.borrow().get(worker)?.earlier_files.clone()
+    }
+
+    /// The job's workers on this node.
+    fn workers_of(&self, job: &JobId) -> Vec<WorkerRef> {
+        let table = self.0.borrow();
+        let workers = table.keys().filter(|worker| worker.job == *job);
+        workers.cloned().collect()
     }
 
     /// Waits until worker 0 has started, and returns its port. If worker 0 fails to start, the
@@ -198,39 +205,60 @@ impl FailureReport {
     }
 }
 
-/// Fetches the files of a worker that has moved here. Fails rather than let it start without them.
+/// Fetches the files of all of the job's workers that have moved here. They share one folder, so
+/// none may start while the files of another are arriving.
 async fn restore_earlier_files(
     context: &WorkerContext,
     inputs: &Inputs,
     assignment: &Assignment,
     plan: &Plan,
 ) -> anyhow::Result<()> {
-    let Some(mut source) = plan.rendezvous.earlier_files.clone() else {
-        return Ok(());
-    };
     let job = &assignment.worker.job;
-    let task = inputs.staging_task(job);
-    let _only_writer = task.working_folder.lock().await;
-    let restoration = Restoration {
-        context,
-        assignment,
-        plan,
-        progress: &task.progress,
-    };
+    for worker in context.rendezvous.workers_of(job) {
+        let Some(source) = context.rendezvous.earlier_files(&worker) else {
+            continue;
+        };
+        let task = inputs.staging_task(job);
+        let _only_writer = task.working_folder.lock().await;
+        let restoration = Restoration {
+            context,
+            assignment,
+            plan,
+            progress: &task.progress,
+        };
+        restore_with_retries(&restoration, &worker, source).await?;
+    }
+    Ok(())
+}
+
+/// Fails rather than let `worker` start without its files, unless they are known to be gone.
+async fn restore_with_retries(
+    restoration: &Restoration<'_>,
+    worker: &WorkerRef,
+    mut source: EarlierFiles,
+) -> anyhow::Result<()> {
     let mut attempts = 0;
     loop {
         // The files move on if the node that has them is drained meanwhile.
-        let newest = context.rendezvous.earlier_files(&assignment.worker);
+        let newest = restoration.context.rendezvous.earlier_files(worker);
         source = newest.unwrap_or(source);
-        let result = restoration.run(&source).await;
+        let (job, holder) = (&worker.job, &source.holder.node);
         attempts += 1;
-        if result.is_ok() || attempts == RESTORE_ATTEMPTS {
-            let holder = &source.holder.node;
-            return result.with_context(|| {
-                format!("cannot fetch the files of its last run from node {holder} (`convoy resume {job}` tries again)")
-            });
+        let is_last = attempts == RESTORE_ATTEMPTS;
+        match restoration.run(&source).await {
+            Ok(Restored::All) => return Ok(()),
+            Ok(Restored::CopyIsGone) if is_last => {
+                tracing::warn!(%worker, %holder, "the copy of the command's files is gone; starting without them");
+                return Ok(());
+            }
+            Err(error) if is_last => {
+                return Err(error.context(format!(
+                    "cannot fetch the files of its last run from node {holder} (`convoy resume \
+                     {job}` tries again)"
+                )));
+            }
+            Ok(Restored::CopyIsGone) | Err(_) => sleep(RESTORE_RETRY_DELAY).await,
         }
-        sleep(RESTORE_RETRY_DELAY).await;
     }
 }
 

@@ -33,7 +33,7 @@ use tokio::sync::Mutex;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
-pub(crate) use earlier_files::Restoration;
+pub(crate) use earlier_files::{Restoration, Restored};
 pub(crate) use job_files::copy_job_files;
 pub(crate) use job_folder::find as find_job_folder;
 pub(crate) use serving::CheckpointServer;

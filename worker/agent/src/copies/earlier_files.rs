@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use convoy_cleanup::{OpenFolder, is_unchanged_code};
 use convoy_client::inputs::run_on_thread;
 use convoy_common::command::{EarlierFiles, WORKING_FOLDER};
@@ -33,6 +33,12 @@ pub(crate) struct Restoration<'a> {
     pub(crate) progress: &'a Arc<Progress>,
 }
 
+pub(crate) enum Restored {
+    All,
+    /// The node that received the files has none of the job, for example because its disk is new.
+    CopyIsGone,
+}
+
 /// A file of another node, and its path in the job's folder here.
 struct Transfer {
     file: v1::JobFile,
@@ -40,7 +46,7 @@ struct Transfer {
 }
 
 impl Restoration<'_> {
-    pub(crate) async fn run(&self, source: &EarlierFiles) -> anyhow::Result<()> {
+    pub(crate) async fn run(&self, source: &EarlierFiles) -> anyhow::Result<Restored> {
         let folder = v1::JobFolder {
             job_id: self.assignment.worker.job.to_string(),
             spec_json: self.assignment.spec_json.clone(),
@@ -50,12 +56,13 @@ impl Restoration<'_> {
         let mut remote = RemoteFolder::connect(self.context, &source.holder, folder).await?;
         let drained_node = source.drained_node.as_ref();
         let files = remote.list().await?;
-        let is_copy_gone = drained_node.is_some() && files.is_empty();
-        ensure!(!is_copy_gone, "that node no longer has them");
+        if drained_node.is_some() && files.is_empty() {
+            return Ok(Restored::CopyIsGone);
+        }
         let files = files.into_iter();
         let transfers = Vec::from_iter(files.filter_map(|file| Transfer::new(file, drained_node)));
         if transfers.is_empty() {
-            return Ok(());
+            return Ok(Restored::All);
         }
         let plan = self.plan.clone();
         let (folder, transfers) = run_on_thread(move || prepare(&plan, transfers)).await?;
@@ -74,7 +81,7 @@ impl Restoration<'_> {
             fetch.await.context(failure)?;
         }
         self.progress.end_stage();
-        Ok(())
+        Ok(Restored::All)
     }
 }
 
