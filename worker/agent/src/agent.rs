@@ -12,7 +12,7 @@ mod reports;
 mod shutdown;
 mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -24,7 +24,7 @@ use convoy_common::limits::MAX_LOG_READS;
 use convoy_process::{Child, ShutdownSignal};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{Drain, ExitReport, RecentCopies, Roster, StartedWorker};
+use convoy_session::agent::{Assignment, Drain, ExitReport, RecentCopies, Roster, StartedWorker};
 use convoy_stores::Cancellation;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -84,7 +84,7 @@ struct Agent {
     /// sandboxed worker is only its launcher.
     pids: BTreeMap<WorkerRef, u32>,
     /// The workers of jobs that run an arbitrary command, until they have exited.
-    supervisors: BTreeSet<WorkerRef>,
+    supervisors: BTreeMap<WorkerRef, Assignment>,
     /// Dropping a worker's sender stops that worker.
     stop_senders: BTreeMap<WorkerRef, oneshot::Sender<()>>,
     reporter: Option<Reporter<AgentSide>>,
@@ -160,7 +160,7 @@ pub(crate) async fn run(
         chaos,
         processes: Processes::new(),
         pids: BTreeMap::new(),
-        supervisors: BTreeSet::new(),
+        supervisors: BTreeMap::new(),
         stop_senders: BTreeMap::new(),
         reporter: None,
         meter: start_meter(events.clone())?,

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use convoy_common::command::LEASE;
 use convoy_common::exit::ExitCause;
+use convoy_common::spec::CommandSpec;
 use convoy_process::Signal;
-use convoy_session::agent::{CommandStop, ExitReport};
+use convoy_session::agent::{Assignment, CommandStop, ExitReport};
 use tokio::time::Instant;
 
 use super::Agent;
@@ -27,8 +28,7 @@ impl Agent {
             return;
         }
         for assignment in self.roster.desired() {
-            let spec = self.context.unresolved_spec(&assignment.spec_json).ok();
-            let command = spec.and_then(|spec| spec.command);
+            let command = self.command_of(assignment);
             // Removing a worker's sender stops it. There is none if it is not running, or is
             // already being stopped.
             if command.is_some_and(|command| command.may_restart())
@@ -44,7 +44,7 @@ impl Agent {
         let Some(stop) = self.drain.command_stop(Instant::now()) else {
             return;
         };
-        for worker in &self.supervisors {
+        for worker in self.supervisors.keys() {
             if self.stop_senders.remove(worker).is_some() {
                 tracing::info!(%worker, "stopping a command, so that its files can be copied");
             }
@@ -58,8 +58,21 @@ impl Agent {
         }
     }
 
-    pub(super) async fn on_command_exited(&mut self, exit_report: &mut ExitReport) {
+    pub(super) async fn on_command_exited(
+        &mut self,
+        assignment: &Assignment,
+        exit_report: &mut ExitReport,
+    ) {
         self.last_command_exit = Some(Instant::now());
+        // The leader would take this for a failure, since it may find the node in service again.
+        if exit_report.cause == ExitCause::NotStarted
+            && self.leader_lost_at.is_some()
+            && self
+                .command_of(assignment)
+                .is_some_and(|command| command.resumable)
+        {
+            exit_report.cause = ExitCause::Killed;
+        }
         if exit_report.cause == ExitCause::Killed
             && let Some(reason) = self.reason_to_stop_commands()
         {
@@ -67,6 +80,11 @@ impl Agent {
         }
         self.exits_file.exits.record(&self.roster, exit_report);
         self.save_command_exits().await;
+    }
+
+    fn command_of(&self, assignment: &Assignment) -> Option<CommandSpec> {
+        let spec = self.context.unresolved_spec(&assignment.spec_json).ok()?;
+        spec.command
     }
 
     /// Passes the unconfirmed exits on to the next agent and to the next session.

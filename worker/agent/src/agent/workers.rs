@@ -26,8 +26,8 @@ impl Agent {
         // Stopping a worker removes its sender. If the sender is still there, the agent did not
         // request this exit.
         let was_unrequested = self.stop_senders.remove(&exit_report.worker).is_some();
-        if self.supervisors.remove(&exit_report.worker) {
-            self.on_command_exited(&mut exit_report).await;
+        if let Some(assignment) = self.supervisors.remove(&exit_report.worker) {
+            self.on_command_exited(&assignment, &mut exit_report).await;
         }
         tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
         self.shared_status
@@ -78,7 +78,8 @@ impl Agent {
             && self.has_whole_node(&assignment);
         // Only a job that runs an arbitrary command has a rendezvous.
         if assignment.rendezvous.is_some() {
-            self.supervisors.insert(assignment.worker.clone());
+            self.supervisors
+                .insert(assignment.worker.clone(), assignment.clone());
         }
         let (stop, stopped) = oneshot::channel();
         self.stop_senders.insert(assignment.worker.clone(), stop);
