@@ -44,6 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".convoy.v1.ReadLog.outputs")
         .boxed(".convoy.v1.InputOrders.job_files")
         .boxed(".convoy.v1.InputReport.copied")
+        .boxed(".convoy.v1.InputReport.copy_cost")
         // `Bytes` lets Raft entries be passed around without copying.
         .bytes(".convoy.raft.v1")
         .compile_fds(descriptors)?;

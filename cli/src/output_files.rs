@@ -27,10 +27,10 @@ const MAX_ATTEMPTS: u32 = 3;
 /// The output files of a job.
 #[derive(Default)]
 pub(crate) struct Listing {
-    /// By the path at which the script wrote them. The newest version of each comes first.
+    /// By the path at which the script wrote them. The newest or preferred version comes first.
     pub(crate) files: BTreeMap<PathBuf, Vec<Version>>,
     pub(crate) absent_nodes: Vec<String>,
-    /// The errors of nodes that are online but could not list their files.
+    /// The errors of nodes that are online but could not list all of their files.
     pub(crate) errors: Vec<String>,
     /// Whether any node has listed its files.
     pub(crate) has_response: bool,
@@ -52,6 +52,12 @@ struct Source {
     file: v1::OutputFile,
 }
 
+struct NodeFiles {
+    files: Vec<v1::OutputFile>,
+    /// Describes the first entry that the node could not list.
+    omission: Option<String>,
+}
+
 impl Listing {
     /// Lists the files on all nodes. If `images` is set, lists only the images of those steps.
     ///
@@ -69,11 +75,26 @@ impl Listing {
         };
         for node in nodes.node_ids {
             match list_node(job, &node, images).await {
-                Ok(files) => listing.add(&node, files),
+                Ok(NodeFiles { files, omission }) => {
+                    listing.add(&node, files);
+                    let describe = |omission| format!("node {node} left out files: {omission}");
+                    listing.errors.extend(omission.map(describe));
+                }
                 Err(error) => listing.errors.push(node_failure(error)?),
             }
         }
         Ok(listing)
+    }
+
+    /// Puts the files in the folder of `node` itself first, whatever their modification times.
+    pub(crate) fn prefer(&mut self, node: &str) {
+        let is_own = |source: &Source| {
+            let (drained, _) = split_drained(path_of(&source.file));
+            source.node == node && drained.is_none()
+        };
+        for versions in self.files.values_mut() {
+            versions.sort_by_key(|version| !version.sources.iter().any(is_own));
+        }
     }
 
     pub(crate) fn add(&mut self, node: &str, files: Vec<v1::OutputFile>) {
@@ -128,13 +149,15 @@ async fn list_node(
     job: &LocatedJob,
     node: &str,
     images: Option<v1::StepRange>,
-) -> anyhow::Result<Vec<v1::OutputFile>> {
+) -> anyhow::Result<NodeFiles> {
     let mut files: Vec<v1::OutputFile> = Vec::new();
+    let mut omission = None;
     while files.len() <= MAX_FILES {
         let list_after = files.last().map(|last| last.path.clone());
         let part = v1::OutputsPart {
             list_after: list_after.unwrap_or_default(),
             images,
+            allows_omissions: true,
             ..Default::default()
         };
         let page = job.jobs.read_outputs(&job.id, node, part).await?;
@@ -145,8 +168,9 @@ async fn list_node(
             "node {node} sent a malformed file list"
         );
         files.extend(page.files);
+        omission = omission.or(page.omission);
         if !page.has_more {
-            return Ok(files);
+            return Ok(NodeFiles { files, omission });
         }
     }
     bail!("node {node} has more than {MAX_FILES} output files for this job: archive or delete some")
@@ -269,5 +293,14 @@ mod tests {
         listing.add("n2", vec![file("a.txt", 5, 2)]);
         listing.add("n3", vec![file("a.txt", 6, 3)]);
         assert_eq!(origins(&listing), ["n3", "n1", "n2"]);
+    }
+
+    #[test]
+    fn preferred_nodes_file_comes_before_a_newer_copy_from_its_earlier_drain() {
+        let mut listing = Listing::default();
+        listing.add("n1", vec![file("a.txt", 5, 1)]);
+        listing.add("n2", vec![file("drained-nodes/n1/a.txt", 6, 2)]);
+        listing.prefer("n1");
+        assert_eq!(listing.files[Path::new("a.txt")][0].modified_unix_s, 5);
     }
 }

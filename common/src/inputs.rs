@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::JobSpec;
 
 pub use orders::{
-    CopiedJobFiles, InputOrders, InputReport, InputSource, JobFilesOrder, JobInputOrder,
+    CopiedJobFiles, CopyCost, InputOrders, InputReport, InputSource, JobFilesOrder, JobInputOrder,
     JobStaging, Repair, RepairSubject, StagingStep,
 };
 pub use status::{StagingStatus, StagingView};

@@ -72,6 +72,17 @@ pub struct JobFilesOrder {
     pub owner: JobOwner,
     /// Whether the job belongs to a member (a non-admin user), whose paths are restricted.
     pub is_confined: bool,
+    /// Whether a copy counts although it lacks files that can't be listed. That is so if the disk
+    /// goes away in any case.
+    pub allows_omissions: bool,
+}
+
+/// The work that a [`JobFilesOrder`] takes, which the receiver knows once it has listed the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyCost {
+    pub order_id: u64,
+    /// The size of the missing files, plus a fixed amount for the time that each file takes.
+    pub bytes: u64,
 }
 
 /// The result of a [`JobFilesOrder`].
@@ -135,6 +146,8 @@ pub struct InputReport {
     pub copies_job_files: bool,
     /// Set once the assigned repair has copied a job's files.
     pub copied: Option<Box<CopiedJobFiles>>,
+    /// Set once the assigned repair has begun to copy a job's files.
+    pub copy_cost: Option<Box<CopyCost>>,
 }
 
 /// A node's progress in staging a job's inputs.

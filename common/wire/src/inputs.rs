@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{
-    CopiedJobFiles, Digest, InputKind, InputOrders, InputReport, InputSource, JobFilesOrder,
-    JobInputOrder, JobStaging, Pins, Repair, RepairSubject, StagingStatus, StagingView,
+    CopiedJobFiles, CopyCost, Digest, InputKind, InputOrders, InputReport, InputSource,
+    JobFilesOrder, JobInputOrder, JobStaging, Pins, Repair, RepairSubject, StagingStatus,
+    StagingView,
 };
 use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
 use convoy_common::spec::is_sha256;
@@ -95,6 +96,7 @@ fn job_files_order(order: &JobFilesOrder) -> Box<v1::JobFilesOrder> {
         spec_json: order.spec_json.to_string(),
         owner: Some(job_owner(order.owner)),
         is_confined: order.is_confined,
+        allows_omissions: order.allows_omissions,
     })
 }
 
@@ -104,6 +106,7 @@ fn parse_job_files_order(order: v1::JobFilesOrder) -> Option<Box<JobFilesOrder>>
         spec_json: order.spec_json.into(),
         owner: parse_job_owner(order.owner?),
         is_confined: order.is_confined,
+        allows_omissions: order.allows_omissions,
     }))
 }
 
@@ -160,6 +163,12 @@ pub fn report(report: &InputReport) -> v1::InputReport {
                 order_id: copied.order_id,
                 has_files: copied.has_files,
                 output_folder: copied.output_folder.clone(),
+            })
+        }),
+        copy_cost: report.copy_cost.as_ref().map(|cost| {
+            Box::new(v1::CopyCost {
+                order_id: cost.order_id,
+                bytes: cost.bytes,
             })
         }),
     }
@@ -222,6 +231,12 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
                 order_id: copied.order_id,
                 has_files: copied.has_files,
                 output_folder: copied.output_folder.map(truncate),
+            })
+        }),
+        copy_cost: report.copy_cost.map(|cost| {
+            Box::new(CopyCost {
+                order_id: cost.order_id,
+                bytes: cost.bytes,
             })
         }),
     })

@@ -5,7 +5,9 @@
 //!
 //! Only the pins are in the replicated state. Agents report what they hold again in every session.
 
+mod copy_order;
 mod evacuation;
+mod files_at_risk;
 mod job_files;
 mod orders;
 mod repair;
@@ -264,6 +266,9 @@ impl<L: Log> Leader<L> {
         {
             self.proposals.propose(command, Waiter::Nobody);
         }
+        if let Some(cost) = &report.copy_cost {
+            self.inputs.record_copy_cost(node, **cost);
+        }
         if before.held != report.held {
             // The node's evacuation was planned from its old contents, so it starts over.
             self.inputs.evacuations.remove(node);
@@ -275,6 +280,7 @@ impl<L: Log> Leader<L> {
         // A report that only advances the progress of staging needs no new round.
         let is_unchanged = before.held == report.held
             && before.failed == report.failed
+            && before.copy_cost == report.copy_cost
             && before.staging.keys().eq(report.staging.keys());
         let awaits_first_orders = self.inputs.sent_orders.get(node) == Some(&None);
         self.needs_round |= !is_unchanged || awaits_first_orders;

@@ -38,6 +38,13 @@ fn reclaim(site: &Site, node: &str, mut agent: Daemon) {
     fs::remove_dir_all(site.node(node)).unwrap();
 }
 
+/// Drains `node`, which would wait for a command that is not paused.
+fn move_command(site: &Site, job: &str, node: &str) {
+    site.convoy(&format!("pause {job}")).unwrap();
+    site.convoy(&format!("drain {node} --wait")).unwrap();
+    site.convoy(&format!("resume {job}")).unwrap();
+}
+
 fn fetch(site: &Site, job: &str, file: &str) -> String {
     site.convoy(&format!("fetch {job} --out {job}")).unwrap();
     fs::read_to_string(site.laptop().join(job).join(file)).unwrap()
@@ -176,4 +183,83 @@ fn long_command_whose_copy_is_gone_starts_without_it_also_after_an_interrupted_s
     site.wait_for_job("moved-1", "the end", |view| view["state"] == "finished");
     let output = logs(&site, "moved-1");
     assert!(output.contains("no files of the command's earlier runs"));
+}
+
+#[test]
+#[ignore = "waits for a notice"]
+fn long_path_that_is_too_long_costs_no_other_file() {
+    let mut site = Site::start(&[]);
+    let metadata = Metadata::start();
+    let agent = start_spot_node(&site, "spot", 1, &metadata);
+    let deep = format!("{}/", "d".repeat(200)).repeat(5);
+    let script = format!("mkdir -p {deep}; touch {deep}file; echo result > out.txt");
+    submit(&site, "deep", "--slots 1", &script);
+    let error = site.convoy("fetch deep-1 --out before").unwrap_err();
+    assert!(error.contains("longer than 900 bytes"), "{error}");
+    assert!(site.laptop().join("before/out.txt").exists());
+    site.add_nodes(&["stable"], &[]);
+    let error = site.convoy("drain spot --wait").unwrap_err();
+    assert!(error.contains("longer than 900 bytes"), "{error}");
+
+    metadata.give_notice();
+    reclaim(&site, "spot", agent);
+    assert_eq!(fetch(&site, "deep-1", "out.txt"), "result\n");
+    let note = fs::read_to_string(site.laptop().join("deep-1/INCOMPLETE-COPY.txt")).unwrap();
+    assert!(note.contains("longer than 900 bytes"), "{note}");
+}
+
+#[test]
+#[ignore = "moves a command twice"]
+fn long_moved_command_finds_its_files_whatever_their_types_and_times_were_before() {
+    let mut site = Site::start(&[]);
+    site.add_nodes(&["a"], &[]);
+    fs::create_dir_all(site.laptop().join("was-folder/inner")).unwrap();
+    fs::write(site.laptop().join("was-folder/inner/code"), "code\n").unwrap();
+    fs::write(site.laptop().join("was-file"), "code\n").unwrap();
+    let script = "echo run >> runs
+        case $(wc -l < runs) in
+        1)  rm -r was-file was-folder; mkdir was-file
+            echo 1 > was-file/result; echo 2 > was-folder; echo stale > best ;;
+        2)  echo 3 > best; touch -d 2001-01-01 best ;;
+        3)  ls -d was-*; exec cat was-file/result was-folder best ;;
+        esac
+        echo ready $(wc -l < runs); sleep 1000";
+    submit(&site, "types", "--detach --resumable", script);
+    wait_until_ready_on(&site, "types-1", "a");
+    site.add_nodes(&["b"], &[]);
+    move_command(&site, "types-1", "a");
+    eventually("the second run", || {
+        logs(&site, "types-1").contains("ready 2")
+    });
+    site.convoy("drain a --undo").unwrap();
+    move_command(&site, "types-1", "b");
+
+    site.wait_for_job("types-1", "the end", |view| view["state"] == "finished");
+    let output = logs(&site, "types-1");
+    assert!(
+        output.ends_with("was-file\nwas-folder\n1\n2\n3\n"),
+        "{output}"
+    );
+    assert_eq!(fetch(&site, "types-1", "best"), "3\n");
+}
+
+#[test]
+#[ignore = "writes and copies many files"]
+fn long_job_with_many_files_is_copied_after_a_later_one_with_few() {
+    let mut site = Site::start(&[]);
+    let metadata = Metadata::start();
+    let agent = start_spot_node(&site, "spot", 1, &metadata);
+    submit(&site, "many", "--slots 1", "seq 5000 | xargs touch");
+    submit(&site, "one", "--slots 1", "echo result > out.txt");
+    site.add_nodes(&["stable"], &[]);
+
+    metadata.give_notice();
+    reclaim(&site, "spot", agent);
+    let log = site.agent_log("stable");
+    let mut copies = log
+        .lines()
+        .filter(|line| line.contains("copied the job's files"));
+    assert!(copies.next().unwrap().contains("one-2"), "{log}");
+    assert!(copies.next().unwrap().contains("many-1"), "{log}");
+    assert_eq!(fetch(&site, "one-2", "out.txt"), "result\n");
 }

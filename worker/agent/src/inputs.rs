@@ -191,6 +191,9 @@ impl Inputs {
         let copied = locked(&self.active_repair)
             .as_ref()
             .and_then(RepairTask::copied);
+        let copy_cost = locked(&self.active_repair)
+            .as_ref()
+            .and_then(RepairTask::cost);
         let store = self.store().clone();
         let mut held = run_on_thread(move || store.complete_inputs()).await;
         if let Orders::Received(orders) = &*self.orders.borrow() {
@@ -203,6 +206,7 @@ impl Inputs {
             failed,
             copies_job_files: true,
             copied,
+            copy_cost,
         }
     }
 

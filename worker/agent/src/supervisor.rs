@@ -29,6 +29,7 @@ use ranks::{Outcome, Ranks};
 pub(crate) use success_markers::has_worker_succeeded;
 pub(crate) use working_folder::fill as fill_working_folder;
 
+use crate::copies::INCOMPLETE_COPY_FILE;
 use crate::tied_process;
 
 /// The first argument of a supervisor. The second is its [`Plan`] as JSON.
@@ -129,6 +130,11 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     }
     if plan.rendezvous.is_continued && !plan.working_folder().is_dir() {
         eprint_line("convoy: this node has no files of the command's earlier runs");
+    }
+    if plan.working_folder().join(INCOMPLETE_COPY_FILE).exists() {
+        eprint_line(format_args!(
+            "convoy: some files of the command's earlier runs are missing; see {INCOMPLETE_COPY_FILE}"
+        ));
     }
     working_folder::fill(plan)?;
 

@@ -17,6 +17,10 @@ use rustix::fs::{Mode, OFlags};
 pub const MAX_ENTRIES: usize = 100_000;
 
 const OWNER_ACCESS: u32 = 0o700;
+/// How much of a path a message shows.
+const MAX_SHOWN_CHARS: usize = 80;
+/// The kind of the errors for a path or folder that exceeds a limit.
+const OVER_LIMIT: ErrorKind = ErrorKind::QuotaExceeded;
 
 /// An open folder. The handle stays valid even if its path is replaced by a symlink.
 pub struct OpenFolder(File);
@@ -98,6 +102,7 @@ impl OpenFolder {
             is_wanted,
             unread: Some(PathBuf::new()),
             pending: Vec::new(),
+            omission: None,
         }
     }
 }
@@ -110,7 +115,7 @@ pub struct WalkEntry {
 }
 
 /// See [`OpenFolder::walk`]. Entries that disappear meanwhile are skipped, since a job that trains
-/// deletes checkpoints.
+/// deletes checkpoints. So are those that can't be read or exceed a limit: see [`Walk::omission`].
 pub struct Walk<'a, F> {
     root: &'a OpenFolder,
     after: &'a Path,
@@ -119,25 +124,29 @@ pub struct Walk<'a, F> {
     unread: Option<PathBuf>,
     /// A stack of the entries still to visit; the next one is at the end.
     pending: Vec<PathBuf>,
+    omission: Option<String>,
 }
 
 impl<F: Fn(&Path) -> bool> Walk<'_, F> {
     /// The next entry, or `None` at the end.
     ///
     /// # Errors
-    /// If a folder can't be read or exceeds a limit.
+    /// If the root folder can't be listed, or if reading fails for a reason that may pass.
     pub fn next_entry(&mut self) -> io::Result<Option<WalkEntry>> {
         loop {
             if let Some(folder) = self.unread.take() {
-                // Add the folder's entries to `pending`, unless the folder has disappeared.
-                unless_gone(self.read_folder(&folder), &folder)?;
+                self.enter(&folder)?;
             }
             let Some(path) = self.pending.pop() else {
                 return Ok(None);
             };
             let metadata = self.root.with_entry(&path, false, Path::symlink_metadata);
-            let Some(metadata) = unless_gone(metadata, &path)? else {
-                continue;
+            let metadata = match metadata {
+                Ok(metadata) => metadata,
+                Err(error) => {
+                    self.omit(&path, error)?;
+                    continue;
+                }
             };
             if metadata.is_dir() {
                 self.unread = Some(path.clone());
@@ -147,6 +156,47 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
                 return Ok(Some(WalkEntry { path, metadata }));
             }
         }
+    }
+
+    /// Describes the first entry so far that was skipped although it exists.
+    #[must_use]
+    pub fn omission(&self) -> Option<&str> {
+        self.omission.as_deref()
+    }
+
+    /// Records that `path` is left out because of `error`.
+    ///
+    /// # Errors
+    /// If another attempt may succeed.
+    pub fn omit(&mut self, path: &Path, error: io::Error) -> io::Result<()> {
+        if error.kind() == ErrorKind::NotFound {
+            return Ok(());
+        }
+        let path = path.to_string_lossy();
+        let mut shown = String::from_iter(path.chars().take(MAX_SHOWN_CHARS));
+        if shown.len() < path.len() {
+            shown.push_str("...");
+        }
+        let message = format!("cannot read {shown:?}: {error}");
+        let is_permanent = matches!(error.kind(), ErrorKind::PermissionDenied | OVER_LIMIT);
+        if !is_permanent {
+            return Err(io::Error::other(message));
+        }
+        self.omission.get_or_insert(message);
+        Ok(())
+    }
+
+    /// Adds the entries of `folder` to `pending`, or none if that fails.
+    fn enter(&mut self, folder: &Path) -> io::Result<()> {
+        let start = self.pending.len();
+        if let Err(error) = self.read_folder(folder) {
+            if folder.as_os_str().is_empty() && error.kind() != ErrorKind::NotFound {
+                return Err(error);
+            }
+            self.pending.truncate(start);
+            self.omit(folder, error)?;
+        }
+        Ok(())
     }
 
     fn read_folder(&mut self, folder: &Path) -> io::Result<()> {
@@ -164,10 +214,9 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
                 return Err(too_many_entries());
             }
             if path.as_os_str().len() > MAX_PATH_BYTES {
-                return Err(io::Error::other(format!(
-                    "the job's folder contains a path longer than {MAX_PATH_BYTES} bytes; \
-                     shorten that path"
-                )));
+                let reason = format!("its path is longer than {MAX_PATH_BYTES} bytes: rename it");
+                self.omit(&path, io::Error::new(OVER_LIMIT, reason))?;
+                continue;
             }
             self.pending.push(path);
         }
@@ -180,21 +229,9 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
 /// The error for more than [`MAX_ENTRIES`] entries.
 #[must_use]
 pub fn too_many_entries() -> io::Error {
-    io::Error::other(format!(
-        "the job's folder has over {MAX_ENTRIES} entries: archive or delete some files"
-    ))
-}
-
-/// Turns a "not found" error into `None`, and adds `path` to any other error.
-fn unless_gone<T>(result: io::Result<T>, path: &Path) -> io::Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => {
-            let path = Path::new(".").join(path);
-            Err(io::Error::other(format!("cannot list {path:?}: {error}")))
-        }
-    }
+    let message =
+        format!("the job's folder has over {MAX_ENTRIES} entries: archive or delete some files");
+    io::Error::new(OVER_LIMIT, message)
 }
 
 fn open_without_following(path: &Path, flags: OFlags) -> io::Result<File> {

@@ -94,7 +94,14 @@ impl OutputFolder {
         let mut page = v1::OutputsReply::default();
         let mut page_bytes = 0;
         for _ in 0..MAX_ENTRIES {
-            let Some(entry) = walk.next_entry()? else {
+            let entry = walk.next_entry()?;
+            if let Some(omission) = walk.omission() {
+                if !part.allows_omissions {
+                    return Err(io::Error::other(omission));
+                }
+                page.omission.get_or_insert_with(|| omission.to_owned());
+            }
+            let Some(entry) = entry else {
                 return Ok(page);
             };
             // `is_wanted` goes by path alone, so it also passes a file that is named like a folder
@@ -133,6 +140,7 @@ impl OutputFolder {
             files: vec![describe(path, &file.metadata()?)],
             has_more: false,
             bytes,
+            omission: None,
         })
     }
 

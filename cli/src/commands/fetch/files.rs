@@ -15,6 +15,7 @@ use convoy_common::command::WORKING_FOLDER;
 use convoy_files::{CreateOutcome, FileError};
 use convoy_inputs::Progress;
 use convoy_output::{eprint_line, print_line};
+use convoy_proto::v1;
 
 use super::layout::{self, PlannedFile};
 use crate::arguments::FetchArguments;
@@ -36,6 +37,12 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     let mut listing = Listing::read(job, None).await?;
     if job.view.command.is_some() {
         enter_working_folder(&mut listing);
+        // A single worker took its files along, so the node on which it finished has the result.
+        if job.view.state() == v1::JobState::Finished
+            && let [worker] = &job.view.workers[..]
+        {
+            listing.prefer(&worker.node_id);
+        }
     }
     let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
     let has_checkpoint = !job.view.checkpoints.is_empty() || !job.view.lost_checkpoints.is_empty();

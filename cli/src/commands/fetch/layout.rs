@@ -1,7 +1,7 @@
 //! Chooses where each version of a job's files goes in the folder of `convoy fetch --files`.
 //!
 //! Several nodes may have written a file at the same path; each such copy is a *version*. The
-//! newest version gets that path. If a path is taken, the file goes below `from-NODE/`, so that
+//! first version gets that path. If a path is taken, the file goes below `from-NODE/`, so that
 //! nothing is lost.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use crate::output_files::{Listing, Version};
 /// A path that the script wrote, with all its versions.
 pub(super) struct PlannedFile<'a> {
     pub(super) path: &'a Path,
-    /// The newest comes first.
+    /// In the order of the listing's versions.
     pub(super) targets: Vec<Target<'a>>,
 }
 

@@ -16,18 +16,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{Digest, RepairSubject};
 use convoy_common::limits::MAX_REPORTED_INPUTS;
-use convoy_common::units::short_list;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::{FileCopy, Job};
 use convoy_state_machine::node::Node;
 use convoy_state_machine::time::MonotonicTime;
 
+use super::files_at_risk::FilesAtRisk;
 use super::repair::{REPORT_TIMEOUT_MS, Repairs};
 use super::{Inputs, Round};
 use crate::leader::sessions::Sessions;
 
-/// A round orders or awaits at most this many copies for a node, which bounds its work.
+/// A round orders or awaits at most this many copies for a node.
 const MAX_PENDING_COPIES: usize = 16;
+/// A copy of this cost takes about a second, so interrupting it gains nothing.
+const SMALL_COPY_BYTES: u64 = 64 << 20;
 
 /// What must be copied from one node.
 #[derive(Debug)]
@@ -37,23 +39,32 @@ pub(super) struct Evacuation {
     inputs: BTreeMap<Digest, Vec<JobId>>,
     /// The jobs whose files are still to be copied.
     jobs: BTreeSet<JobId>,
+    /// The reported cost of copying a job's files, if it is above [`SMALL_COPY_BYTES`].
+    costs: BTreeMap<JobId, u64>,
     /// The nodes that have received files.
     holders: BTreeSet<NodeId>,
     /// What can't be copied. `None` until a round has checked the copies, and while some are still
     /// being made.
-    at_risk: Option<FilesAtRisk>,
-}
-
-/// The jobs whose uploaded inputs or files would be lost with a node's disk.
-#[derive(Debug, Default)]
-struct FilesAtRisk {
-    uploads: BTreeSet<JobId>,
-    files: BTreeSet<JobId>,
-    /// Why the most recently checked item can't be copied.
-    obstacle: String,
+    pub(super) at_risk: Option<FilesAtRisk>,
 }
 
 impl Evacuation {
+    pub(super) fn record_cost(&mut self, job: &JobId, bytes: u64) {
+        if bytes > SMALL_COPY_BYTES {
+            self.costs.insert(job.clone(), bytes);
+        } else {
+            self.costs.remove(job);
+        }
+    }
+
+    /// The cost of copying a job's files. It is 0 if they are small, or not listed yet.
+    pub(super) fn cost(&self, subject: &RepairSubject) -> u64 {
+        let RepairSubject::JobFiles { job, .. } = subject else {
+            return 0;
+        };
+        self.costs.get(job).copied().unwrap_or(0)
+    }
+
     /// Adds `subject` to `at_risk` if losing it matters, and returns whether it does. It doesn't
     /// for downloads and file lists (which can be made again), for shared folders, and for jobs
     /// that were removed together with their models.
@@ -96,37 +107,12 @@ impl Evacuation {
     }
 }
 
-impl FilesAtRisk {
-    fn describe(&self) -> Option<String> {
-        let kinds = [
-            ("the code or other uploads", &self.uploads),
-            ("the losses and output files", &self.files),
-        ];
-        let lost = kinds.into_iter().filter(|(_, jobs)| !jobs.is_empty());
-        let phrases = lost.map(|(kind, jobs)| {
-            let noun = if jobs.len() == 1 { "job" } else { "jobs" };
-            format!("{kind} of {noun} {}", short_list(jobs))
-        });
-        phrases.reduce(|uploads, files| format!("{uploads} and {files}"))
-    }
-}
-
 impl Inputs {
     /// Whether a drained node must still wait, either for copies or for the leader to check which
     /// copies are needed.
     pub(in crate::leader) fn is_evacuating(&self, node: &NodeId) -> bool {
         let evacuation = self.evacuations.get(node);
         evacuation.is_none_or(|evacuation| evacuation.at_risk.is_none())
-    }
-
-    /// Describes what would be lost with the disk of a drained node, and why it can't be copied.
-    pub(in crate::leader) fn would_lose(&self, node: &NodeId) -> Option<String> {
-        let at_risk = self.evacuations.get(node)?.at_risk.as_ref()?;
-        let lost = at_risk.describe()?;
-        let obstacle = &at_risk.obstacle;
-        Some(format!(
-            "{lost} would be lost with the node's disk: {obstacle}"
-        ))
     }
 
     /// Describes the uploads and files of which this lost node may have the only copy. Scans all
@@ -225,14 +211,16 @@ impl Inputs {
             since: now,
             inputs,
             jobs,
+            costs: BTreeMap::new(),
             holders: BTreeSet::new(),
             at_risk: None,
         }
     }
 
     /// What `evacuation` can copy now. A spot machine may be gone before all is copied, so the
-    /// order matters: open jobs need their files to continue, and users still have their uploads.
-    fn missing_copies<'a>(
+    /// order matters. Cheap copies come first, and among them those of open jobs, which need their
+    /// files to continue. Inputs come last, since users still have their uploads.
+    pub(super) fn missing_copies<'a>(
         &'a self,
         node: &'a NodeId,
         evacuation: &'a Evacuation,
@@ -256,7 +244,10 @@ impl Inputs {
             job: job.id.clone(),
             node: node.clone(),
         });
-        files.chain(inputs.copied().map(RepairSubject::Input))
+        let mut files = Vec::from_iter(files);
+        files.sort_by_key(|subject| evacuation.cost(subject));
+        let inputs = inputs.copied().map(RepairSubject::Input);
+        files.into_iter().chain(inputs)
     }
 
     /// Whether an evacuation still needs the running copy of `subject`.
@@ -287,11 +278,20 @@ impl Inputs {
 
     /// Orders the missing copies, and finds out what can't be copied.
     pub(super) fn plan_evacuations(&mut self, round: Round<'_>) {
+        self.assign_evacuations(round);
+        if self.interrupt_costly_copy(round) {
+            self.assign_evacuations(round);
+        }
+    }
+
+    fn assign_evacuations(&mut self, round: Round<'_>) {
+        let max_cost = self.lowest_waiting_cost(round).unwrap_or(u64::MAX);
         // Both fields are moved out and put back, because `plan_evacuation` borrows all of `self`.
         let mut repairs = std::mem::take(&mut self.repairs);
         let mut evacuations = std::mem::take(&mut self.evacuations);
         for (node, evacuation) in &mut evacuations {
-            evacuation.at_risk = self.plan_evacuation(node, evacuation, &mut repairs, round);
+            evacuation.at_risk =
+                self.plan_evacuation(node, evacuation, max_cost, &mut repairs, round);
         }
         self.evacuations = evacuations;
         self.repairs = repairs;
@@ -303,6 +303,7 @@ impl Inputs {
         &self,
         node: &NodeId,
         evacuation: &Evacuation,
+        max_cost: u64,
         repairs: &mut Repairs,
         round: Round<'_>,
     ) -> Option<FilesAtRisk> {
@@ -313,7 +314,14 @@ impl Inputs {
             // be made later.
             let obstacle = match &subject {
                 RepairSubject::JobFiles { job, .. } => {
-                    self.assign_files(repairs, round.cluster.job(job)?, node, round)
+                    let job = round.cluster.job(job)?;
+                    let may_begin = evacuation.cost(&subject) <= max_cost;
+                    let obstacle = self.assign_files(repairs, job, node, may_begin, round);
+                    // Nothing further down may take the receiver that this copy waits for.
+                    if !may_begin && obstacle.is_none() && !repairs.planner.is_running(&subject) {
+                        return None;
+                    }
+                    obstacle
                 }
                 RepairSubject::Input(id) if self.holders.contains_key(id) => {
                     self.assign(repairs, &subject, round)

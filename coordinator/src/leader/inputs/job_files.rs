@@ -6,6 +6,7 @@ use std::sync::Arc;
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{CopiedJobFiles, JobFilesOrder, Repair, RepairSubject};
 use convoy_state_machine::job::{FileCopy, Job};
+use convoy_state_machine::node::Node;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
@@ -21,6 +22,7 @@ impl Inputs {
         repairs: &mut Repairs,
         job: &Job,
         node: &NodeId,
+        may_begin: bool,
         round: Round<'_>,
     ) -> Option<String> {
         let source = source(node, round.sessions).filter(|_| self.copies_job_files(node));
@@ -59,13 +61,14 @@ impl Inputs {
             node: node.clone(),
         };
         let ready = candidates().filter(|(other, _)| self.accepts_repair(other));
-        if let Some(receiver) = repairs.planner.choose(&subject, ready, round.now) {
+        if may_begin && let Some(receiver) = repairs.planner.choose(&subject, ready, round.now) {
             tracing::info!(node = %receiver, ?subject, "asking a node to make a copy of a job's files");
             let order = JobFilesOrder {
                 id: repairs.next_order_id(round.now),
                 spec_json: Arc::clone(job.spec.json()),
                 owner: job.owner_on(receiver),
                 is_confined: job.is_confined(),
+                allows_omissions: round.cluster.node(node).is_some_and(is_disk_going_away),
             };
             let repair = Repair {
                 subject: subject.clone(),
@@ -118,4 +121,8 @@ impl Inputs {
         let store = self.stores.get(node);
         store.is_some_and(|store| store.report.copies_job_files)
     }
+}
+
+pub(super) fn is_disk_going_away(node: &Node) -> bool {
+    node.is_ephemeral() && node.leaving.is_some()
 }

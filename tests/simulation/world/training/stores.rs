@@ -139,6 +139,7 @@ impl World {
             failed: store.repair_error.clone(),
             copies_job_files: self.plan.replaced_disks > 0,
             copied: store.copied.clone(),
+            copy_cost: None,
         };
         if is_new_session || report != store.last_report {
             let message = Report::Inputs(wire::report(&report));

@@ -32,15 +32,26 @@ pub(crate) fn find(
     Ok(OutputFolder::find(&root, &job, token, &work_roots)?)
 }
 
+/// The files of a job's folder that can be copied.
+#[derive(Default)]
+pub(super) struct FileList {
+    pub(super) files: Vec<v1::JobFile>,
+    /// Describes the first entry that could not be listed.
+    pub(super) omission: Option<String>,
+}
+
 /// The loss files and output files. With `lists_links`, also the symbolic links that a command has
 /// made, since it may find its newest checkpoint through one.
-pub(super) fn list(source: &OutputFolder, lists_links: bool) -> io::Result<Vec<v1::JobFile>> {
+pub(super) fn list(source: &OutputFolder, lists_links: bool) -> io::Result<FileList> {
     let mut files = Vec::new();
     let mut walk = source.folder.walk(Path::new(""), |_| true);
-    for _ in 0..=MAX_ENTRIES {
-        let Some(WalkEntry { path, metadata }) = walk.next_entry()? else {
-            return Ok(files);
-        };
+    let mut entries = 0;
+    while let Some(WalkEntry { path, metadata }) = walk.next_entry()? {
+        entries += 1;
+        if entries > MAX_ENTRIES {
+            let omission = Some(too_many_entries().to_string());
+            return Ok(FileList { files, omission });
+        }
         let (_, original) = split_drained(&path);
         if lists_links && metadata.is_symlink() && original.starts_with(WORKING_FOLDER) {
             files.push(describe(&source.folder, &path)?);
@@ -48,10 +59,14 @@ pub(super) fn list(source: &OutputFolder, lists_links: bool) -> io::Result<Vec<v
             && is_copied_by_drains(&path, source.is_work_folder)
             && !is_unchanged_code(&path, &metadata)
         {
-            files.push(list_entry(&path, &metadata));
+            match source.folder.open_file(&path) {
+                Ok(_) => files.push(list_entry(&path, &metadata)),
+                Err(error) => walk.omit(&path, error)?,
+            }
         }
     }
-    Err(too_many_entries())
+    let omission = walk.omission().map(str::to_owned);
+    Ok(FileList { files, omission })
 }
 
 /// Builds the list entry for the file or link at `path` in `folder`.
@@ -67,12 +82,14 @@ pub(super) fn describe(folder: &OpenFolder, path: &Path) -> io::Result<v1::JobFi
 }
 
 fn list_entry(path: &Path, metadata: &Metadata) -> v1::JobFile {
+    let changed_ms = metadata.ctime().saturating_mul(1000) + metadata.ctime_nsec() / 1_000_000;
     v1::JobFile {
         path: path.as_os_str().as_bytes().to_vec(),
         bytes: metadata.len(),
         modified_unix_s: u64::try_from(metadata.mtime()).unwrap_or(0),
         mode: metadata.mode(),
         link_target: Vec::new(),
+        changed_unix_ms: u64::try_from(changed_ms).unwrap_or(0),
     }
 }
 
@@ -101,6 +118,7 @@ mod tests {
         let paths = Vec::from_iter(
             list(&source, true)
                 .unwrap()
+                .files
                 .into_iter()
                 .map(|file| file.path),
         );

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::job_folder;
+use super::job_folder::{self, FileList};
 use crate::inputs::StoreService;
 use crate::links::LinkMeter;
 use crate::slice_part::SliceRequest;
@@ -153,11 +153,12 @@ impl Copies for CopyService {
         let context = Arc::clone(&self.context);
         let list = move || match job_folder::find(&context, request.get_ref())? {
             Some(source) => anyhow::Ok(job_folder::list(&source, request.get_ref().lists_links)?),
-            None => Ok(Vec::new()),
+            None => Ok(FileList::default()),
         };
-        let files = run_on_thread(list).await.map_err(unreadable)?;
-        let files = tokio_stream::iter(files.into_iter().map(Ok));
-        Ok(Response::new(Box::pin(files)))
+        let FileList { files, omission } = run_on_thread(list).await.map_err(unreadable)?;
+        let end = omission.map(|omission| Err(Status::out_of_range(omission)));
+        let entries = files.into_iter().map(Ok).chain(end);
+        Ok(Response::new(Box::pin(tokio_stream::iter(entries))))
     }
 
     async fn read_job_file(

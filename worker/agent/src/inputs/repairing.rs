@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
-use convoy_common::inputs::{CopiedJobFiles, InputKind, Repair, RepairSubject};
+use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputKind, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
 use super::{Inputs, StagingTask, locked};
@@ -21,6 +21,7 @@ type RepairResult = Result<Option<CopiedJobFiles>, String>;
 pub(super) struct RepairTask {
     repair: Repair,
     task: AbortHandle,
+    cost: Arc<OnceLock<CopyCost>>,
     result: Arc<OnceLock<RepairResult>>,
 }
 
@@ -28,6 +29,10 @@ impl RepairTask {
     pub(super) fn failure(&self) -> Option<(RepairSubject, String)> {
         let error = self.result.get()?.as_ref().err()?;
         Some((self.repair.subject.clone(), error.clone()))
+    }
+
+    pub(super) fn cost(&self) -> Option<Box<CopyCost>> {
+        self.cost.get().copied().map(Box::new)
     }
 
     pub(super) fn copied(&self) -> Option<Box<CopiedJobFiles>> {
@@ -56,17 +61,20 @@ impl Inputs {
         }
         *current = repair.map(|repair| {
             let result = Arc::<OnceLock<RepairResult>>::default();
+            let cost = Arc::<OnceLock<CopyCost>>::default();
             let inputs = Arc::clone(self);
+            let task_cost = Arc::clone(&cost);
             let task_repair = repair.clone();
             let task_result = Arc::clone(&result);
             let task = tokio::spawn(async move {
-                let outcome = inputs.run_repair(task_repair).await;
+                let outcome = inputs.run_repair(task_repair, &task_cost).await;
                 task_result.get_or_init(|| outcome.map_err(|error| format!("{error:#}")));
                 inputs.changed.notify_one();
             });
             RepairTask {
                 repair,
                 task: task.abort_handle(),
+                cost,
                 result,
             }
         });
@@ -75,6 +83,7 @@ impl Inputs {
     async fn run_repair(
         self: &Arc<Self>,
         repair: Repair,
+        cost: &OnceLock<CopyCost>,
     ) -> anyhow::Result<Option<CopiedJobFiles>> {
         match repair.subject {
             RepairSubject::JobFiles { job, node } => {
@@ -85,7 +94,12 @@ impl Inputs {
                     .sources
                     .first()
                     .context("internal error: the copy request has no source node")?;
-                let copied = copy_job_files(&self.context, &job, source, &order).await?;
+                let report_cost = |measured| {
+                    cost.get_or_init(|| measured);
+                    self.changed.notify_one();
+                };
+                let copied =
+                    copy_job_files(&self.context, &job, source, &order, report_cost).await?;
                 tracing::info!(%job, from = %node, outputs = copied.output_folder, "copied the job's files from another node");
                 Ok(Some(copied))
             }

@@ -124,3 +124,17 @@ fn list_of_images_has_only_those_of_the_requested_steps() {
     let steps = v1::StepRange { first: 2, last: 3 };
     assert_eq!(list_all(&folder, Some(steps)), wanted);
 }
+
+#[test]
+fn path_that_is_too_long_is_reported_and_the_other_files_are_listed() {
+    let long = format!("{}/", "d".repeat(200)).repeat(5) + "file";
+    let (_root, folder) = folder_with(&["a.txt", &long, "z.txt"]);
+    let mut part = v1::OutputsPart::default();
+    // An older client would not notice that a file is missing.
+    folder.list(&part).unwrap_err();
+    part.allows_omissions = true;
+    let page = folder.list(&part).unwrap();
+    let paths = Vec::from_iter(page.files.into_iter().map(|file| file.path));
+    assert_eq!(paths, [b"a.txt", b"z.txt"]);
+    assert!(page.omission.unwrap().contains("longer than 900 bytes"));
+}

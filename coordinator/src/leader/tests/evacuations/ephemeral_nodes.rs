@@ -1,5 +1,7 @@
 //! Tests what is copied from ephemeral nodes, and when they are forgotten.
 
+use convoy_common::inputs::CopyCost;
+
 use super::*;
 
 const TEN_MINUTES_MS: u64 = 600_000;
@@ -14,6 +16,28 @@ impl Site {
         site
     }
 
+    fn give_notice(&mut self, name: &str) {
+        let reason = "it got a spot notice".to_owned();
+        let session = self.agents[name].session;
+        let leaving = AgentReport::Leaving { reason };
+        self.fixture.agent_reports_as(name, session, leaving);
+        self.tick();
+    }
+
+    /// The node whose files `receiver` is ordered to copy.
+    fn copy_source(&self, receiver: &str) -> &str {
+        let repair = self.agents[receiver].orders.repair.as_ref().unwrap();
+        repair.sources[0].node.as_str()
+    }
+
+    fn report_cost(&mut self, receiver: &str, bytes: u64) {
+        let repair = self.agents[receiver].orders.repair.clone().unwrap();
+        let order_id = repair.job_files.unwrap().id;
+        self.report(receiver, |report| {
+            report.copy_cost = Some(Box::new(CopyCost { order_id, bytes }));
+        });
+    }
+
     fn has_node(&self, name: &str) -> bool {
         self.fixture.leader.cluster.node(&node(name)).is_some()
     }
@@ -23,11 +47,8 @@ impl Site {
 fn leaving_node_hands_its_files_to_a_stable_one_and_is_forgotten_at_once() {
     let mut site = Site::with_ephemeral(&["n1", "n2"]);
     site.connect("n3", store(&[]));
-    let reason = "it got a spot notice".to_owned();
     let session = site.agents["n1"].session;
-    let leaving = AgentReport::Leaving { reason };
-    site.fixture.agent_reports_as("n1", session, leaving);
-    site.tick();
+    site.give_notice("n1");
     assert!(!site.fixture.leader.may_leave(&node("n1")));
     site.complete_repair("n3");
     assert!(site.fixture.leader.may_leave(&node("n1")));
@@ -39,6 +60,24 @@ fn leaving_node_hands_its_files_to_a_stable_one_and_is_forgotten_at_once() {
     });
     site.tick();
     assert!(!site.has_node("n1"));
+}
+
+#[test]
+fn cheaper_copy_goes_first_also_from_another_node() {
+    let mut site = Site::with_ephemeral(&["n1", "n2"]);
+    site.give_notice("n1");
+    site.complete_repair("n2");
+    site.give_notice("n2");
+    site.connect("n3", store(&[]));
+    assert_eq!(site.copy_source("n3"), "n1");
+    site.report_cost("n3", 1 << 30);
+    assert_eq!(site.copy_source("n3"), "n2", "its cost is not known yet");
+    site.report_cost("n3", 2 << 30);
+    assert_eq!(site.copy_source("n3"), "n1");
+    site.report_cost("n3", 1 << 30);
+    assert_eq!(site.copy_source("n3"), "n1");
+    site.complete_repair("n3");
+    assert_eq!(site.copy_source("n3"), "n2");
 }
 
 #[test]
