@@ -200,41 +200,33 @@ mod tests {
         Vec::from_iter(requests.filter_map(|request| history.record(request)))
     }
 
+    fn with_pending(pending: impl IntoIterator<Item = Request>) -> Interrupts {
+        let (sender, requests) = mpsc::unbounded_channel();
+        for request in pending {
+            assert!(sender.send(request).is_ok());
+        }
+        Interrupts {
+            sender,
+            requests,
+            history: History::default(),
+            has_deferred_notice: false,
+        }
+    }
+
     #[tokio::test]
     async fn run_that_is_saving_goes_on_after_a_notice_or_a_first_sigterm() {
         for first in [Request::SpotNotice, signal(ShutdownSignal::Terminate)] {
-            let (sender, requests) = mpsc::unbounded_channel();
             let ctrl_c = || signal(ShutdownSignal::Interrupt);
-            for request in [first, ctrl_c(), ctrl_c()] {
-                assert!(sender.send(request).is_ok());
-            }
-            let mut interrupts = Interrupts {
-                sender,
-                requests,
-                history: History::default(),
-                has_deferred_notice: false,
-            };
+            let mut interrupts = with_pending([first, ctrl_c(), ctrl_c()]);
             assert_eq!(interrupts.next_while_saving().await, Interrupt::Keyboard);
         }
     }
 
     #[tokio::test]
     async fn notice_during_the_start_is_kept_for_later_and_ctrl_c_is_not() {
-        let (sender, requests) = mpsc::unbounded_channel();
         let shutdown = signal(ShutdownSignal::Terminate);
-        for request in [
-            Request::SpotNotice,
-            shutdown,
-            signal(ShutdownSignal::Interrupt),
-        ] {
-            assert!(sender.send(request).is_ok());
-        }
-        let mut interrupts = Interrupts {
-            sender,
-            requests,
-            history: History::default(),
-            has_deferred_notice: false,
-        };
+        let ctrl_c = signal(ShutdownSignal::Interrupt);
+        let mut interrupts = with_pending([Request::SpotNotice, shutdown, ctrl_c]);
         assert_eq!(interrupts.next_signal().await, Interrupt::Keyboard);
         assert_eq!(interrupts.next().await, Interrupt::SpotNotice);
     }
