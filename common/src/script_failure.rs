@@ -3,7 +3,7 @@
 
 use crate::ids::{ShardIndex, StepIndex};
 
-/// The text before a script's exception; see `worker/python/convoy_worker/errors.py`.
+/// The text before a script's exception; see `worker/python/convoy_worker/process/errors.py`.
 pub const EXCEPTION_MARKER: &str = "the script raised ";
 /// The text before the number of hangs, in the message of a job that failed because its workers
 /// hung.

@@ -11,8 +11,8 @@ import time
 from typing import Any
 
 import torch
-from convoy_worker.datasets import BatchSource
-from convoy_worker.read_ahead import ReadAhead
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.data.read_ahead import ReadAhead
 from torch import Tensor, nn
 from torch.utils.data import Dataset
 

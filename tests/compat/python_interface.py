@@ -8,6 +8,8 @@ import inspect
 import sys
 from pathlib import Path
 
+SCRIPT = "script/script.py"
+
 
 def top_level(file, name):
     """The value that a module of the worker assigns to `name`, or its class of that name.
@@ -23,14 +25,14 @@ def top_level(file, name):
 
 
 def script_lines():
-    for name, arguments in top_level("script.py", "CONTRACT").items():
+    for name, arguments in top_level(SCRIPT, "CONTRACT").items():
         yield f"script function {name}({', '.join(arguments)})"
     for table in ("STEP_FUNCTIONS", "SAMPLER_FUNCTION"):
-        for name, arguments in top_level("script.py", table).items():
+        for name, arguments in top_level(SCRIPT, table).items():
             yield f"script function {name}({', '.join(arguments)})"
-    for name in top_level("script.py", "PROVIDED"):
+    for name in top_level(SCRIPT, "PROVIDED"):
         yield f"script argument {name}"
-    for node in top_level("replica.py", "Progress").body:
+    for node in top_level("training/replica.py", "Progress").body:
         if isinstance(node, ast.AnnAssign):
             yield f"script progress.{node.target.id}"
 

@@ -9,6 +9,7 @@ mod leader_only;
 mod module_cycles;
 mod module_paths;
 mod private_references;
+mod python_imports;
 mod rust_source;
 mod tree;
 
@@ -50,6 +51,11 @@ fn only_the_worker_side_links_libtorch() {
 #[test]
 fn modules_of_the_command_line_have_no_import_cycles() {
     assert_no_findings(&module_cycles::findings(&tree::files(&tree::root())));
+}
+
+#[test]
+fn imports_of_the_python_worker_go_one_way() {
+    assert_no_findings(&python_imports::findings(&tree::files(&tree::root())));
 }
 
 #[test]

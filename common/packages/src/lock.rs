@@ -15,7 +15,7 @@ use url::Url;
 use crate::PackagesError;
 
 /// The lock file's name in the job's code. It must match the name in
-/// `worker/python/convoy_worker/pins.py`.
+/// `worker/python/convoy_worker/process/pins.py`.
 pub(crate) const LOCK_FILE: &str = "pylock.convoy.toml";
 /// A generous limit: the lock file of a large project is about 2 MB.
 pub(crate) const MAX_LOCK_BYTES: u64 = 16_000_000;

@@ -11,8 +11,8 @@ import time
 from pathlib import Path
 
 NOTES = Path("data")
-Lockstep = sys.modules["convoy_worker.lockstep"].Lockstep
-RankReplica = sys.modules["convoy_worker.rank_replica"].RankReplica
+Lockstep = sys.modules["convoy_worker.distributed.lockstep"].Lockstep
+RankReplica = sys.modules["convoy_worker.ranks.replica"].RankReplica
 plain_send = Lockstep.send
 plain_train = RankReplica.train
 

@@ -33,14 +33,15 @@ from PIL import Image
 for missing in ["memfd_create", "MFD_CLOEXEC"]:
     vars(os).pop(missing, None)
 
-from convoy_worker import contents, mutations, open_files, pins, sample_check  # noqa: E402
-from convoy_worker.attributes import Attributes  # noqa: E402
-from convoy_worker.datasets import Datasets  # noqa: E402
-from convoy_worker.errors import NodeError, ScriptError  # noqa: E402
-from convoy_worker.fork_hazards import fork_warnings  # noqa: E402
-from convoy_worker.loading import Loader, Request  # noqa: E402
-from convoy_worker.memfd import memfd_create  # noqa: E402
-from convoy_worker.seeding import Seeder  # noqa: E402
+from convoy_worker.data import contents, mutations, open_files, sample_check  # noqa: E402
+from convoy_worker.data.datasets import Datasets  # noqa: E402
+from convoy_worker.data.fork_hazards import fork_warnings  # noqa: E402
+from convoy_worker.data.loading import Loader, Request  # noqa: E402
+from convoy_worker.process import pins  # noqa: E402
+from convoy_worker.process.errors import NodeError, ScriptError  # noqa: E402
+from convoy_worker.process.memfd import memfd_create  # noqa: E402
+from convoy_worker.script.attributes import Attributes  # noqa: E402
+from convoy_worker.script.seeding import Seeder  # noqa: E402
 
 # Longer than the part of a list that `Attributes` looks at.
 SAMPLES = 300

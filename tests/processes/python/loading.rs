@@ -8,7 +8,7 @@ use harness::python::ScriptJob;
 /// computes its first shard after the start, which is the check of the state that it has received.
 const COUNTED_REQUESTS: &str = "
 import os, sys
-Loader = sys.modules['convoy_worker.loading'].Loader
+Loader = sys.modules['convoy_worker.data.loading'].Loader
 plain_submit, plain_loss, requests = Loader.submit, loss, []
 is_replacement = not os.path.exists('3.kill')
 def submit(loader, request):

@@ -236,7 +236,7 @@ os.environ['CONVOY_WORKER_MEMORY_BYTES'] = str((1 << 29) + 45 * 400_000)
 plain_setup = setup
 setup = lambda device: plain_setup(device) | {'ballast': torch.zeros(1_000_000)}
 def factor(state, batch, progress):
-    assert len(sys.modules['convoy_worker.rank'].Rank.current.lockstep.tasks) <= 2
+    assert len(sys.modules['convoy_worker.distributed.rank'].Rank.current.lockstep.tasks) <= 2
     return 1
 import sys";
     let Some(job) = ScriptJob::linear(code) else {

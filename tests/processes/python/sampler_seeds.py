@@ -6,8 +6,8 @@ import types
 from pathlib import Path
 
 import torch
-from convoy_worker.rank import Rank, World
-from convoy_worker.sampler import Sampler
+from convoy_worker.data.sampler import Sampler
+from convoy_worker.distributed.rank import Rank, World
 
 RANKS = 4
 SHARD_SIZE = 2

@@ -1,5 +1,5 @@
 //! Runs the checks that a user's script gives reproducible results: at startup, between the members
-//! (workers) of a group, and across a checkpoint. The Python module `convoy_worker.checks`
+//! (workers) of a group, and across a checkpoint. The Python module `convoy_worker.diagnostics.checks`
 //! interprets any differences.
 //!
 //! A *probe* computes one data shard of a batch and hashes the results. The *canary* is a hash of

@@ -15,7 +15,7 @@ use crate::interpreter::{call, invoke, module};
 impl ScriptEngine {
     /// Triggers the dynamic compilation. Call after the first training and evaluation batches.
     pub(crate) fn compile_for_all_sizes(&self) -> Result<(), EngineError> {
-        if !call::<bool>(&module("compilation")?, "has_compiled", ())? {
+        if !call::<bool>(&module("tensors.compilation")?, "has_compiled", ())? {
             return Ok(());
         }
         let first_size = self.plan.request(StepIndex(0), ShardIndex(0)).samples();

@@ -48,9 +48,9 @@ pub(crate) struct ScriptEngine {
     pub(crate) on_gpu: bool,
     pub(crate) plan: JobPlan,
     pub(crate) dataset: Fingerprint,
-    /// A `convoy_worker.replica.Replica`.
+    /// A `convoy_worker.training.replica.Replica`.
     pub(crate) replica: Object,
-    /// A `convoy_worker.checks.Checks`.
+    /// A `convoy_worker.diagnostics.checks.Checks`.
     pub(crate) checks: Object,
     pub(crate) batches: Box<dyn Batches>,
     /// The total number of elements in the optimizer's parameters.
@@ -82,7 +82,7 @@ pub(crate) struct ScriptEngine {
     pub(crate) canary: Option<StateDigest>,
     pub(crate) pending: PendingChecks,
     pub(crate) latest: LatestStep,
-    /// A `convoy_worker.profiler.Profiler`, while it records.
+    /// A `convoy_worker.diagnostics.profiler.Profiler`, while it records.
     pub(crate) profiler: Option<Object>,
 }
 
@@ -241,7 +241,11 @@ impl Engine for ScriptEngine {
     }
 
     fn start_profile(&mut self) -> Result<(), EngineError> {
-        self.profiler = Some(call(&module("profiler")?, "Profiler", (self.on_gpu,))?);
+        self.profiler = Some(call(
+            &module("diagnostics.profiler")?,
+            "Profiler",
+            (self.on_gpu,),
+        )?);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
 //! Recomputes one data shard (part of a batch) of a script's step and records each operation, for
-//! replay and for diagnosing a NaN. The Python module `convoy_worker.inspection` does the
+//! replay and for diagnosing a NaN. The Python module `convoy_worker.diagnostics.inspection` does the
 //! observing; this file converts its results.
 
 use convoy_common::spec::Precision;
@@ -17,7 +17,7 @@ use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::interpreter::{Object, call};
 
-/// A `convoy_worker.samples.Image`.
+/// A `convoy_worker.data.samples.Image`.
 #[derive(FromPyObject)]
 pub(crate) struct Image {
     shape: [usize; 3],
@@ -56,7 +56,7 @@ impl SampleResults {
     }
 }
 
-/// A `convoy_worker.observer.Operation`. `output` and `gradient` are (RMS, largest absolute value).
+/// A `convoy_worker.diagnostics.observer.Operation`. `output` and `gradient` are (RMS, largest absolute value).
 #[derive(FromPyObject)]
 struct ObservedOperation {
     name: String,
@@ -85,7 +85,7 @@ impl From<ObservedOperation> for Operation {
     }
 }
 
-/// A `convoy_worker.inspection.ObservedPass`.
+/// A `convoy_worker.diagnostics.inspection.ObservedPass`.
 #[derive(FromPyObject)]
 struct ObservedPass {
     operations: Vec<ObservedOperation>,

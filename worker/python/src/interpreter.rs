@@ -9,115 +9,8 @@ use pyo3::call::PyCallArgs;
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::prelude::*;
 
-macro_rules! sources {
-    ($($name:literal),*) => {
-        [
-            ("convoy_worker", include_str!("../convoy_worker/__init__.py")),
-            $((
-                concat!("convoy_worker.", $name),
-                include_str!(concat!("../convoy_worker/", $name, ".py")),
-            )),*
-        ]
-    };
-}
-
-/// The modules of the package, by name.
-const SOURCES: &[(&str, &str)] = &sources![
-    "attributes",
-    "autograd_graph",
-    "batch_advice",
-    "batch_file",
-    "bucket_sums",
-    "buffer_check",
-    "buffers",
-    "checks",
-    "collectives",
-    "command_line",
-    "compilation",
-    "contents",
-    "data_parallel",
-    "datasets",
-    "debugger",
-    "encoding",
-    "errors",
-    "evaluation",
-    "exchanges",
-    "flags",
-    "fork_hazards",
-    "gpu_tensors",
-    "gradient_average",
-    "gradients",
-    "handover",
-    "heap",
-    "hugging_face",
-    "hugging_face_recipe",
-    "images",
-    "importing",
-    "inspection",
-    "kernel_probe",
-    "kernel_settings",
-    "lightning",
-    "lightning_attributes",
-    "lightning_forms",
-    "lightning_main",
-    "lightning_manual",
-    "lightning_ranks",
-    "lightning_recipe",
-    "lightning_validation",
-    "loading",
-    "local_ranks",
-    "lockstep",
-    "logged_values",
-    "loss_checks",
-    "loss_form",
-    "loss_replica",
-    "memfd",
-    "mutations",
-    "needed_keys",
-    "observer",
-    "open_files",
-    "optimization",
-    "originals",
-    "packages",
-    "peers",
-    "pending_gradients",
-    "pins",
-    "process",
-    "process_group",
-    "profiler",
-    "rank",
-    "rank_checks",
-    "rank_encoding",
-    "rank_fork",
-    "rank_globals",
-    "rank_inspection",
-    "rank_memory",
-    "rank_replica",
-    "rank_state",
-    "rank_step",
-    "rank_threads",
-    "read_ahead",
-    "recipe",
-    "replica",
-    "reports",
-    "sample_check",
-    "sampler",
-    "samples",
-    "script",
-    "seeding",
-    "shorthand",
-    "snapshot",
-    "sources",
-    "state",
-    "state_parts",
-    "state_values",
-    "stated_batch",
-    "sync_batch_norm",
-    "takeover",
-    "tensors",
-    "trial",
-    "warning_log"
-];
+/// The name and the source of each module of the package. `build.rs` lists them.
+const SOURCES: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/modules.rs"));
 
 /// Makes the package and `native` importable, and prepares the process.
 pub(crate) fn install_package(native: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -126,7 +19,7 @@ pub(crate) fn install_package(native: &Bound<'_, PyModule>) -> PyResult<()> {
     let importer = PyModule::from_code(py, &code, c"<convoy_worker>", c"convoy_importer")?;
     let sources = BTreeMap::from_iter(SOURCES.iter().copied());
     importer.call_method1("install", (native, sources))?;
-    py.import("convoy_worker.process")?
+    py.import("convoy_worker.process.lifecycle")?
         .call_method0("prepare")?;
     Ok(())
 }
@@ -187,7 +80,7 @@ fn classify(py: Python<'_>, error: &PyErr) -> PyResult<EngineError> {
     }
     let exception = error.clone_ref(py).into_value(py);
     let classified = py
-        .import("convoy_worker.errors")?
+        .import("convoy_worker.process.errors")?
         .call_method1("classify", (exception,))?;
     let message = classified.to_string();
     Ok(match classified.get_type().name()?.to_str()? {

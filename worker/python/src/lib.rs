@@ -83,7 +83,7 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
     interpreter::install_package(module)?;
     let code = py.detach(|| convoy_runtime::report_exit(run(arguments)));
-    py.import("convoy_worker.process")?
+    py.import("convoy_worker.process.lifecycle")?
         .call_method1("exit_quickly", (code,))
         .map(drop)
 }

@@ -89,33 +89,6 @@ impl EngineLoader for ScriptLoader {
     }
 }
 
-/// The Python classes for a script with or without ranks.
-struct Classes {
-    replica_module: &'static str,
-    replica: &'static str,
-    checks_module: &'static str,
-    checks: &'static str,
-}
-
-impl Classes {
-    fn from_spec(spec: &JobSpec) -> Self {
-        if spec.has_ranks() {
-            return Self {
-                replica_module: "rank_replica",
-                replica: "RankReplica",
-                checks_module: "rank_checks",
-                checks: "RankChecks",
-            };
-        }
-        Self {
-            replica_module: "loss_replica",
-            replica: "LossReplica",
-            checks_module: "loss_checks",
-            checks: "LossChecks",
-        }
-    }
-}
-
 /// A script that is imported, and its data.
 struct OpenedScript {
     replica: Object,
@@ -134,7 +107,7 @@ impl ScriptEngine {
         processes: usize,
     ) -> Result<Self, EngineError> {
         stacks::install(&spec)?;
-        invoke(&module("process")?, "require_torch", (on_gpu,))?;
+        invoke(&module("process.lifecycle")?, "require_torch", (on_gpu,))?;
         // Convoy's readers use threads, so they need no loader processes.
         let (opened, processes) = match spec.data {
             Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
@@ -147,7 +120,6 @@ impl ScriptEngine {
         let arguments = (plan.samples.steps_per_epoch(), steps, processes, size_hint);
         let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
         let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
-        let classes = Classes::from_spec(&spec);
         // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
         // and clips gradients and skips steps by itself.
         let makes_update = !spec.has_ranks();
@@ -165,7 +137,7 @@ impl ScriptEngine {
         let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
             flag_count: flags.len(),
-            checks: call(&module(classes.checks_module)?, classes.checks, (&replica,))?,
+            checks: call(&module("interface")?, "create_checks", (&replica,))?,
             logged_names: Some(LoggedNames::new(spec.data_shards())),
             has_dropped_values: false,
             spec,
@@ -202,9 +174,8 @@ fn import_script(
     classes: Option<u32>,
 ) -> Result<Object, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
-    let arguments = (json, on_gpu, classes, spec.data_shards());
-    let names = Classes::from_spec(spec);
-    call(&module(names.replica_module)?, names.replica, arguments)
+    let arguments = (json, spec.has_ranks(), on_gpu, classes, spec.data_shards());
+    call(&module("interface")?, "import_script", arguments)
 }
 
 fn open_with_datasets(

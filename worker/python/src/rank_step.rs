@@ -1,6 +1,6 @@
 //! The training step of a script *with ranks*: one that uses `torch.distributed`. Each data shard
 //! (part of a batch) acts as a rank with its own model replica, and the script makes its own
-//! updates; see `convoy_worker.rank_replica`.
+//! updates; see `convoy_worker.ranks.replica`.
 //!
 //! **Invariant:** the *snapshot*, this worker's copy of the state after the last complete step,
 //! changes only after all reductions of the step are complete.
@@ -27,7 +27,7 @@ use crate::interpreter::{call, invoke};
 use crate::link::Link;
 use crate::spares::COMPARED_SHARD;
 
-/// A `convoy_worker.rank_replica.TrainedStep`.
+/// A `convoy_worker.ranks.replica.TrainedStep`.
 #[derive(FromPyObject)]
 struct TrainedStep {
     losses: Vec<f64>,

@@ -100,7 +100,7 @@ impl ReaderBatches {
             indexes: batch.samples.clone(),
             hash_sum: batch.sample_hash_sum,
             skipped: batch.skipped,
-            source: call(&module("datasets")?, "reader_batch", arguments)?,
+            source: call(&module("data.datasets")?, "reader_batch", arguments)?,
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Hashes, transfers, saves and restores the training state of a Python job. The Python module
-//! `convoy_worker.state` represents that state as named tensors, one of which contains
+//! `convoy_worker.state.format` represents that state as named tensors, one of which contains
 //! [`EngineState`] as JSON.
 
 use std::collections::BTreeMap;
@@ -149,7 +149,7 @@ impl ScriptEngine {
         // Unpacking fails if the header was corrupted in transit, so report a worker error rather
         // than a script error.
         let tensors: Object =
-            call(&module("tensors")?, "unpack", (packed,)).map_err(EngineError::fatal)?;
+            call(&module("tensors.packing")?, "unpack", (packed,)).map_err(EngineError::fatal)?;
         let actual = self.digest_of_tensors(&tensors)?;
         if actual != announced {
             return Ok(actual);
@@ -182,7 +182,7 @@ impl ScriptEngine {
         copy: &mut SliceCopy,
     ) -> Result<(), EngineError> {
         let probe = self.checkpoint_probe(step)?;
-        let (functions, tensors) = (module("tensors")?, self.state_tensors()?);
+        let (functions, tensors) = (module("tensors.packing")?, self.state_tensors()?);
         if let Some(probe) = probe {
             let tensor: Object = call(&functions, "from_text", (probe,))?;
             invoke(&tensors, "__setitem__", (PROBE_NAME, tensor))?;
@@ -248,7 +248,7 @@ impl ScriptEngine {
 pub(crate) fn to_tensor(tensor: TensorView<'_>) -> Result<Object, EngineError> {
     let bytes = with_python(|py| Ok(PyByteArray::new(py, tensor.bytes).unbind()))?;
     call(
-        &module("tensors")?,
+        &module("tensors.packing")?,
         "from_bytes",
         (bytes, tensor.dtype.name(), tensor.shape),
     )

@@ -28,7 +28,7 @@ use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
 use crate::spares::COMPARED_SHARD;
 
-/// A `convoy_worker.loss_replica.RunResults`.
+/// A `convoy_worker.loss.replica.RunResults`.
 #[derive(FromPyObject)]
 struct RunResults {
     magnitudes: Vec<f32>,

@@ -1,6 +1,6 @@
 //! The script check that `convoy new` and `convoy validate` run. It trains the last step of the
 //! first epoch and the step after it. It then repeats the second of these in a fresh process, from
-//! the saved state, and compares the results; see `convoy_worker.trial`.
+//! the saved state, and compares the results; see `convoy_worker.diagnostics.trial`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -63,7 +63,8 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
 
 /// The values that the script needs for keys of the spec, limited to `keys`.
 fn needed_keys(keys: &[String]) -> Result<BTreeMap<String, String>, EngineError> {
-    let mut needed: BTreeMap<String, String> = call(&module("needed_keys")?, "needed_keys", ())?;
+    let mut needed: BTreeMap<String, String> =
+        call(&module("process.needed_keys")?, "needed_keys", ())?;
     needed.retain(|key, _| keys.contains(key));
     Ok(needed)
 }
@@ -79,7 +80,7 @@ fn try_steps(
     arguments: &TrialArguments,
     environment: String,
 ) -> anyhow::Result<ScriptReport> {
-    let trial: Object = call(&module("trial")?, "Trial", (&engine.checks,))?;
+    let trial: Object = call(&module("diagnostics.trial")?, "Trial", (&engine.checks,))?;
     let timeline = engine.plan.timeline;
     // The first step of the second epoch, or the last step if the job has only one epoch.
     let second = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps() - 1));

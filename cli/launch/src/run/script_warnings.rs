@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::follow::JobFollower;
 use super::run_result::RunResult;
 
-/// Precedes each warning; see `worker/python/convoy_worker/warning_log.py`.
+/// Precedes each warning; see `worker/python/convoy_worker/process/warning_log.py`.
 const MARKER: &str = "script warning: ";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

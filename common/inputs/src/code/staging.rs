@@ -50,7 +50,7 @@ impl StagedCode {
     }
 
     /// The variables with which a worker reads the copy instead of the files in `original`; see
-    /// `worker/python/convoy_worker/pins.py`. That folder need not exist.
+    /// `worker/python/convoy_worker/process/pins.py`. That folder need not exist.
     #[must_use]
     pub fn environment(&self, original: &Path) -> [(&'static str, OsString); 2] {
         [

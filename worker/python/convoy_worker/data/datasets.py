@@ -1,0 +1,174 @@
+"""Makes batches for a user's script, either from its own `dataset()` and `validation_dataset()` or
+from Convoy's built-in data readers, and moves them to the device.
+"""
+
+import copy
+import dataclasses
+import os
+from collections.abc import Callable, MutableMapping
+from typing import Any
+
+import convoy_native
+import torch
+from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
+
+from convoy_worker.data.batch_file import should_pin
+from convoy_worker.data.loading import Request
+from convoy_worker.data.samples import Image, file_of, find_images, innermost
+from convoy_worker.process.errors import SAMPLE_ATTRIBUTE, ScriptError, explaining_sizes
+from convoy_worker.script.script import Script
+from convoy_worker.script.seeding import Seeder
+
+# A function that returns a new copy of one batch on each call.
+BatchSource = Callable[[], Any]
+
+
+class Datasets:
+    def __init__(self, script: Script, seeder: Seeder) -> None:
+        self.script, self.seeder = script, seeder
+        self.training: Any = None if script.has_data else self.open("dataset")
+        self.validation = self.open("validation_dataset")
+        self.samples, self.validation_samples = (0 if dataset is None else len(dataset) for dataset in (self.training, self.validation))
+        self.epoch_aware = with_set_epoch(self.training)
+        self.epoch: int | None = None
+        # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
+        # batch). It is None if their sizes are equal and even.
+        self.size_hint: str | None = None
+
+    def open(self, name: str) -> Any:
+        # Use the same seed for both datasets, so that two calls of `random_split` give the same
+        # split.
+        self.seeder.seed("dataset")
+        dataset = self.script.call(name)
+        if dataset is None and name != "dataset":
+            return None
+        if isinstance(dataset, DataLoader):
+            raise ScriptError(f"{name}() returns a DataLoader: return its dataset instead, and move any collate_fn into collate()")
+        if isinstance(dataset, IterableDataset) or not (hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")):
+            raise ScriptError(f"{name}() returns {type(dataset).__name__}, but workers load samples by index: return a Dataset with __getitem__ and __len__")
+        if not len(dataset):
+            raise ScriptError(f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}")
+        return dataset
+
+    def set_epoch(self, epoch: int) -> None:
+        if epoch == self.epoch or not self.epoch_aware:
+            return
+        self.seeder.seed("epoch", epoch)
+        for dataset in self.epoch_aware:
+            dataset.set_epoch(epoch)
+        if len(self.training) != self.samples:
+            raise ScriptError(f"set_epoch({epoch}) changes the number of samples from {self.samples} to {len(self.training)}: keep it the same")
+        self.epoch = epoch
+        # `set_epoch` may have built new transforms, so search for random generators again.
+        self.seeder.find_again()
+
+    def load(self, request: Request) -> Any:
+        is_training, epoch, indexes, rows, variant, position, keys = request
+        dataset = self.training if is_training else self.validation
+        # Set the epoch for validation too, since its samples may come from the same dataset object.
+        self.set_epoch(epoch)
+        # `number` is unique among the batches of an epoch, so each batch gets its own seed. The
+        # seeds of validation batches are the same in every epoch.
+        number = indexes[0] if position is None else position
+        self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, number)
+        samples = dataset.__getitems__(keys or indexes) if getattr(dataset, "__getitems__", None) else read_samples(dataset, request)
+        if rows is not None:
+            # Select rows only after reading all samples, so that each gets its usual random
+            # numbers.
+            samples = [copy.deepcopy(samples[row]) for row in rows]
+        collate = self.script.bound.get("collate", default_collate)
+        if not is_training:
+            return self.script.bound.get("validation_collate", collate)(samples)
+        with explaining_sizes(None if collate is default_collate else self.size_hint):
+            return collate(samples)
+
+    def describe(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
+        """The file and the image of a training sample, as far as they can be found."""
+        # Load the sample as a training batch of epoch 0 that holds it twice (rows 0 and 0).
+        images = find_images(self.load(Request(True, 0, [index], [0, 0])), 2) if with_image else []
+        return file_of(self.training, index), next(iter(images), None)
+
+    def class_names(self) -> list[str]:
+        names = getattr(innermost(self.training, 0)[0], "classes", None)
+        return [os.fsencode(str(name)).decode(errors="replace") for name in names] if isinstance(names, list | tuple) else []
+
+
+def read_samples(dataset: Any, request: Request) -> list[Any]:
+    """Reads the samples one by one, recording the current one for `convoy stack` and for errors."""
+    split = "training" if request.is_training else "validation"
+    samples = []
+    previous = convoy_native.set_activity("")
+    try:
+        for key in request.keys or request.indexes:
+            convoy_native.set_activity(f"reading {split} sample {key}")
+            samples.append(dataset[key])
+    except Exception as error:
+        file = file_of(dataset, key) if isinstance(key, int) and 0 <= key < len(dataset) else None
+        vars(error)[SAMPLE_ATTRIBUTE] = f"{split} sample {key}" + (f" ({file})" if file else "")
+        raise
+    finally:
+        convoy_native.set_activity(previous)
+    return samples
+
+
+def with_set_epoch(dataset: Any) -> list[Any]:
+    """The datasets that have a `set_epoch` method, including those in a Subset or ConcatDataset."""
+    if hasattr(dataset, "set_epoch"):
+        return [dataset]
+    parts = [dataset.dataset] if isinstance(dataset, Subset) else dataset.datasets if isinstance(dataset, ConcatDataset) else []
+    return [found for part in parts for found in with_set_epoch(part)]
+
+
+def reader_batch(batch: Any, samples: int, image_shape: list[int], fields: list[tuple[str, list[int], bool]]) -> BatchSource:
+    """Converts a `ReaderBatch` from Convoy's readers to tensors. Each of `fields` is (name, shape,
+    whether it holds integers). A classifier's batch has no fields, only labels.
+    """
+
+    def empty(shape: list[int], dtype: torch.dtype) -> torch.Tensor:
+        return torch.empty([samples, *shape], dtype=dtype, device="cpu", pin_memory=should_pin())
+
+    def read() -> Any:
+        images = empty(image_shape, torch.float32)
+        batch.copy_images(images)
+        if not fields:
+            labels = empty([], torch.int64)
+            batch.copy_labels(labels)
+            return images, labels
+        targets = {}
+        for index, (name, shape, is_integer) in enumerate(fields):
+            floats = empty(shape, torch.float32)
+            batch.copy_field(index, floats)
+            targets[name] = empty(shape, torch.int64).copy_(floats) if is_integer else floats
+        return images, dict(sorted(targets.items()))
+
+    return read
+
+
+def to_device(batch: Any, device: torch.device) -> Any:
+    def move(value: Any) -> Any:
+        if isinstance(value, torch.Tensor):
+            return value.to(device, non_blocking=True)
+        moved = value.to(device)
+        return value if moved is None else moved
+
+    return map_leaves(batch, move)
+
+
+def map_leaves(value: Any, function: Callable[[Any], Any]) -> Any:
+    """Applies `function` to the tensors of a batch, and to other objects that have a method `to`.
+    Changes its containers in place where it can.
+    """
+    if isinstance(value, tuple):
+        items = [map_leaves(item, function) for item in value]
+        return type(value)(*items) if hasattr(value, "_fields") else type(value)(items)
+    if isinstance(value, MutableMapping):
+        for key in list(value):
+            value[key] = map_leaves(value[key], function)
+    elif isinstance(value, list):
+        value[:] = [map_leaves(item, function) for item in value]
+    elif callable(getattr(value, "to", None)):
+        return function(value)
+    elif dataclasses.is_dataclass(value):
+        for field in dataclasses.fields(value):
+            object.__setattr__(value, field.name, map_leaves(getattr(value, field.name), function))
+    return value

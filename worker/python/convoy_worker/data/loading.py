@@ -1,0 +1,234 @@
+"""Prefetches the batches of a script's dataset in forked loader processes.
+
+Unlike a DataLoader's workers, these processes accept any request at any time. They therefore keep
+running when the job's workers change and this worker is given different samples.
+"""
+
+import contextlib
+import faulthandler
+import functools
+import itertools
+import multiprocessing.util
+import os
+import signal
+import socket
+import struct
+import threading
+from collections import deque
+from collections.abc import Callable
+from multiprocessing.connection import Connection
+from time import monotonic_ns
+from typing import Any, NamedTuple, NoReturn
+
+import convoy_native
+import torch
+
+from convoy_worker.data.batch_file import read_batch, write_batch
+from convoy_worker.data.open_files import InheritedFiles, Offsets, read_offsets
+from convoy_worker.process.errors import ConvoyError, NodeError, classify
+from convoy_worker.process.lifecycle import SHUTDOWN_SIGNALS
+from convoy_worker.process.memfd import memfd_create
+
+# Limits the stack trace quoted from a crashed loader. Its innermost calls come first, so they fit.
+MAX_CRASH_LOG_BYTES = 2000
+# A loader's reply is the nanoseconds that the batch took. It carries the descriptor of its file.
+REPLY = struct.Struct("Q")
+
+
+class Request(NamedTuple):
+    """Describes one batch to load."""
+
+    is_training: bool
+    epoch: int
+    indexes: list[int]
+    # The positions in `indexes` that the batch keeps; by default all.
+    rows: list[int] | None = None
+    # A nonzero value gives the batch different random numbers than it gets in training.
+    variant: int = 0
+    # The batch's position in a custom sampler's order. It is part of the seed, so that a sample
+    # that is drawn twice gets different random numbers.
+    position: int | None = None
+    # The keys to pass to the dataset instead of `indexes`, if a sampler's keys are not integers.
+    keys: list[Any] | None = None
+
+
+class Batch:
+    """A batch that is being loaded. Each call waits for it and returns a new copy, since a step may
+    change it and then run again.
+    """
+
+    def __init__(self, request: Request, wait: Callable[["Batch"], None]) -> None:
+        self.request, self.wait = request, wait
+        self.file: int | None = None
+        # The function that closes the file. It can be replaced, because closing frees the file's
+        # memory, which takes tens of milliseconds.
+        self.close: Callable[[int], None] = os.close
+
+    def __call__(self) -> Any:
+        while self.file is None:
+            self.wait(self)
+        batch = read_batch(self.file)
+        if isinstance(batch, ConvoyError):
+            raise batch
+        return batch
+
+    def __del__(self) -> None:
+        if self.file is not None:
+            self.close(self.file)
+
+
+class Loader:
+    """Distributes requests over the loader processes. With no processes, a batch is loaded in this
+    process when it is needed.
+    """
+
+    def __init__(self, load: Callable[[Request], Any], processes: int) -> None:
+        self.load = functools.partial(load_noting_samples, load)
+        self.processes = [LoaderProcess(self.load) for _ in range(processes)]
+        self.turns = itertools.cycle(self.processes)
+
+    def nanoseconds_per_batch(self) -> int:
+        """The time that the processes together need per training batch; 0 without processes."""
+        if not self.processes:
+            return 0
+        mean = sum(process.training_batch_ns for process in self.processes) // len(self.processes)
+        return mean // len(self.processes)
+
+    def submit(self, request: Request) -> Batch:
+        def load_here(batch: Batch) -> None:
+            batch.file = write_batch(self.load(request))
+
+        process = next(self.turns, None)
+        return process.submit(request) if process else Batch(request, load_here)
+
+
+def load_noting_samples(load: Callable[[Request], Any], request: Request) -> Any:
+    """Loads a batch, and meanwhile records its samples for `convoy stack` to show."""
+    samples = convoy_native.list_samples(request.is_training, request.indexes)
+    previous = convoy_native.set_activity(f"loading {samples}")
+    try:
+        return load(request)
+    finally:
+        convoy_native.set_activity(previous)
+
+
+class LoaderProcess:
+    # Limits the requests in flight, because the process blocks once a few hundred unread replies
+    # fill its socket.
+    MAX_PENDING = 128
+
+    def __init__(self, load: Callable[[Request], Any]) -> None:
+        self.replies, child_socket = socket.socketpair()
+        self.replies.setblocking(True)
+        parent = os.getpid()
+        offsets = read_offsets()
+        stacks = convoy_native.StackChannel()
+        self.crash_log = memfd_create("convoy-crash-log")
+        self.pid = os.fork()
+        if self.pid == 0:
+            faulthandler.enable(self.crash_log, all_threads=False)
+            serve(load, child_socket, parent, offsets, stacks)
+        stacks.register()
+        child_socket.close()
+        self.requests = Connection(os.dup(self.replies.fileno()))
+        self.pending: deque[Batch] = deque()
+        # How long the latest training batch took to load.
+        self.training_batch_ns = 0
+        # A lock is needed because the read-ahead thread also receives batches.
+        self.receiving = threading.Lock()
+        # A failure is permanent: once a reply is lost, later replies would be matched to the wrong
+        # batches.
+        self.failure: NodeError | None = None
+
+    def submit(self, request: Request) -> Batch:
+        if len(self.pending) >= self.MAX_PENDING:
+            self.wait_for(self.pending[0])
+        # If the process is gone, `receive` reports that with the batch that it was loading.
+        with contextlib.suppress(ConnectionError):
+            self.requests.send(request)
+        batch = Batch(request, self.wait_for)
+        self.pending.append(batch)
+        return batch
+
+    def wait_for(self, batch: Batch) -> None:
+        """Receives the next reply, unless `batch` has already arrived."""
+        with self.receiving:
+            if batch.file is not None:
+                return
+            if self.failure is None:
+                try:
+                    return self.receive()
+                except NodeError as error:
+                    self.failure = error
+            raise self.failure
+
+    def receive(self) -> None:
+        """Waits for the oldest pending batch."""
+        try:
+            message, files, _, _ = socket.recv_fds(self.replies, REPLY.size, 1)
+        except ConnectionError:
+            self.report_exit()
+        if not message:
+            self.report_exit()
+        if not files:
+            raise NodeError("the worker has too many open files to receive a batch: raise `ulimit -n`")
+        if self.pending[0].request.is_training:
+            (self.training_batch_ns,) = REPLY.unpack(message)
+        self.pending.popleft().file = files[0]
+
+    def report_exit(self) -> NoReturn:
+        code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+        request = self.pending[0].request
+        samples = convoy_native.list_samples(request.is_training, request.indexes)
+        message = f"the data loader process (pid {self.pid}) {how} while loading {samples}"
+        if stack := os.pread(self.crash_log, MAX_CRASH_LOG_BYTES, 0):
+            raise NodeError(f"{message}\n{stack.decode(errors='replace').rstrip()}")
+        raise NodeError(f"{message}; if it ran out of memory, lower training.data_threads")
+
+
+def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, offsets: Offsets, stacks: Any) -> NoReturn:
+    """The main loop of a loader process."""
+    try:
+        convoy_native.die_with_parent(parent)
+        end_children_with_this_process()
+        stacks.serve()
+        # Ignore shutdown signals, because the worker may need more batches before it can stop.
+        for number in SHUTDOWN_SIGNALS:
+            signal.signal(number, lambda *_: None)
+        torch.set_num_threads(1)
+        inherited = InheritedFiles(offsets)
+        # As in a DataLoader's processes, the proxies of a Manager get connections of their own.
+        multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
+        replies.setblocking(True)
+        requests = Connection(os.dup(replies.fileno()))
+        while True:
+            request = requests.recv()
+            started = monotonic_ns()
+            try:
+                try:
+                    file = write_batch(load(request))
+                finally:
+                    inherited.require_unshared()
+            except BaseException as error:  # noqa: BLE001 - the worker raises it
+                file = write_batch(classify(error))
+            socket.send_fds(replies, [REPLY.pack(monotonic_ns() - started)], [file])
+            os.close(file)
+    finally:
+        os._exit(1)
+
+
+def end_children_with_this_process() -> None:
+    """Makes the loader's child processes die with it. Loaders end by being killed, so nothing else
+    would stop a pool that the dataset has forked.
+    """
+    loader = os.getpid()
+    main_thread = threading.get_ident()
+
+    def after_fork() -> None:
+        # Do this only for forks by the main thread. Linux sends the death signal when the forking
+        # thread ends, and other threads may end early.
+        if os.getppid() == loader and threading.get_ident() == main_thread:
+            convoy_native.die_with_parent(loader)
+
+    os.register_at_fork(after_in_child=after_fork)

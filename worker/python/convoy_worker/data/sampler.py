@@ -1,0 +1,312 @@
+"""Lets the script's `sampler()` choose the samples of each *pass* over the data (usually an epoch).
+
+Every worker lists the whole pass, using a new sampler and that pass's seed, and cuts it into *data
+shards*, the micro-batches of a step. Any worker can therefore load any shard, and passes can be
+listed in any order. A *draw* is one item that the sampler yields.
+"""
+
+import array
+import functools
+import hashlib
+import itertools
+import math
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from convoy_worker.data.loading import Request
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.attributes import Attributes, Snapshot, differences
+from convoy_worker.script.script import Script
+from convoy_worker.script.seeding import Seeder
+from convoy_worker.script.stated_batch import stated_loader_batch
+
+# Cache the current pass and the next one, whose first batches are prefetched.
+CACHED_PASSES = 2
+# Comparing seeds is retried, because a seed taken from the clock may change during one comparison,
+# but is unlikely to during all.
+MAX_SEED_COMPARISONS = 3
+SINGLE_INDEXES_WARNING = (
+    "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself. This may separate samples that must share "
+    "a batch, such as several images of each class for a triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
+)
+
+# The dataset keys (usually indexes) of one data shard.
+Keys = Sequence[Any]
+
+
+class Sampler:
+    def __init__(self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int) -> None:
+        """`training` is the job spec's [training] table."""
+        self.script = script
+        self.dataset = dataset
+        self.seed: int = training["seed"]
+        self.data_shards = data_shards
+        self.shard_size: int = training["global_batch"] // data_shards
+        # Whether the sampler has no length and still had draws left at the end of a pass.
+        self.is_cut_off = False
+        # The ranks that are compared with rank 0 to see whether the sampler depends on the rank.
+        # The last rank also reveals a dependence such as `rank // 2`.
+        self.compared_ranks = sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
+        self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
+        first = self.list_pass(0)
+        if len(first) < data_shards:
+            drawn = sum(map(len, first))
+            raise ScriptError(f"sampler() draws {drawn} samples in full batches, too few for a step: lower training.global_batch or training.data_shards")
+        # The data shards in each pass, rounded down to whole steps.
+        self.batch_count = len(first) - len(first) % data_shards
+        self.draws = self.batch_count * self.shard_size
+        self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
+        # `first` is pass 0. If pass 1 equals it, every epoch has the same order.
+        if self.batches(1) == first[: self.batch_count]:
+            self.report_repeated_order(first)
+        # `first` was not cached, so this lists pass 0 a second time, which must give the same
+        # result.
+        if self.batches(0) != first[: self.batch_count]:
+            raise ScriptError(
+                "sampler() draws different samples when it is asked for the same epoch again; its order must depend only on set_epoch() "
+                "and on random numbers from torch, random, np.random or its own generator"
+            )
+
+    def find_seed_ranks(self) -> dict[str, list[int]]:
+        """Finds the generators that `sampler()` seeds from its rank, and which ranks share a seed.
+
+        For each such generator, the result has a list that gives, for each rank, the first rank
+        with the same seed. With four ranks, `torch.manual_seed(rank // 2)` gives "torch" the list
+        [0, 0, 2, 2]. `list_batches` mixes these numbers into the seeds that Convoy sets. Other
+        generators get one seed on all ranks, since the ranks may each take their part of a common
+        permutation.
+        """
+        # The temporary ranks share this list. Rank 0 records in it what `sampler()` broadcasts, and
+        # the other ranks receive those values from it.
+        broadcasts: list[Any] = []
+
+        def states_of_rank(index: int) -> Snapshot:
+            seeder = Seeder(self.seed)
+            with Rank(index, broadcasts).activated():
+                self.create(seeder, 0)
+            return seeder.states()
+
+        names = self.find_rank_generators(states_of_rank)
+        if not names:
+            return {}
+        # Collect the states of all ranks, then rank 0's once more. If its states have changed, a
+        # seed came from a clock that advanced in between, so try again.
+        for _ in range(MAX_SEED_COMPARISONS):
+            states_by_rank = [states_of_rank(index) for index in range(self.data_shards)]
+            if names.isdisjoint(differences(states_by_rank[0], states_of_rank(0))):
+                break
+        seed_ranks = {}
+        for name in names:
+            states = [of_rank.get(name) for of_rank in states_by_rank]
+            seed_ranks[name] = [states.index(state) for state in states]
+        if "torch" in seed_ranks:
+            # `torch.manual_seed` also seeds the GPU.
+            seed_ranks["cuda"] = seed_ranks["torch"]
+        return seed_ranks
+
+    def find_rank_generators(self, states_of_rank: Callable[[int], Snapshot]) -> set[str]:
+        """The generators whose state after `sampler()` depends on the rank."""
+        found: set[str] = set()
+        before = states_of_rank(0)
+        for _ in range(MAX_SEED_COMPARISONS):
+            differing = {name for index in self.compared_ranks for name in differences(before, states_of_rank(index))}
+            if not differing:
+                break
+            after = states_of_rank(0)
+            # Generators that differ even for the same rank have no seed, or one from a clock that
+            # has just advanced.
+            unstable = set(differences(before, after))
+            found |= differing - unstable
+            if not unstable:
+                break
+            before = after
+        return found
+
+    def report_repeated_order(self, batches: list[Keys]) -> None:
+        problem = f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy recreates it each time"
+        cure = "add a set_epoch() method to the sampler, or replace its fixed seed with random.getrandbits(31)"
+        if self.is_cut_off and not self.covers_dataset(batches):
+            raise ScriptError(f"{problem}, so the job would never reach the remaining samples: {cure}")
+        self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
+
+    def covers_dataset(self, batches: list[Keys]) -> bool:
+        """Whether the batches cover the dataset, apart from a remainder too small for a step."""
+        indexes = {index for keys in batches if isinstance(keys, array.array) for index in keys}
+        return len(indexes) > max(len(self.dataset) - self.shard_size * self.data_shards, 0)
+
+    def request(self, epoch: int, position: int) -> Request:
+        keys = self.batches(epoch)[position // self.shard_size]
+        if isinstance(keys, array.array):
+            return Request(True, epoch, keys.tolist(), position=position)
+        return Request(True, epoch, [index_of(key) for key in keys], position=position, keys=list(keys))
+
+    def digest(self, epoch: int) -> str:
+        hasher = hashlib.blake2b(digest_size=16)
+        for keys in self.batches(epoch):
+            hasher.update(keys if isinstance(keys, array.array) else repr(keys).encode())
+        return hasher.hexdigest()
+
+    def list_planned_batches(self, epoch: int) -> list[Keys]:
+        """Lists as many batches as the first pass had, since all passes must have the same length.
+        """
+        batches = self.list_pass(epoch)
+        if not batches:
+            raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")
+        if len(batches) // self.data_shards != self.batch_count // self.data_shards:
+            self.script.warnings.append("the length of sampler() varies: each epoch is truncated or padded with repeats to match the first")
+        return list(itertools.islice(itertools.cycle(batches), self.batch_count))
+
+    def list_pass(self, epoch: int) -> list[Keys]:
+        """Lists the data shards of all steps of a pass. A sampler that depends on its rank is run
+        once per rank.
+        """
+        if not self.script.has_ranks:
+            return self.list_batches(epoch, 1)
+        # Shared by the ranks, so that the others receive what rank 0 broadcasts in `sampler()`.
+        broadcasts: list[Any] = []
+
+        def list_as_rank(index: int, parts: int) -> list[Keys]:
+            with Rank(index, broadcasts).activated():
+                return self.list_batches(epoch, parts)
+
+        # If the compared ranks list the same as rank 0, the sampler ignores the rank, and its one
+        # list is the whole pass.
+        whole = list_as_rank(0, 1)
+        if all(list_as_rank(index, 1) == whole for index in self.compared_ranks):
+            return whole
+        by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
+        if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
+            self.script.warnings.append(
+                "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all ranks. "
+                "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
+            )
+        # Interleave the ranks' lists, so that each step has one batch of each rank.
+        return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
+
+    def create(self, seeder: Seeder, epoch: int) -> Iterable[Any]:
+        """Calls `sampler()`, and registers its random generators with `seeder`."""
+        seeder.seed("sampler", epoch)
+        sampler = self.script.call("sampler", self.dataset)
+        if not isinstance(sampler, Iterable):
+            raise ScriptError(f"sampler() must return a Sampler, a BatchSampler or a list of indexes, not {type(sampler).__name__}")
+        # Don't search a list, which has no generator and may be long.
+        seeder.find_generators(Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler}))
+        return sampler
+
+    def list_batches(self, epoch: int, parts: int) -> list[Keys]:
+        """Runs the sampler once. If it has no length, takes `len(dataset) / parts` samples."""
+        seeder = Seeder(self.seed)
+        sampler = self.create(seeder, epoch)
+        seeder.rank_by_generator = {name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()}
+        seeder.seed("sampler's draws", epoch)
+        set_epoch(sampler, epoch)
+        # Look at the first draw to see whether it is a batch, and put it back.
+        draws = iter(sampler)
+        first = list(itertools.islice(draws, 1))
+        draws = itertools.chain(first, draws)
+        is_batched = bool(first) and is_batch(first[0])
+        length = length_of(sampler)
+        if length is None:
+            self.script.notes.append("sampler() has no length, so each epoch is limited to len(dataset) samples")
+            length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
+        if not is_batched:
+            self.warn_if_batches_are_split(sampler)
+        of_pass = itertools.islice(draws, length)
+        batches = self.take_batches(of_pass) if is_batched else self.cut_into_batches(of_pass)
+        self.is_cut_off = length_of(sampler) is None and next(draws, None) is not None
+        return batches
+
+    def warn_if_batches_are_split(self, sampler: Any) -> None:
+        """A sampler of single indexes may order them for a batch size other than a shard's, so that
+        its batches are cut apart.
+        """
+        # A range and torch's own samplers assume no batch size.
+        if isinstance(sampler, range) or type(sampler).__module__.startswith("torch."):
+            return
+        size = assumed_batch_size(sampler)
+        if size is None:
+            if stated_loader_batch(self.script) != self.shard_size:
+                self.script.warnings.append(SINGLE_INDEXES_WARNING)
+            return
+        need("training.global_batch", size * self.data_shards)
+        if size != self.shard_size:
+            self.script.warnings.append(
+                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data shard has {self.shard_size} samples. "
+                f"If the sampler's batch size is per rank, set training.global_batch = {size * self.data_shards}"
+            )
+
+    def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
+        # Zipping one iterator with itself groups its keys into batches, and drops an incomplete
+        # last one.
+        return [compact(keys) for keys in zip(*[draws] * self.shard_size, strict=False)]
+
+    def take_batches(self, draws: Iterator[Any]) -> list[Keys]:
+        """Each batch is one data shard, as under DDP."""
+        batches = [compact(keys) for keys in draws if len(keys)]
+        # The last batch may be short, so its size counts only if it is the only batch.
+        sizes = {len(keys) for keys in batches[:-1] or batches}
+        if len(sizes) != 1:
+            self.script.notes.append(
+                "the batches of sampler() differ in size, but the loss, `convoy audit` and throughput figures treat them as the same size"
+            )
+            return batches
+        (size,) = sizes
+        need("training.global_batch", size * self.data_shards)
+        if size != self.shard_size:
+            raise ScriptError(
+                f"each batch of sampler() has {size} samples, but must match the data shard size of {self.shard_size}; "
+                f"set training.global_batch = {size * self.data_shards}"
+            )
+        return batches if len(batches[-1]) == size else batches[:-1]
+
+
+def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
+    """Compares only the sample indexes, since keys may differ in other parts, such as the rank."""
+    return all(list(map(index_of, one)) == list(map(index_of, other)) for one, other in zip(first, second, strict=False))
+
+
+def assumed_batch_size(sampler: Any) -> int | None:
+    """The sampler's `batch_size`, or `p * k` for a sampler of p classes with k images each."""
+    for names in (["batch_size"], ["p", "k"], ["P", "K"]):
+        factors: list[Any] = [getattr(sampler, name, None) for name in names]
+        if all(type(factor) is int and factor > 0 for factor in factors):
+            return math.prod(factors)
+    return None
+
+
+def set_epoch(sampler: Any, epoch: int) -> None:
+    """Also reaches the sampler inside a batch sampler."""
+    if hasattr(sampler, "set_epoch"):
+        sampler.set_epoch(epoch)
+    elif hasattr(sampler, "sampler"):
+        set_epoch(sampler.sampler, epoch)
+
+
+def length_of(sampler: Any) -> int | None:
+    try:
+        return len(sampler)
+    except (TypeError, NotImplementedError, OverflowError):
+        return None
+
+
+def is_batch(draw: Any) -> bool:
+    """Whether `draw` is a whole batch. A tuple is a single key, for example into two datasets."""
+    return isinstance(draw, list) or getattr(draw, "ndim", 0) > 0
+
+
+def compact(keys: Iterable[Any]) -> Keys:
+    """Stores the keys in an array if they are all non-negative integers, and else in a list."""
+    keys = list(keys)
+    try:
+        return array.array("Q", map(operator.index, keys))
+    except (TypeError, OverflowError):
+        return keys
+
+
+def index_of(key: Any) -> int:
+    """The sample index under which reports list `key`: its first non-negative integer, or 0."""
+    parts = key if isinstance(key, tuple) else [key]
+    return next((int(part) for part in parts if hasattr(part, "__index__") and part >= 0), 0)

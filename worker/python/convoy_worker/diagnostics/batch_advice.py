@@ -1,0 +1,51 @@
+"""Measures how much activation memory a user's script needs per sample. `convoy new` uses this to
+choose a batch size.
+"""
+
+import torch
+from torch import Tensor, nn
+
+from convoy_worker.data.samples import named_tensors
+from convoy_worker.diagnostics.inspection import Inspection
+from convoy_worker.tensors.compilation import without_compilation
+
+# A layer without gradients saves nothing for the backward pass, but three tensors still exist at
+# once: its input, its output and the residual.
+LIVE_OUTPUTS = 3
+# The rows of a small and a large test batch. BatchNorm needs at least two samples. Taking the
+# difference between the two sizes cancels out the memory of the weights.
+SMALL_ROWS = [0, 1]
+LARGE_ROWS = [0, 1, 0, 1]
+
+
+def bytes_per_sample(inspection: Inspection) -> int | None:
+    """The activation memory of a forward pass per sample, or None if it can't be measured."""
+    try:
+        growth = (
+            activation_bytes(inspection, LARGE_ROWS) - activation_bytes(inspection, SMALL_ROWS)
+        )
+    except Exception:  # noqa: BLE001 - the script may need batches of its usual size
+        return None
+    return growth // (len(LARGE_ROWS) - len(SMALL_ROWS)) if growth > 0 else None
+
+
+def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
+    """Estimates a forward pass's memory as the tensors saved for backward plus live outputs."""
+    replica = inspection.replica
+    storages: dict[int, int] = {}
+    output_sizes = [0]
+
+    def record(tensor: Tensor) -> Tensor:
+        storage = tensor.untyped_storage()
+        storages[storage.data_ptr()] = storage.nbytes()
+        return tensor.detach()
+
+    def record_output(_module: nn.Module, _inputs: object, output: object) -> None:
+        output_sizes.extend(tensor.nbytes for _, tensor in named_tensors(output, ""))
+
+    batch = replica.fetch(inspection.select(rows))
+    recording = torch.autograd.graph.saved_tensors_hooks(record, lambda tensor: tensor)
+    hook = nn.modules.module.register_module_forward_hook(record_output)
+    with hook, without_compilation(), recording:
+        inspection.run_forward(batch, len(rows))
+    return sum(storages.values()) + LIVE_OUTPUTS * max(output_sizes)

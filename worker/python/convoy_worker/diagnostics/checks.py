@@ -1,0 +1,268 @@
+"""Checks that a user's script is reproducible, and names the attributes to blame if it is not.
+
+Any worker may compute any *data shard* (a fixed part of a batch), so results must depend only on
+the saved training state, the step and the shard. The checks compare *probes*: digests of one
+shard's batch and of what the model computes from it. To explain a mismatch, they look at *drift*:
+Python attributes outside the saved state that have changed since startup.
+"""
+
+import hashlib
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from typing import Any
+
+import torch
+
+from convoy_worker.data.datasets import BatchSource, to_device
+from convoy_worker.diagnostics.inspection import Inspection
+from convoy_worker.diagnostics.kernel_probe import kernel_digest
+from convoy_worker.process.errors import DATASET_CURE, RANDOMNESS_CURE, ConvoyError, ScriptError, list_names
+from convoy_worker.script import packages
+from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences
+from convoy_worker.script.sources import MAX_VERSIONS, shorten
+from convoy_worker.tensors.kernel_settings import needs_unfused_attention
+from convoy_worker.training.replica import Replica
+from convoy_worker.training.reports import save_model_files
+
+Probe = dict[str, str]
+
+GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
+
+
+class Checks(ABC):
+    # Set by subclasses, for messages: the name of the script's function that computes a data shard,
+    # a description of what a probe digests, and the advice for a model that is not reproducible.
+    function: str
+    result: str
+    model_cure: str
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.attributes = replica.attributes
+        # The attributes that a warning has already named.
+        self.named: set[str] = set()
+        # Set by each probe.
+        self.may_have_fused_attention = False
+
+    @abstractmethod
+    def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        """Returns a digest of what the model computes from `batch`. Leaves the state unchanged."""
+
+    @abstractmethod
+    def state_digests(self) -> Snapshot:
+        """A digest of each part of the state."""
+
+    @abstractmethod
+    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
+        """`where` has the fields of `ShardInStep`."""
+
+    @abstractmethod
+    def review_first_batches(self) -> None:
+        """Called at startup, after two different batches have been probed."""
+
+    def part_digests(self) -> list[tuple[str, int]]:
+        return [(name, int(digest[:16], 16)) for name, digest in self.state_digests().items()]
+
+    def attribute_snapshot(self) -> Snapshot:
+        return self.attributes.snapshot()
+
+    def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
+        batch = source()
+        samples = batch_digest(batch)
+        if self.replica.device.type != "cpu":
+            batch = to_device(batch, self.replica.device)
+        return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
+
+    def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
+        """Runs the startup check: probes a shard, then another batch, then the first shard again.
+        Returns the package versions in use, and a digest of those versions and the results.
+        """
+        state = self.state_digests()
+        self.choose_attention(first)
+        step = 0
+        probe = self.probe(first, step, 0)
+        after_first = self.attribute_snapshot()
+        self.probe(other, step, 0)
+        self.review_first_batches()
+        after_other = self.attribute_snapshot()
+        repeated = self.probe(again, step, 0)
+        # `drift` compares later snapshots with this one.
+        self.baseline = self.attribute_snapshot()
+        self.require_unchanged(state, self.function)
+        # Attributes that differ although the same batch was just computed, such as call counters.
+        counters = differences(after_first, self.baseline)
+        # Attributes that depend only on the latest batch, such as the latest loss, are expected to
+        # differ between workers. They are excluded from drift.
+        self.recorded = set(differences(after_first, after_other)) - set(counters)
+        self.judge("when a determinism check runs the same micro-batch twice", [probe, repeated], counters)
+        # In "fast", only the state and the order of the samples must be equal on all workers.
+        compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
+        # The digests that all workers must agree on, by name.
+        self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
+        if self.replica.sampler:
+            self.start["the order of sampler()"] = self.replica.sampler.digest(0)
+        self.versions = packages.versions(self.replica.script)
+        versions = [f"{name} {version}" for name, version in self.versions.items()]
+        if self.replica.device.type == "cpu":
+            versions.append(f"instruction set {torch.backends.cpu.get_cpu_capability()}")
+        return ", ".join(versions), hash_of([versions, self.start])
+
+    def choose_attention(self, source: BatchSource) -> None:
+        """On a GPU in "bitwise" mode, keeps fused attention only if the model may use it and every
+        operator has a deterministic kernel. Otherwise switches to unfused attention.
+        """
+        kernels = self.replica.kernels
+        if not kernels.is_strict:
+            return
+        try:
+            # The digests are not needed. The probe fails if strict mode rejects an operator, and
+            # sets `may_have_fused_attention`.
+            self.probe(source, 0, 0)
+        except (RuntimeError, ConvoyError) as error:
+            if not needs_unfused_attention(error):
+                raise
+        else:
+            if self.may_have_fused_attention:
+                return
+        kernels.unfuse_attention()
+
+    def reset_baseline(self) -> None:
+        """Call this after any further passes that every worker makes while it loads."""
+        self.baseline = self.attribute_snapshot()
+
+    def describe_code(self) -> tuple[str, dict[str, str], str, str]:
+        """Returns the fields of Rust's `ScriptFingerprint`: the source files as JSON, the package
+        versions, a digest of the CPU kernels, and a digest of the startup results.
+        """
+        files = json.dumps(self.replica.sources.describe())
+        versions = {shorten(name): shorten(version) for name, version in list(self.versions.items())[:MAX_VERSIONS]}
+        # CPUs with the same instruction set may differ in their kernels for half precision.
+        with self.replica.autocast():
+            mixed_precision = kernel_digest()
+        kernels = hash_of([torch.backends.cpu.get_cpu_capability(), kernel_digest(), mixed_precision])
+        return files, versions, kernels, hash_of(self.start)
+
+    def report(self, steps: int) -> None:
+        """Runs the script's `report`. Only one worker does so, so it must not change the state."""
+        save_model_files(self.replica.script)
+        if "report" in self.replica.script.functions:
+            state = self.state_digests()
+            self.replica.report(steps)
+            if changed := differences(state, self.state_digests()):
+                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls report(); modify a copy instead")
+
+    def require_unchanged(self, state: Snapshot, function: str) -> None:
+        if changed := differences(state, self.state_digests()):
+            raise ScriptError(
+                f"{function} changes {list_names(changed)}, which would make the workers diverge; move the change to model() or after_step()"
+            )
+
+    def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
+        """Raises an error if the probes differ in "bitwise" mode. Otherwise warns of `suspects`,
+        the attributes that differed between the probes.
+        """
+        warnings = self.replica.script.warnings
+        if all_equal(probes):
+            if names := self.not_yet_named(suspects):
+                warnings.append(f"{names} will differ between workers. This is fine for a cache or a log, but training results must not depend on it")
+        elif self.replica.is_bitwise:
+            raise self.fault(when, probes, suspects)
+        elif suspects:
+            warnings.append(str(self.fault(when, probes, suspects)))
+
+    def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
+        """Builds the error for differing probes, blaming either the dataset or the model."""
+        is_data = not all_equal(probe.get("batch") for probe in probes)
+        subject = "the samples of dataset()" if is_data else self.result if "result" in probes[0] else "the weights or the optimizer's state"
+        # Keep only the suspects on the side at fault: not the model's for a data mismatch, and not
+        # the datasets' otherwise.
+        related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
+        cure = DATASET_CURE if is_data else self.model_cure
+        if self.replica.device.type != "cpu" and not is_data:
+            cure += f" {GPU_CURE}"
+        if related:
+            return ScriptError(
+                f"{subject} differ {when}. The likely cause is that these values vary but are not saved with the job's state: "
+                f"{list_names(map(container_of, related))}\n{cure}"
+            )
+        return ScriptError(f"{subject} differ {when}: the script depends on values that are not saved with the job's state\n{RANDOMNESS_CURE} {cure}")
+
+    def drift(self) -> Snapshot:
+        """The attributes that have changed since the start."""
+        now = self.attribute_snapshot()
+        return {path: now.get(path, "") for path in differences(self.baseline, now) if path not in self.recorded}
+
+    def drift_digest(self) -> Snapshot:
+        return {"drift": hash_of(sorted(self.drift().items()))}
+
+    def new_warnings(self) -> list[str]:
+        """Returns the warnings that the worker has not logged yet."""
+        if names := self.not_yet_named(self.drift()):
+            self.replica.script.warnings.append(f"{names} changed, but is not saved in checkpoints")
+        self.replica.script.warnings.extend(self.replica.sources.pins.new_warnings())
+        return self.replica.warning_log.new_lines()
+
+    def not_yet_named(self, paths: Iterable[str]) -> str:
+        names = [name for name in map(container_of, paths) if name not in self.named]
+        self.named.update(names)
+        return list_names(names)
+
+    def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
+        """Called when the workers' states differ. Raises an error if the script is to blame. It
+        returns if faulty hardware is likelier, which would affect one worker and no attributes.
+        """
+        suspects = explaining(drifts, probes)
+        # The second condition: there are more than two workers, and no two of them agree.
+        if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
+            raise self.fault(f"between workers after step {step}", probes, suspects)
+
+    def blame_shard(self, when: str, probes: list[Probe], repeated: list[Probe], drifts: list[Snapshot], is_handover: bool) -> None:
+        """Called when workers got different results for one shard, which each then computed twice.
+        Raises an error if the script is to blame, and returns if a node may be at fault.
+        """
+        if all_equal(probes + repeated):
+            return
+        # For each worker, whether it got the same result both times.
+        is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]
+        is_data = not all_equal(probe["batch"] for probe in probes + repeated)
+        # After a handover (a state transfer to a new worker), hardware is not suspected: the new
+        # worker has just shown at startup that it computes the same results as the others.
+        is_systematic = all(is_stable) and (is_handover or explaining(drifts, probes))
+        if is_systematic or is_data or not any(is_stable):
+            raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
+
+    def blame_restore(self, step: int, probes: list[Probe]) -> None:
+        fault = self.fault(f"before and after restoring the checkpoint of step {step}", probes, [])
+        raise ScriptError(
+            f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can also cause this. To continue anyway, use `convoy fork`."
+        )
+
+
+def batch_digest(batch: Any) -> str:
+    return hash_of(Attributes({"batch": batch}).snapshot(max_elements=None))
+
+
+def hash_of(value: object) -> str:
+    return hashlib.blake2b(json.dumps(value).encode(), digest_size=16).hexdigest()
+
+
+def all_equal(values: Iterable[Any]) -> bool:
+    first, *others = values
+    return all(other == first for other in others)
+
+
+def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
+    """The attributes whose values split the workers into the same groups as their probes do. This
+    rules out an attribute such as a log, which differs on every worker.
+    """
+
+    def groups(values: list[Any]) -> list[int]:
+        # Labels each value with the index of its first occurrence: [a, b, a] gives [0, 1, 0].
+        return [values.index(value) for value in values]
+
+    return [path for path in dict.fromkeys(differing(drifts)) if groups([drift.get(path) for drift in drifts]) == groups(probes)]
+
+
+def differing(snapshots: list[Snapshot]) -> list[str]:
+    return [path for other in snapshots[1:] for path in differences(snapshots[0], other)]

@@ -1,0 +1,98 @@
+"""Recomputes one data shard (a fixed part of a step's batch) for diagnosis, without changing the
+training state. It can compute the whole shard while observing each operation, or only some rows,
+for example to find the samples that cause a NaN.
+"""
+
+import contextlib
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+from torch.utils._pytree import tree_map
+
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.data.loading import Batch
+from convoy_worker.data.samples import Image, find_images, named_tensors
+from convoy_worker.diagnostics.observer import Observer, Operation, size_of
+from convoy_worker.process.errors import ConvoyError
+from convoy_worker.tensors.compilation import has_compiled
+from convoy_worker.training.replica import Replica
+
+
+@dataclass
+class ObservedPass:
+    operations: list[Operation]
+    # Each sample's loss, label and predicted class, as far as they are known.
+    results: tuple[list[float], list[int], list[int]]
+    is_finite: bool
+    # The index of the operation that produced a non-finite loss, if any.
+    bad_loss: int | None
+    # The name of a buffer that the pass made non-finite, if any.
+    bad_buffer: str | None
+
+
+class ShardInStep(NamedTuple):
+    step: int
+    shard: int
+    samples: int
+    # The number of samples in all shards of the step.
+    step_samples: int
+
+
+class Inspection(ABC):
+    def __init__(self, replica: Replica, model: Any, source: BatchSource, samples: int) -> None:
+        """`model` need only have the methods `named_modules` and `named_parameters`."""
+        self.replica = replica
+        self.model = model
+        self.source = source
+        self.samples = samples
+
+    def observe(self) -> ObservedPass:
+        return self.compute(self.replica.fetch(self.source), self.samples, Observer(self.model, self.replica.script.path))
+
+    @abstractmethod
+    def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
+        """Computes the batch with its gradients."""
+
+    @abstractmethod
+    def run_forward(self, batch: Any, samples: int) -> None:
+        """Computes at least the forward pass of the batch."""
+
+    def fails(self, start: int, end: int) -> bool:
+        """Whether these rows give non-finite results when computed as a batch of their own."""
+        # Without `set_stance`, a new batch size would trigger a recompilation that could affect
+        # training.
+        if has_compiled() and not hasattr(torch.compiler, "set_stance"):
+            return False
+        # Repeat a single row, because BatchNorm needs two samples.
+        rows = list(range(start, end)) * (2 if end - start == 1 else 1)
+        try:
+            return not self.compute(self.replica.fetch(self.select(rows)), len(rows), None).is_finite
+        except (ConvoyError, RuntimeError, ValueError, IndexError, AssertionError):
+            # The script may need batches of its usual size.
+            return False
+
+    def select(self, rows: list[int]) -> BatchSource:
+        if isinstance(self.source, Batch):
+            return self.replica.loader.submit(self.source.request._replace(rows=rows))
+        return lambda: tree_map(lambda tensor: tensor[rows], self.source())
+
+    def images(self) -> list[Image]:
+        # Guess at targets only for the script's own datasets. With Convoy's readers, the task
+        # declares them.
+        return find_images(self.source(), self.samples, with_targets=isinstance(self.source, Batch))
+
+    def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:
+        with contextlib.suppress(ConvoyError):
+            # As in `fails`, a single row is repeated.
+            return largest_values(list(named_tensors(self.select(rows * 2 if len(rows) == 1 else rows)(), "batch"))) if rows else []
+        return []
+
+    def largest_weights(self) -> list[tuple[str, float]]:
+        return largest_values(list(self.model.named_parameters()))
+
+
+def largest_values(tensors: list[tuple[str, Tensor]]) -> list[tuple[str, float]]:
+    return [(name, size[1]) for name, tensor in tensors if (size := size_of(tensor))]

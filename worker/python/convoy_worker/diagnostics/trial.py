@@ -1,0 +1,130 @@
+"""The *trial* with which `convoy new` and `convoy validate` check a script: one process trains a
+step and saves its state, and then a fresh process must continue from that state with bit-identical
+results. See `checks` for the terms *probe* and *drift*.
+"""
+
+import contextlib
+import json
+import os
+import sys
+import warnings
+from typing import Any, NoReturn
+
+from convoy_worker.data.batch_file import read_batch, write_batch
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.data.loading import Request
+from convoy_worker.diagnostics.batch_advice import bytes_per_sample
+from convoy_worker.diagnostics.checks import Checks, Probe, batch_digest
+from convoy_worker.process.errors import RANDOMNESS_CURE, ScriptError, list_names
+from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
+from convoy_worker.script.attributes import container_of, differences
+from convoy_worker.script.stated_batch import stated_batch
+from convoy_worker.tensors.packing import pack, unpack
+
+WHEN = "between the original process and a fresh process that continues from the same state"
+# How many epochs at each end of the job are tried, since training recipes tend to change their
+# augmentation in the first or last epochs.
+CHECKED_EPOCHS = 25
+CHECKED_SAMPLES = 8
+CHECKED_SEEDS = 4
+SAMPLES_IN_EACH_EPOCH = 2
+
+
+class Trial:
+    def __init__(self, checks: Checks) -> None:
+        self.checks = checks
+        self.replica = checks.replica
+        self.replica.train_without_peers()
+        # The check installs these hooks itself, so the warning would mislead the user.
+        warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
+
+    def save_state(self, engine: str) -> None:
+        self.packed = pack(self.replica.state_tensors(engine))
+        self.saved = self.checks.state_digests()
+
+    def observe(self, probe: Probe) -> dict[str, Any]:
+        checks = self.checks
+        return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attribute_snapshot(), "drift": checks.drift()}
+
+    def start_fresh_process(self, probe: Probe) -> NoReturn:
+        """Re-executes this process, which also frees its memory, and passes the results on."""
+        file = write_batch((self.packed, self.saved, self.observe(probe)))
+        os.set_inheritable(file, True)
+        os.chdir(START_FOLDER)
+        os.execve(sys.executable, [*sys.orig_argv, f"--earlier-results={file}"], START_ENVIRONMENT)
+
+    def load_state(self, file: int) -> str:
+        """Loads the earlier process's state, and returns Rust's part of it."""
+        packed, saved, self.earlier = read_batch(file)
+        engine = self.replica.load_state(unpack(packed), is_fork=False)
+        if lost := differences(saved, self.checks.state_digests()):
+            raise ScriptError(f"load_state_dict() does not restore what state_dict() returned for {list_names(lost)}: make the two match")
+        return engine
+
+    def compare(self, probe: Probe) -> None:
+        """Compares this fresh process with the earlier one. Raises an error if they disagree."""
+        checks, earlier, fresh = self.checks, self.earlier, self.observe(probe)
+        different = differences(earlier["attributes"], fresh["attributes"])
+        # Suspect the attributes that training has changed. Others that differ, such as a start
+        # time, are suspected only if there are no such attributes.
+        changed = [path for path in different if path in earlier["drift"] or path in fresh["drift"]]
+        is_equal = earlier["probe"] == probe
+        checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
+        # In "fast", a GPU may give other gradients each time.
+        if is_equal and earlier["state"] != fresh["state"] and (self.replica.is_bitwise or self.replica.device.type == "cpu"):
+            # An empty probe makes the error name the weights and the optimizer's state.
+            raise checks.fault(WHEN, [{}], changed or different)
+        if names := differences(earlier["start"], fresh["start"]):
+            raise ScriptError(f"two processes start with different values for {list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}")
+        self.check_set_epoch()
+
+    def check_set_epoch(self) -> None:
+        """Checks that `set_epoch` can return to an earlier epoch, which happens when loaders have
+        prefetched ahead and training goes back. Reading samples in between reveals in-place changes
+        that depend on the epoch.
+        """
+        datasets = self.replica.datasets
+        epochs = range(self.replica.training["epochs"])
+        if not datasets.epoch_aware:
+            return
+        sampler = self.replica.sampler
+        request = sampler.request(0, 0) if sampler else Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
+        before = batch_digest(datasets.load(request))
+        attributes = self.checks.attribute_snapshot()
+        for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
+            datasets.set_epoch(epoch)
+            # Training never asks for this batch, so its errors don't count.
+            with contextlib.suppress(Exception):
+                datasets.load(request._replace(epoch=epoch, indexes=request.indexes[:SAMPLES_IN_EACH_EPOCH]))
+        probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
+        self.checks.judge("when set_epoch(0) is called again after later epochs", probes, differences(attributes, self.checks.attribute_snapshot()))
+
+    def is_validation_random(self) -> bool:
+        datasets, digests = self.replica.datasets, set()
+        for seed in range(CHECKED_SEEDS if datasets.validation_samples else 0):
+            datasets.seeder.job_seed = seed
+            digests.add(batch_digest(datasets.load(Request(False, 0, list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))))))
+        return len(digests) > 1
+
+    def batch_advice(self, source: BatchSource, step: int, samples: int) -> tuple[int | None, int | None, int]:
+        """The batch size that the script states, and the memory of a sample and of the weights."""
+        inspection = self.checks.inspection(source, (step, 0, samples, samples))
+        return stated_batch(self.replica.script, self.replica.data_shards), bytes_per_sample(inspection), self.replica.weight_bytes()
+
+    def report(self) -> tuple[str, list[str], list[str]]:
+        """The script's parameters as JSON, notes and warnings."""
+        script = self.replica.script
+        if found := self.replica.seeder.found:
+            script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
+        if outside := self.replica.sources.outside_names():
+            script.notes.append(
+                f"these modules are outside the job's code, so they are checked for changes but not uploaded: {list_names(outside)}. "
+                "To include them, set python.project to a folder that contains them"
+            )
+        if self.is_validation_random():
+            script.warnings.append(
+                "validation batches are augmented at random: check their transforms, and define validation_collate() if collate() applies MixUp or CutMix"
+            )
+        if extra := self.replica.extra_state_names():
+            script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}; return a tensor from get_extra_state(), or load with strict=False")
+        return json.dumps(script.defaults), list(dict.fromkeys(script.notes)), list(dict.fromkeys(script.warnings))

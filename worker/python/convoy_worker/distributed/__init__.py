@@ -1,0 +1,1 @@
+"""Implements `torch.distributed` and DDP for scripts with `python.ranks`."""

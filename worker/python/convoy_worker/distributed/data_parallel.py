@@ -1,0 +1,106 @@
+"""Replaces `DistributedDataParallel` (DDP) for scripts with `python.ranks`.
+
+PyTorch's DDP arranges its gradient buckets by what it has seen in earlier steps, so a replacement
+worker could compute different sums. This version averages gradients with `GradientAverage`.
+"""
+
+from typing import Any, NoReturn
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
+
+from convoy_worker.distributed import gradient_average, sync_batch_norm
+from convoy_worker.distributed.gradient_average import GradientAverage
+from convoy_worker.distributed.process_group import outside_graphs, refuse
+from convoy_worker.distributed.rank import Rank
+
+
+class DistributedDataParallel(nn.parallel.DistributedDataParallel):
+    """Subclasses PyTorch's DDP to inherit `no_sync` and whatever else torch expects of it."""
+
+    def __init__(
+        self,
+        module: nn.Module,
+        device_ids: Any = None,
+        output_device: Any = None,
+        dim: int = 0,
+        broadcast_buffers: bool = True,
+        *_arguments: Any,
+        find_unused_parameters: bool = False,
+        static_graph: bool = False,
+        **_options: Any,
+    ) -> None:
+        nn.Module.__init__(self)
+        self.module = module
+        self.device_ids = device_ids
+        self.device = Rank.world.device
+        self.broadcast_buffers = broadcast_buffers
+        self.find_unused_parameters = find_unused_parameters
+        self.static_graph = static_graph
+        self.require_backward_grad_sync = True
+        self.average = self.new_average()
+        self.average.broadcast_parameters()
+        if broadcast_buffers:
+            self.average.broadcast_buffers()
+
+    @property
+    def process_group(self) -> Any:
+        return torch.distributed.group.WORLD
+
+    def new_average(self) -> GradientAverage:
+        # Don't overlap the reduction with the backward pass if ranks may use different parameters:
+        # their buckets would become ready at different points between other collectives.
+        overlaps = not (self.find_unused_parameters or self.static_graph)
+        return GradientAverage(self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ()))
+
+    def forward(self, *arguments: Any, **options: Any) -> Any:
+        self.before_forward()
+        if self.device_ids:
+            arguments, options = tree_map_only(Tensor, lambda tensor: tensor.to(self.device), (arguments, options))
+        return self.module(*arguments, **options)
+
+    @outside_graphs
+    def before_forward(self) -> None:
+        # `lockstep` is set only while the ranks are running a step together.
+        lockstep = Rank.current.lockstep
+        if not lockstep:
+            return
+        if self.broadcast_buffers and self.average.syncs_buffers and 0 in lockstep.peers.ranks:
+            self.average.broadcast_buffers()
+        self.average.syncs_buffers = torch.is_grad_enabled() and self.require_backward_grad_sync
+        if self.average.syncs_buffers:
+            self.average.arm()
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if name != "average"}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        nn.Module.__setstate__(self, state)
+        self.average = self.new_average()
+
+    def _set_static_graph(self) -> None:
+        self.static_graph = True
+        self.average.overlaps = False
+
+    def register_comm_hook(self, *_arguments: Any, **_options: Any) -> NoReturn:
+        refuse("register_comm_hook()", "remove it, since Convoy sums the gradients itself")
+
+    def join(self, *_arguments: Any, **_options: Any) -> NoReturn:
+        refuse("join()", "remove it, since all ranks get the same number of batches")
+
+
+def install() -> None:
+    """Patches torch to use Convoy's versions. Call before importing the script."""
+    nn.parallel.DistributedDataParallel = DistributedDataParallel
+    nn.parallel.distributed.DistributedDataParallel = DistributedDataParallel
+    nn.SyncBatchNorm.forward = outside_graphs(sync_batch_norm.forward)
+    torch.autograd.backward = gradient_average.backward
+
+
+def unwrapped(module: nn.Module) -> nn.Module:
+    """Removes the DDP and torch.compile wrappers, which add a prefix to the weights' names."""
+    if isinstance(module, DistributedDataParallel):
+        return unwrapped(module.module)
+    inner = module._modules.get("_orig_mod")
+    return module if inner is None else unwrapped(inner)

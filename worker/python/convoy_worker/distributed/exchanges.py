@@ -1,0 +1,151 @@
+"""The basic collectives (gather, broadcast and all-reduce) from which Convoy builds the rest of
+`torch.distributed` for scripts with `python.ranks`.
+
+One worker may run several ranks. Results don't depend on which worker runs which rank, because
+values are either gathered and then reduced in rank order, or summed as integers. Each class is a
+`Call`, whose *answer* is what the collective returns to every rank.
+"""
+
+import functools
+import math
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.peers import MissingRank, Peers
+from convoy_worker.distributed.rank import Call, Rank, contributing
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.tensors.bucket_sums import ABSENT, magnitudes_of
+from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.packing import flat_bytes, words_for
+
+REDUCTIONS: dict[str, Callable[[Tensor, Tensor], Tensor]] = {
+    "SUM": torch.add,
+    "AVG": torch.add,
+    "PRODUCT": torch.mul,
+    "MIN": torch.minimum,
+    "MAX": torch.maximum,
+    "BAND": torch.bitwise_and,
+    "BOR": torch.bitwise_or,
+    "BXOR": torch.bitwise_xor,
+}
+# Gathering sends each rank's tensor to all others. With more than two ranks and more than this many
+# elements in total, it is cheaper to sum floats in fixed point.
+MAX_GATHERED_ELEMENTS = 1 << 20
+# The bits of an int64 that a sum may fill.
+SUM_BITS = 62
+
+
+class Barrier(Call):
+    def answer_outside_step(self) -> None:
+        """Does nothing: outside a step, ranks run one at a time, so there is nobody to wait for."""
+
+
+class Gather(Call):
+    """Returns the tensors of all ranks, stacked."""
+
+    def __init__(self, name: str, tensor: Tensor) -> None:
+        super().__init__(f"{name} of {str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}")
+        if tensor.layout != torch.strided:
+            raise ScriptError(f"{self.line}: {name} of a sparse tensor is not supported: call to_dense() first")
+        self.tensor = tensor.detach()
+
+    def digest(self) -> str:
+        return digest_on(self.tensor.device, [self.tensor])
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
+        stacked = self.collect(calls, list(peers.ranks), peers)
+        if len(stacked) == Rank.world.size:
+            return stacked
+        # Only some ranks take part, as in an evaluation. Fill in the missing ones with the last
+        # row.
+        return torch.stack([stacked[peers.ranks.index(rank) if rank in peers.ranks else -1] for rank in range(Rank.world.size)])
+
+    def collect(self, calls: list[Any], senders: list[int], peers: Peers) -> Tensor:
+        """Gathers by all-reducing a zeroed buffer in which each sender fills only its own row."""
+        own = self.tensor
+        words = torch.zeros(len(senders), max(words_for(own.nbytes), 1), dtype=torch.int64, device=peers.device)
+        rows = words.view(torch.uint8)[:, : own.nbytes]
+        for call in contributing(calls):
+            if call.rank.index in senders:
+                rows[senders.index(call.rank.index)] = flat_bytes(call.tensor)
+        peers.reduce(words.view(-1))
+        return words.view(own.dtype)[:, : own.numel()].reshape(len(senders), *own.shape).to(own.device)
+
+
+class Broadcast(Gather):
+    """Returns the tensor of the rank `source`."""
+
+    def __init__(self, name: str, tensor: Tensor, source: int) -> None:
+        super().__init__(f"{name} from rank {source}", tensor)
+        if not 0 <= source < Rank.world.size:
+            raise ScriptError(f"{self.line}: {name} from rank {source} is out of range for world size {Rank.world.size}: increase training.data_shards")
+        self.source = source
+
+    def digest(self) -> str:
+        # Only the source's tensor matters, since a receiver's may hold arbitrary values.
+        return super().digest() if self.rank.index == self.source else ""
+
+    def answer_outside_step(self) -> Tensor:
+        """Records rank 0's broadcasts, and replays them to the other ranks, which run later."""
+        rank = self.rank
+        if self.source != 0:
+            return super().answer_outside_step()
+        # Rank 0 records the broadcast, unless it already has one at this position.
+        if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
+            rank.broadcasts.append(self.tensor.to("cpu", copy=True))
+        if rank.received_broadcasts == len(rank.broadcasts) or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape:
+            raise ScriptError(f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make that call; make the same calls on all ranks")
+        rank.received_broadcasts += 1
+        return rank.broadcasts[rank.received_broadcasts - 1].to(self.tensor.device)
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
+        if self.source in peers.ranks:
+            return self.collect(calls, [self.source], peers)[0]
+        if self.source == 0:
+            # Rank 0 is absent only in evaluations and inspections, so using the local value is
+            # safe. The checks that need bit-identical results always include rank 0.
+            return self.tensor.clone()
+        raise MissingRank(f"{self.line}: {self.signature} can only be called during a training step")
+
+
+class AllReduce(Gather):
+    """Returns the reduced tensor."""
+
+    def __init__(self, name: str, tensor: Tensor, operation: str) -> None:
+        super().__init__(f"{name} ({operation})", tensor)
+        if operation not in REDUCTIONS:
+            raise ScriptError(f"{self.line}: {name} with {operation} is not supported: use one of {', '.join(REDUCTIONS)}")
+        self.operation = operation
+
+    def measure(self, calls: list[Any]) -> list[float]:
+        """Returns the largest absolute value if the sum should use fixed point; otherwise []."""
+        size = Rank.world.size
+        is_float_sum = self.operation in ("SUM", "AVG") and self.tensor.is_floating_point() and self.tensor.dtype != torch.float64
+        if not is_float_sum or size <= 2 or size * self.tensor.numel() <= MAX_GATHERED_ELEMENTS:
+            return []
+        return [max(magnitudes_of([call.tensor for call in contributing(calls)]), default=ABSENT)]
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
+        # Without a finite magnitude, gather the tensors and reduce them in rank order.
+        if magnitudes and math.isfinite(magnitudes[0]):
+            total = self.sum_in_fixed_point(calls, magnitudes[0], peers)
+        else:
+            total = functools.reduce(REDUCTIONS[self.operation], super().perform(calls, magnitudes, peers))
+        if self.operation != "AVG":
+            return total
+        return torch.div(total, Rank.world.size, rounding_mode=None if total.is_floating_point() else "trunc")
+
+    def sum_in_fixed_point(self, calls: list[Any], magnitude: float, peers: Peers) -> Tensor:
+        """Values down to a millionth of the largest lose no precision, even with 4,096 ranks."""
+        size = Rank.world.size
+        # The largest power of two at which a sum over all ranks is sure to fit in SUM_BITS.
+        scale = 2.0 ** (SUM_BITS - (size - 1).bit_length() - math.frexp(magnitude)[1])
+        total = torch.zeros(self.tensor.shape, dtype=torch.int64, device=peers.device)
+        for call in contributing(calls):
+            total += call.tensor.to(peers.device, torch.float64).mul_(scale).round_().long()
+        peers.reduce(total.view(-1))
+        # If only some ranks took part, scale their sum up to the world size.
+        return total.double().mul_(size / len(peers.ranks) / scale).to(self.tensor.device, self.tensor.dtype)

@@ -1,0 +1,214 @@
+"""Runs one training step of all the ranks on this worker, for a script with `python.ranks`.
+
+The ranks take turns: each runs until its next collective and pauses. When the last rank arrives, it
+performs the collective for all of them, together with the other workers.
+
+Every collective begins by all-reducing a fixed-size *header*, which holds a hash of the call's
+signature and the *magnitudes* (largest absolute values) of any tensors to be summed in fixed point.
+Ranks that make different calls thus get an error, instead of hanging in mismatched all-reduces.
+"""
+
+import contextlib
+import functools
+import hashlib
+import struct
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.peers import Peers
+from convoy_worker.distributed.rank import Call, Rank
+from convoy_worker.distributed.rank_threads import RankThread, idle_threads
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.seeding import Seeder
+from convoy_worker.tensors.packing import pack_text, unpack_text
+
+# A header holds two hash words and their complements, so that a single max all-reduce reveals any
+# difference between the workers.
+HASH_WORDS = 4
+MAX_MAGNITUDES = 252
+DISAGREEMENT_CURE = (
+    "All ranks must call the same collectives and backward passes in the same order, with equal shapes. "
+    "If a random choice decides which calls are made, broadcast it from rank 0, because each rank draws different random numbers"
+)
+
+
+class StepAborted(BaseException):
+    """Unwinds a rank after another rank has failed. `except Exception` does not catch it."""
+
+
+class Task(NamedTuple):
+    rank: Rank
+    # Holds the rank's random generators.
+    seeder: Seeder
+    work: Callable[[], Any]
+
+
+class Collective(NamedTuple):
+    """One call from each of this worker's ranks, with the header that was submitted for them."""
+
+    calls: list[Call]
+    hash_words: list[int]
+    magnitude_count: int
+    header: Tensor
+
+
+class Lockstep:
+    def __init__(self, tasks: list[Task], peers: Peers) -> None:
+        self.tasks = {task.rank: task for task in tasks}
+        self.last_rank = tasks[-1].rank
+        self.peers = peers
+        # Each rank's calls that the last rank has not reached yet.
+        self.unmatched_calls: dict[Rank, deque[Call]] = {rank: deque() for rank in self.tasks}
+        # A single rank runs on the calling thread.
+        self.threads: dict[Rank, RankThread] = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
+        # A non-blocking collective is performed at the next call, by which time its header has been
+        # reduced.
+        self.deferred: Collective | None = None
+        self.answer: Any = None
+        self.failure: BaseException | None = None
+
+    def run(self) -> list[Any]:
+        """Returns the result of each task."""
+        outside = Rank.current
+        for rank in self.tasks:
+            rank.lockstep = self
+        try:
+            if self.threads:
+                return self.run_threads()
+            self.last_rank.activate()
+            return [self.complete(self.last_rank)]
+        finally:
+            outside.activate()
+            for rank in self.tasks:
+                rank.lockstep = None
+            # Drop the exception, whose traceback would keep the step's tensors alive.
+            self.failure = None
+
+    def complete(self, rank: Rank) -> Any:
+        # By default, all backward passes on a GPU share one autograd thread, which a rank waiting
+        # in a collective would block.
+        with torch.autograd.set_multithreading_enabled(False):
+            result = self.tasks[rank].work()
+        # End with a final collective, so that a rank that finishes early causes a mismatch error
+        # instead of leaving the others waiting.
+        end = Call("the end of the step")
+        end.line = Rank.world.script.name
+        end.is_from_script = False
+        end.send()
+        return result
+
+    def run_threads(self) -> list[Any]:
+        try:
+            for rank, thread in self.threads.items():
+                self.switch_to(rank, functools.partial(thread.start, functools.partial(self.complete, rank)))
+            # Each round runs every rank up to its next blocking collective.
+            while self.threads[self.last_rank].is_working:
+                for rank, thread in self.threads.items():
+                    self.switch_to(rank, thread.resume)
+        except BaseException:
+            self.abort_threads()
+            raise
+        return [thread.take_result() for thread in self.threads.values()]
+
+    def switch_to(self, rank: Rank, run: Callable[[], None]) -> None:
+        rank.activate()
+        run()
+        if self.threads[rank].error:
+            # This raises the thread's exception.
+            self.threads[rank].take_result()
+
+    def abort_threads(self) -> None:
+        self.failure = StepAborted()
+        for rank, thread in self.threads.items():
+            rank.activate()
+            # A resumed rank finds `self.failure` in `send`, and unwinds.
+            while thread.is_working:
+                thread.resume()
+            with contextlib.suppress(BaseException):
+                thread.take_result()
+
+    def send(self, call: Call) -> Any:
+        # Raise an earlier failure again, since the script may have caught it.
+        if self.failure:
+            raise self.failure
+        rank = call.rank
+        if rank.trace is not None:
+            rank.trace.append(call.digest())
+        self.unmatched_calls[rank].append(call)
+        if not call.is_blocking:
+            return self.advance(rank)
+        # All threads share the autocast cache, and any of them may empty it. Clear it before
+        # switching ranks, so that results don't depend on the other local ranks.
+        torch.clear_autocast_cache()
+        with rank.observer.around_wait():
+            self.advance(rank)
+            if self.threads:
+                with self.tasks[rank].seeder.keeping_generators():
+                    self.threads[rank].pause()
+        if self.failure:
+            raise self.failure
+        return self.answer
+
+    def advance(self, rank: Rank) -> None:
+        """Starts the collective if `rank` is the last one, since all others have called by then."""
+        try:
+            self.peers.check()
+            if rank is self.last_rank:
+                with torch.no_grad():
+                    self.begin([calls.popleft() for calls in self.unmatched_calls.values()])
+        except BaseException as error:
+            self.failure = error
+            raise
+
+    def begin(self, calls: list[Call]) -> None:
+        first = calls[0]
+        if any(call.signature != first.signature for call in calls):
+            raise disagreement({call.rank.index: describe(call) for call in calls})
+        if self.deferred:
+            self.perform(self.deferred)
+            self.deferred = None
+        hash_words = hash_signature(first.signature)
+        magnitudes = first.measure(calls)
+        # Send the magnitudes as int32: non-negative floats have the same order as their bit
+        # patterns.
+        words = [*hash_words, *struct.unpack(f"{len(magnitudes)}i", struct.pack(f"{len(magnitudes)}f", *magnitudes))]
+        header = torch.zeros(HASH_WORDS + MAX_MAGNITUDES, dtype=torch.int32, device="cpu")
+        header[: len(words)] = torch.tensor(words, dtype=torch.int32, device="cpu")
+        self.peers.submit(header, "max")
+        collective = Collective(calls, hash_words, len(magnitudes), header)
+        if first.is_blocking:
+            self.answer = self.perform(collective)
+        else:
+            self.deferred = collective
+
+    def perform(self, collective: Collective) -> Any:
+        calls = collective.calls
+        self.peers.wait()
+        # Another worker made a different call. Gather all descriptions, for the error message.
+        if collective.header[:HASH_WORDS].tolist() != collective.hash_words:
+            own = {call.rank.index: [pack_text(describe(call))] for call in calls if not call.rank.is_shadow}
+            raise disagreement({rank: unpack_text(text) for rank, (text,) in self.peers.gather_words(own, 1).items()})
+        magnitudes = collective.header[HASH_WORDS : HASH_WORDS + collective.magnitude_count].view(torch.float32).tolist()
+        return calls[0].perform(calls, magnitudes, self.peers)
+
+
+@functools.lru_cache(4096)
+def hash_signature(signature: str) -> list[int]:
+    first, second = struct.unpack("2i", hashlib.blake2b(signature.encode(), digest_size=8).digest())
+    return [first, ~first, second, ~second]
+
+
+def describe(call: Call) -> str:
+    return f"{call.signature}\n{call.line}"
+
+
+def disagreement(descriptions: dict[int, str]) -> ScriptError:
+    calls = [(rank, *description.split("\n", 1)) for rank, description in descriptions.items()]
+    rank, signature, line = calls[0]
+    other = next((call for call in calls if call[1] != signature), None)
+    found = f"rank {other[0]} is at {other[1]} in {other[2]}" if other else "the spare worker that mirrors rank 0 made a different call"
+    return ScriptError(f"the ranks disagree: rank {rank} is at {signature} in {line}, but {found}\n{DISAGREEMENT_CURE}")

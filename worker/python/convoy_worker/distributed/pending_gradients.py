@@ -1,0 +1,69 @@
+"""Saves the gradients that a script accumulates over several steps before it updates the weights.
+
+A gradient is *pending* until an optimizer update uses it. A training loop must clear a used
+gradient before its next backward pass, so only pending gradients need to be saved with the state.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.state.optimization import parameters_of
+
+# Marks a gradient as used, and holds its version at that time. The mark is an attribute of the
+# gradient, because keeping a reference elsewhere would keep it in memory after `zero_grad()`.
+USED_ATTRIBUTE = "version_used_by_update"
+
+NamedParameters = Iterable[tuple[str, Tensor]]
+
+
+def mark_as_used(optimizer: Any) -> None:
+    """Marks the optimizer's gradients as used. Call this after each update."""
+    for parameter in parameters_of(optimizer):
+        if parameter.grad is not None:
+            setattr(parameter.grad, USED_ATTRIBUTE, parameter.grad._version)
+
+
+def unmark_cleared(optimizer: Any) -> None:
+    """Removes the mark from used gradients that have changed since their update, since they may
+    have been cleared in place by `zero_grad(set_to_none=False)`. Call this before a backward pass.
+    """
+    for parameter in parameters_of(optimizer):
+        gradient = parameter.grad
+        if hasattr(gradient, USED_ATTRIBUTE) and getattr(gradient, USED_ATTRIBUTE) != gradient._version:
+            delattr(gradient, USED_ATTRIBUTE)
+
+
+def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -> bool:
+    """Drops the used gradients, and those of parameters outside `optimized`, which no update can
+    use. Returns whether any gradient is left.
+    """
+    has_optimizer = set(map(id, optimized))
+    has_pending = False
+    for _, parameter in parameters:
+        gradient = parameter.grad
+        if gradient is None or hasattr(gradient, USED_ATTRIBUTE) or id(parameter) not in has_optimizer:
+            parameter.grad = None
+        else:
+            parameter.grad = gradient.detach()
+            has_pending = True
+    return has_pending
+
+
+def describe(parameters: NamedParameters) -> dict[str, Any]:
+    gradients = {name: parameter.grad for name, parameter in parameters if parameter.grad is not None}
+    return {name: sparse_parts(gradient) if gradient.is_sparse else gradient for name, gradient in gradients.items()}
+
+
+def sparse_parts(gradient: Tensor) -> dict[str, Any]:
+    return {"indices": gradient._indices(), "values": gradient._values(), "is_coalesced": gradient.is_coalesced()}
+
+
+def restore(parameters: NamedParameters, described: dict[str, Any]) -> None:
+    for name, parameter in parameters:
+        gradient = described.get(name)
+        if isinstance(gradient, dict):
+            gradient = torch.sparse_coo_tensor(**gradient, size=parameter.shape, check_invariants=True)
+        parameter.grad = gradient

@@ -1,0 +1,211 @@
+"""Implements `torch.distributed` for scripts with `python.ranks`.
+
+Each data shard (a fixed part of the batch) appears to the script as one rank, so the world size
+stays the same however many workers the job has. One worker may run several ranks, taking turns.
+"""
+
+import functools
+import os
+import re
+import types
+from collections.abc import Callable, Iterable
+from typing import Any, NoReturn
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from convoy_worker.distributed.exchanges import AllReduce, Barrier, Broadcast, Gather
+from convoy_worker.distributed.rank import Rank, World
+from convoy_worker.loss.collectives import COLLECTIVES
+from convoy_worker.process.errors import NodeError, ScriptError
+from convoy_worker.script.importing import calling_line
+
+BACKEND = "convoy"
+POINT_TO_POINT = ("send", "recv", "isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list")
+RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
+SUBGROUPS = ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "init_device_mesh")
+
+
+class ShardGroup(dist.ProcessGroup):
+    """The process group. All of a worker's ranks share one object, since scripts and torch keep
+    references to it. The names and arguments of its methods are dictated by torch.
+    """
+
+    def rank(self) -> int:
+        return Rank.current.index
+
+    def getBackendName(self) -> str:
+        return BACKEND
+
+    def getGroupName(self) -> str:
+        """torch's functional collectives look up the group by this name."""
+        return dist.distributed_c10d._world.pg_names[self]
+
+    @property
+    def group_name(self) -> str:
+        return self.getGroupName()
+
+    def barrier(self, opts: Any = None) -> Any:
+        Barrier("barrier").send()
+        return deliver([], [])
+
+    def broadcast(self, tensors: list[Tensor], opts: Any) -> Any:
+        return deliver(tensors, [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors])
+
+    def allreduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
+        return deliver(tensors, [AllReduce("all_reduce", tensor, operation_of(opts)).send() for tensor in tensors])
+
+    allreduce_coalesced = allreduce
+
+    def reduce(self, tensors: list[Tensor], opts: Any) -> Any:
+        totals = [AllReduce(f"reduce to rank {opts.rootRank}", tensor, operation_of(opts)).send() for tensor in tensors]
+        return deliver(tensors, totals) if self.rank() == opts.rootRank else deliver([], [])
+
+    def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> Any:
+        return deliver(one_for_each_rank("all_gather", outputs[0]), Gather("all_gather", inputs[0]).send())
+
+    def _allgather_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
+        return deliver([output], [Gather("all_gather", tensor).send()])
+
+    def allgather_into_tensor_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
+        return deliver(outputs, [Gather("all_gather", tensor).send() for tensor in inputs])
+
+    def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> Any:
+        parts = Gather(f"gather to rank {opts.rootRank}", inputs[0]).send()
+        return deliver(one_for_each_rank("gather", outputs[0]), parts) if self.rank() == opts.rootRank else deliver([], [])
+
+    def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> Any:
+        # The source broadcasts all parts, and each rank keeps its own. Other ranks pass a
+        # placeholder of the same shape.
+        parts = inputs[0] if self.rank() == opts.rootRank else outputs * self.size()
+        return deliver(outputs, [Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()[self.rank()]])
+
+    def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None) -> Any:
+        return self._reduce_scatter_base(outputs[0], stack("reduce_scatter", inputs[0]), opts)
+
+    def _reduce_scatter_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
+        return self.reduce_scatter_tensor_coalesced([output], [tensor], opts)
+
+    def reduce_scatter_tensor_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
+        totals = [AllReduce("reduce_scatter", tensor.reshape(self.size(), -1), operation_of(opts)).send() for tensor in inputs]
+        return deliver(outputs, [total[self.rank()] for total in totals])
+
+    def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
+        parts = Gather("all_to_all", stack("all_to_all", inputs)).send()
+        return deliver(one_for_each_rank("all_to_all", outputs), parts[:, self.rank()])
+
+    def alltoall_base(self, output: Tensor, tensor: Tensor, output_sizes: list[int], input_sizes: list[int], opts: Any = None) -> Any:
+        if len({*output_sizes, *input_sizes}) > 1:
+            refuse("all_to_all_single with parts of different sizes", "pad them to one size")
+        parts = Gather("all_to_all", tensor.reshape(self.size(), -1)).send()
+        return deliver([output], [parts[:, self.rank()]])
+
+
+def deliver(outputs: list[Tensor], values: Iterable[Tensor]) -> Any:
+    """Copies `values` into `outputs`, and returns an already completed `Work`."""
+    for output, value in zip(outputs, values, strict=True):
+        # Write through `.data`, so that the tensor's version and autograd graph stay unchanged, as
+        # with Gloo and NCCL.
+        output.data.copy_(value.reshape(output.shape))
+    future: Any = torch.futures.Future()
+    future.set_result(outputs)
+    return torch._C._distributed_c10d._create_work_from_future(future)
+
+
+def operation_of(options: Any) -> str:
+    return options.reduceOp.op.name if options else "SUM"
+
+
+def one_for_each_rank(name: str, tensors: list[Tensor]) -> list[Tensor]:
+    if len(tensors) != Rank.world.size:
+        line = calling_line(Rank.world.script)
+        raise ScriptError(f"{line}: {name} got a list of {len(tensors)} tensors, but there are {Rank.world.size} ranks: use get_world_size()")
+    return tensors
+
+
+def stack(name: str, tensors: list[Tensor]) -> Tensor:
+    if len({tensor.shape for tensor in one_for_each_rank(name, tensors)}) > 1:
+        refuse(f"{name} with tensors of different shapes", "pad them to one shape")
+    return torch.stack([tensor.detach() for tensor in tensors])
+
+
+def refuse(subject: str, cure: str, *_arguments: Any, **_options: Any) -> NoReturn:
+    raise ScriptError(f"{calling_line(Rank.world.script)}: {subject} is not supported: {cure}")
+
+
+def new_group(ranks: Iterable[int] | None = None, *_arguments: Any, **_options: Any) -> Any:
+    if ranks is not None and sorted(ranks) != list(range(Rank.world.size)):
+        refuse("a process group with a subset of ranks", "use all_gather, and select the results of the ranks you need")
+    return dist.group.WORLD
+
+
+def do_nothing(*_arguments: Any, **_options: Any) -> None:
+    """Replaces process group setup and teardown, which Convoy does itself."""
+
+
+def join_world(world: World, warn: Callable[[str], None]) -> None:
+    """Initialises and patches `torch.distributed`. Call this before importing the script, which may
+    import the functions by name.
+    """
+    if not dist.is_available():
+        raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a build with distributed support")
+    Rank.world = world
+    # The placeholder rank that is current while the script is imported, and whenever no real rank
+    # is active.
+    importing = Rank(0, [])
+    importing.activate()
+    # Each rank sees one device.
+    os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
+    # Nothing listens at this address, but code written for torchrun requires one to be set.
+    os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT="29500")
+    dist.Backend.register_backend(BACKEND, lambda _store, rank, size, _timeout: ShardGroup(rank, size), devices=["cpu", "cuda"])
+    dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
+    stop_folding_ranks()
+    torch_get_rank = dist.get_rank
+
+    def get_rank(group: Any = None) -> int:
+        # Warn only about calls from the job's code, for which `calling_line` includes a line
+        # number. Libraries call this just to decide whether to log.
+        if Rank.current is importing and os.getpid() == worker and ":" in (line := calling_line(world.script)):
+            warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets; call get_rank() in setup(), sampler() or a step")
+        return torch_get_rank(group)
+
+    worker = os.getpid()
+    replacements: dict[str, Any] = {"get_rank": get_rank, "new_group": new_group, "init_process_group": do_nothing, "destroy_process_group": do_nothing}
+    # These stay torch's own functions, and are only wrapped in `outside_graphs` below.
+    replacements.update({name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)})
+    replacements["monitored_barrier"] = lambda *_arguments, **_options: Barrier("barrier").send()
+    replacements.update({name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather") for name in POINT_TO_POINT})
+    replacements.update({name: functools.partial(refuse, f"{name}()", "every collective must include all ranks") for name in SUBGROUPS})
+    for name, function in replacements.items():
+        setattr(dist, name, outside_graphs(function))
+
+
+def stop_folding_ranks() -> None:
+    """Stops torch.compile from treating the result of `dist.get_rank` as a constant."""
+    from torch._dynamo import trace_rules
+
+    trace_rules.manual_torch_name_rule_map.pop("torch.distributed.get_rank", None)
+    trace_rules.get_torch_obj_rule_map.cache_clear()
+
+
+def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], None]) -> None:
+    """Warns of globals that seem to hold a rank which the job's code read while being imported."""
+    for module in modules:
+        for name, value in vars(module).items():
+            if RANK_NAME.fullmatch(name) and type(value) is int and value == 0 and Rank.world.size > 1:
+                warn(f"{module.__name__}.{name} is 0 for all ranks, since they share the script's globals; call get_rank() wherever the rank matters")
+
+
+def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps `function` so that calling it breaks a compiled graph. A worker's ranks share their
+    compiled graphs, so no graph may contain anything specific to one rank.
+    """
+
+    @functools.wraps(function)
+    def wrapper(*arguments: Any, **options: Any) -> Any:
+        return function(*arguments, **options)
+
+    # Unlike `torch.compiler.disable`, this imports the compiler only at the first call.
+    return torch._disable_dynamo(wrapper)

@@ -1,0 +1,154 @@
+"""The ranks of a script with `python.ranks`, and the base class of their collective calls.
+
+Each data shard (a fixed part of the batch) acts as one `torch.distributed` rank, and a worker may
+run several of them.
+
+**Invariant:** a worker runs one rank at a time, which is `Rank.current`.
+"""
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.peers import Peers
+from convoy_worker.distributed.rank_globals import RankGlobals
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.importing import calling_line
+from convoy_worker.tensors.bucket_sums import BucketSums
+
+if TYPE_CHECKING:
+    from convoy_worker.distributed.gradient_average import GradientAverage
+    from convoy_worker.distributed.lockstep import Lockstep
+
+
+@dataclass
+class World:
+    """What all ranks of a worker share."""
+
+    size: int
+    device: torch.device
+    is_bitwise: bool
+    script: Path
+    # The gradient buffers: one for each `GradientAverage` that a rank creates, in order of
+    # creation.
+    sums: list[BucketSums] = field(default_factory=list)
+    globals: RankGlobals = field(default_factory=RankGlobals)
+
+
+class RankObserver:
+    """Hooks through which a check can watch a rank's step. This base class does nothing."""
+
+    def around_wait(self) -> contextlib.AbstractContextManager[Any]:
+        """Surrounds the rank's wait in a collective, during which other ranks may run."""
+        return contextlib.nullcontext()
+
+    def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
+        return contextlib.nullcontext()
+
+
+class Rank:
+    world: ClassVar[World]
+    current: ClassVar["Rank"]
+
+    def __init__(self, index: int, broadcasts: list[Tensor], is_replica: bool = False) -> None:
+        """`broadcasts` is the shared list of what rank 0 has broadcast outside steps. `is_replica`
+        is False for a temporary rank without a model, which only imports the script or runs its
+        sampler.
+        """
+        self.index = index
+        self.broadcasts = broadcasts
+        self.received_broadcasts = 0
+        self.is_replica = is_replica
+        # True on a spare worker, whose rank repeats the work of rank 0 and receives the results of
+        # all collectives, but contributes nothing to them.
+        self.is_shadow = False
+        self.averages: list[GradientAverage] = []
+        # This rank's copies of the globals that are part of its state.
+        self.globals = Rank.world.globals.new_copies() if is_replica else {}
+        # The remaining attributes are for one step.
+        self.lockstep: Lockstep | None = None
+        self.backward_depth = 0
+        # The optimizers that have made an update.
+        self.updated: list[Any] = []
+        # The learning rate of the first optimizer that has made an update.
+        self.learning_rate: float | None = None
+        self.observer = RankObserver()
+        # If set, this list receives a digest of what the rank contributes to each collective.
+        self.trace: list[str] | None = None
+
+    def note_learning_rate(self, optimizer: Any) -> None:
+        if self.learning_rate is None:
+            self.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
+
+    def activate(self) -> None:
+        Rank.current = self
+        Rank.world.globals.bind(self.globals)
+        os.environ["RANK"] = str(self.index)
+        if accelerate := sys.modules.get("accelerate.state"):
+            # accelerate reads the rank only once per process, so update its cached value.
+            for shared in filter(None, [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state]):
+                shared["process_index"] = self.index
+
+    @contextlib.contextmanager
+    def activated(self) -> Iterator["Rank"]:
+        previous = Rank.current
+        self.activate()
+        try:
+            yield self
+        finally:
+            previous.activate()
+
+
+class Call:
+    """One rank's call of a collective. This base class only waits for the other ranks.
+
+    Once all of a worker's ranks have made their call, `measure` and `perform` are invoked on the
+    first of them, with the list of all of them as `calls`.
+    """
+
+    # If False, the rank continues immediately and gets no result.
+    is_blocking = True
+    # False for calls that Convoy makes itself.
+    is_from_script = True
+
+    def __init__(self, signature: str) -> None:
+        """`signature` describes the call in errors, and must be equal on all ranks."""
+        self.signature = signature
+        self.rank = Rank.current
+        self.line = calling_line(Rank.world.script)
+
+    def send(self) -> Any:
+        """Makes the call and returns its result. Don't modify that: all local ranks share it."""
+        lockstep = self.rank.lockstep
+        return lockstep.send(self) if lockstep else self.answer_outside_step()
+
+    def answer_outside_step(self) -> Any:
+        """Fails by default: outside a step, ranks are built independently and can't communicate."""
+        raise ScriptError(
+            f"{self.line}: {self.signature} is called outside a step, where only barrier() and broadcasts from rank 0 are allowed. "
+            "Move the call into the step, or compute the value on each rank; all ranks start from the same seed. "
+            "If setup() makes this call only because training changed a global variable, add that variable to the dict that setup() returns"
+        )
+
+    def digest(self) -> str:
+        """Hashes this rank's contribution."""
+        return ""
+
+    def measure(self, calls: list[Any]) -> list[float]:
+        """Returns magnitudes for scaling to fixed point. `perform` gets their global maximum."""
+        return []
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Any:
+        """Communicates with the other workers, and returns the collective's result."""
+        return None
+
+
+def contributing(calls: list[Any]) -> list[Any]:
+    return [call for call in calls if not call.rank.is_shadow]

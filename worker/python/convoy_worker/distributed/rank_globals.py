@@ -1,0 +1,73 @@
+"""Gives each rank its own copy of any global variable that is also in the dict that the script's
+`setup()` returns (the rank's *state*).
+
+The ranks on one worker share all Python modules. Whenever the worker switches ranks, each such
+global is therefore rebound to the running rank's copy.
+"""
+
+import contextlib
+import copy
+import sys
+import types
+from typing import Any, NamedTuple
+
+from convoy_worker.process.errors import ScriptError
+
+# The values of the per-rank globals, by their keys in the state.
+Values = dict[str, Any]
+
+
+class Global(NamedTuple):
+    module: types.ModuleType
+    name: str
+    key: str
+
+
+class RankGlobals:
+    def __init__(self) -> None:
+        self.listed: list[Global] = []
+        # `initial` holds the values that each new rank copies, `outside` those that apply while no
+        # rank runs, and `bound` those that are currently assigned.
+        self.initial: Values = {}
+        self.outside: Values = {}
+        self.bound: Values = {}
+        # The keys of the globals to which a step has assigned another object.
+        self.reassigned: set[str] = set()
+
+    def find(self, entries: Values) -> None:
+        """Finds the globals among `entries`, the mutable entries of the first state that `setup()`
+        returned. That state must not be used afterwards.
+        """
+        keys = {id(value): key for key, value in entries.items()}
+        modules = [module for module in list(sys.modules.values()) if type(module) is types.ModuleType]
+        found = [Global(module, name, keys[id(value)]) for module in modules for name, value in list(vars(module).items()) if id(value) in keys]
+        for one in found:
+            # What can't be copied, such as a list of open files, stays shared.
+            with contextlib.suppress(TypeError, RuntimeError):
+                self.initial[one.key] = copy.deepcopy(entries[one.key])
+                self.outside[one.key] = entries[one.key]
+                self.listed.append(one)
+        self.bound = self.outside
+
+    def new_copies(self) -> Values:
+        return copy.deepcopy(self.initial)
+
+    def bind(self, values: Values) -> None:
+        """Assigns `values` to the globals. If it is empty, restores their original objects."""
+        self.reassigned.update(key for module, name, key in self.listed if vars(module).get(name) is not self.bound[key])
+        self.bound = values or self.outside
+        for module, name, key in self.listed:
+            setattr(module, name, self.bound[key])
+
+    def after_setup(self, state: dict[str, Any]) -> Values:
+        """Returns the rank's values from its state, since `setup()` may have reassigned them."""
+        self.reassigned.clear()
+        return {key: state.get(key) for key in self.initial}
+
+    def require_same_objects(self, values: Values, state: dict[str, Any]) -> None:
+        """Fails if a step reassigned such a global. Call this after a step, while no rank runs."""
+        for module, name, key in self.listed:
+            if key in self.reassigned or state.get(key) is not values[key]:
+                raise ScriptError(
+                    f"a step assigns to {module.__name__}.{name} or to the state entry `{key}`, but both must stay the same object; modify it in place"
+                )

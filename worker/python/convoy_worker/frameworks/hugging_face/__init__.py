@@ -1,0 +1,1 @@
+"""The adapter for the `Trainer` of transformers. Its modules import that library."""

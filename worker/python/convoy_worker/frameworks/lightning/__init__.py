@@ -1,0 +1,1 @@
+"""The adapter for Lightning. Its modules import torchmetrics, which Lightning requires."""

@@ -1,0 +1,111 @@
+"""Saves the plain attributes of a LightningModule as part of the training state of its rank.
+
+With manual optimization, these attributes hold what a hand-written loop would keep in variables:
+counters, per-epoch flags, the outputs of steps, or an image pool.
+"""
+
+import copy
+from numbers import Number
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.ranks.originals import CONTAINER_TYPES, is_array
+from convoy_worker.ranks.state_parts import StateParts, has_own_state, is_optimizer, is_script_object, items_of
+from convoy_worker.ranks.state_values import StateValues
+from convoy_worker.state.encoding import JSON_TYPES
+
+# An attribute that is longer than this at the start is assumed to be data, such as a list of files,
+# and is not saved. The reproducibility checks still notice if it changes.
+MAX_INITIAL_LENGTH = 4096
+
+
+class ModuleAttributes:
+    """Saves the attributes that consist of numbers, strings, tensors and arrays; ignores others."""
+
+    def __init__(self, module: Any, global_ids: set[int]) -> None:
+        self.attributes: dict[str, Any] = vars(module)
+        self.excluded = {*vars(lightning_package(module).LightningModule()), "_hparams", "_hparams_initial"}
+        self.excluded.update(name for name, value in self.attributes.items() if is_long(value))
+        own = self.own_attributes()
+        # `initial` holds the storable attributes as of `setup()`, and `initial_arrays` copies of
+        # the tensors and arrays among them.
+        self.initial = {name: value for name, value in own.items() if is_storable(value)}
+        self.initial_arrays = {name: copy_of(value) for name, value in self.initial.items() if isinstance(value, Tensor) or is_array(value)}
+        self.values = StateValues(StateParts(self.initial), global_ids)
+        # Objects that the rank's state can save directly, such as those with their own
+        # `state_dict()`.
+        self.objects = {name: value for name, value in own.items() if (has_own_state(value) or is_script_object(value)) and not is_optimizer(value)}
+
+    def own_attributes(self) -> dict[str, Any]:
+        return {name: self.attributes[name] for name in sorted(self.attributes) if name not in self.excluded}
+
+    def storable(self) -> dict[str, Any]:
+        storable = {name: value for name, value in self.own_attributes().items() if is_storable(value)}
+        return {name: value for name, value in storable.items() if name in self.initial or may_be_added(value)}
+
+    def saved_names(self) -> set[str]:
+        return {*self.storable(), *(name for name, value in self.objects.items() if self.attributes.get(name) is value)}
+
+    def state_dict(self) -> dict[str, Any]:
+        if names := [name for name, value in self.initial.items() if not is_storable(value)]:
+            raise ScriptError(
+                f"a step puts an object into self.{names[0]}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
+            )
+        described = self.values.describe(StateParts(self.initial | self.storable()))
+        # The attributes that are to be saved, by name. The path "" is the top-level container.
+        # Deleting from this dict changes `described`.
+        changed = described["values"][""]
+        # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
+        # parameters.
+        for name, initial in self.initial_arrays.items():
+            if changed[name] is self.initial[name] and changed[name].shape == initial.shape and (changed[name] == initial).all():
+                del changed[name]
+        return described
+
+    def load_state_dict(self, described: dict[str, Any]) -> None:
+        changed = described["values"][""]
+        # An array that `state_dict` left out gets its initial content back.
+        arrays = {name: copy_of(initial) for name, initial in self.initial_arrays.items()}
+        entries = dict(self.initial)
+        self.values.restore(StateParts(entries), described | {"values": {"": arrays | changed}})
+        # Remove the storable attributes, including any that a step has added, and set the restored
+        # ones. An attribute that remains is overwritten only if it was saved.
+        for name in self.storable():
+            del self.attributes[name]
+        self.attributes.update({name: value for name, value in entries.items() if name in changed or name not in self.attributes})
+
+
+def copy_of(array: Any) -> Any:
+    return array.detach().clone() if isinstance(array, Tensor) else copy.copy(array)
+
+
+def is_long(value: Any) -> bool:
+    parts = vars(value).values() if is_script_object(value) else [value]
+    sized = [part for part in parts if isinstance(part, CONTAINER_TYPES) or is_array(part) or (isinstance(part, Tensor) and part.ndim)]
+    return any(len(part) > MAX_INITIAL_LENGTH for part in sized)
+
+
+def may_be_added(value: Any) -> bool:
+    """Whether to save an attribute with this value if it was created during a step."""
+    if isinstance(value, Tensor):
+        # A tensor with an autograd graph, such as a batch of generated images, is not needed after
+        # its step.
+        return value.grad_fn is None
+    # Skip subclasses of containers, such as `defaultdict`, which would be restored as their base
+    # class.
+    return type(value) in CONTAINER_TYPES or not isinstance(value, CONTAINER_TYPES)
+
+
+def is_storable(value: Any) -> bool:
+    if isinstance(value, CONTAINER_TYPES):
+        return all(is_storable(key) and is_storable(item) for key, item in items_of(value))
+    if isinstance(value, Tensor):
+        return value.layout == torch.strided and not isinstance(value, nn.Parameter)
+    if is_array(value):
+        return not value.dtype.hasobject
+    # NumPy's scalars have a `dtype`.
+    return type(value) in JSON_TYPES or (isinstance(value, Number) and hasattr(value, "dtype"))

@@ -1,0 +1,35 @@
+"""Connects a LightningModule to the functions that Convoy calls in a script.
+
+Automatic optimization uses the "loss" form, in which Convoy updates the weights. Manual
+optimization uses the "step" form, in which the script does.
+"""
+
+from convoy_worker.frameworks.lightning.adapter import Adapter
+from convoy_worker.frameworks.lightning.main import MainAdapter
+from convoy_worker.frameworks.lightning.manual import ManualOptimization
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.script import Script
+
+
+def adapt(script: Script) -> None:
+    """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
+    adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
+    functions = script.functions
+    script.select_evaluated = lambda state: state["model"]
+    if script.form == "step":
+        manual = ManualOptimization(adapter)
+        functions.update(setup=manual.setup, step=manual.step)
+    else:
+        functions.update(model=adapter.model, loss=adapter.loss)
+        script.skip_loss = adapter.skip_loss
+        functions.setdefault("optimizer", adapter.optimizer)
+    if script.has_sampler:
+        functions.setdefault("sampler", adapter.sampler)
+    if not script.has_data:
+        functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
+        functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
+        functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
+    if "evaluate" not in functions:
+        if "metrics" in functions or "summarize" in functions:
+            raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
+        functions.update(evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize)

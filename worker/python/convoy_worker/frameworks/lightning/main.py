@@ -1,0 +1,113 @@
+"""Adapts a Lightning script that calls `Trainer.fit()` itself. Convoy intercepts that call, and
+takes from it the module, the data and the training settings (the *recipe*).
+"""
+
+import copy
+import dataclasses
+from typing import Any
+
+from torch.optim.lr_scheduler import ReduceLROnPlateau
+from torch.utils import data
+
+from convoy_worker.frameworks.lightning.adapter import Adapter, as_list
+from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
+from convoy_worker.frameworks.recipe import Recipe
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.script import Script
+from convoy_worker.script.takeover import TrainerCall
+from convoy_worker.training.loss_form import uncompiled
+
+
+class MainAdapter(Adapter):
+    def __init__(self, script: Script, call: TrainerCall) -> None:
+        self.call = call
+        # The number of steps in one of the Trainer's epochs. It is set only if the job uses
+        # `training.steps`, because a Convoy epoch is then an evaluation interval instead.
+        self.steps_per_pass: int | None = None
+        super().__init__(script)
+        if not script.has_ranks:
+            # A module may derive the length of its schedule from these.
+            self.trainer.accumulate_grad_batches = call.trainer.accumulate_grad_batches
+            self.trainer.num_devices = devices_per_node(call)
+            self.trainer.num_nodes = node_count(call)
+            self.trainer.world_size = self.trainer.num_devices * self.trainer.num_nodes
+            self.trainer.on_rank_read = self.check_rank_read
+
+    def check_rank_read(self, name: str) -> None:
+        if self.trainer.world_size > 1:
+            self.script.warn_once(
+                f"the script reads {name}, which is always 0 in Convoy, although world_size is {self.trainer.world_size}. "
+                "If the script selects samples by rank, only rank 0's samples are used; give Convoy the whole dataset"
+            )
+
+    def find_sources(self) -> None:
+        arguments = self.call.arguments
+        if arguments.get("ckpt_path"):
+            raise ScriptError(
+                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint; remove ckpt_path. To start from its weights, use load_from_checkpoint()"
+            )
+        module = uncompiled(arguments["model"])
+        if module is not arguments["model"]:
+            self.script.warnings.append("torch.compile of the whole LightningModule has no effect: compile its submodules instead, as in self.net.compile()")
+        if not module.automatic_optimization:
+            need("python.form", "step")
+        if self.call.options.get("sync_batchnorm"):
+            need("python.ranks", True)
+            self.syncs_batch_norm = self.script.has_ranks
+            if not self.script.has_ranks:
+                self.script.warnings.append("sync_batchnorm has no effect unless you set python.ranks = true")
+        # Each rank needs a module of its own, and the script has built only one.
+        self.build_module = (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
+        training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
+        self.build_data = lambda: arguments.get("datamodule") if training is None else training
+        self.build_validation = lambda: only_loader(arguments.get("val_dataloaders"), "val_dataloaders")
+
+    def read_training_loader(self, loader: Any) -> None:
+        super().read_training_loader(loader)
+        steps_per_pass = LightningRecipe(Recipe(self.script), self.call, uncompiled(self.call.arguments["model"])).state(loader)
+        if "steps" in self.script.training and self.script.form == "loss":
+            self.steps_per_pass = steps_per_pass
+
+    def validation_dataset(self) -> Any:
+        Recipe(self.script).check_validation_batch(getattr(self.validation_loader, "batch_size", None))
+        return super().validation_dataset()
+
+    def epoch_progress(self, progress: Any) -> Any:
+        length = self.steps_per_pass
+        if length is None:
+            return progress
+        return dataclasses.replace(progress, epoch=progress.step // length, ends_epoch=(progress.step + 1) % length == 0, steps_per_epoch=length)
+
+    def model(self, steps_per_epoch: int) -> Any:
+        module = super().model(self.steps_per_pass or steps_per_epoch)
+        # Lightning counts batches here, and each of Convoy's steps is one accumulation of several.
+        module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
+        if self.steps_per_pass:
+            module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
+        return module
+
+    def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
+        """Also converts each scheduler's interval from the Trainer's epochs to Convoy's."""
+        optimizer, schedulers = super().optimizer(model, steps)
+        evaluation_steps = self.script.provided["steps_per_epoch"]
+        epoch_steps = self.steps_per_pass or evaluation_steps
+        for options in schedulers:
+            # The number of steps between two updates of the scheduler.
+            period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
+            if isinstance(options["scheduler"], ReduceLROnPlateau):
+                options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))
+                if period % evaluation_steps:
+                    actual = options["frequency"] * evaluation_steps
+                    self.script.warn_once(f"ReduceLROnPlateau steps only after an evaluation, so it advances every {actual} steps instead of every {period}")
+            elif self.steps_per_pass:
+                options.update(interval="step", frequency=period)
+        return optimizer, schedulers
+
+
+def only_loader(given: Any, name: str) -> Any:
+    """Unwraps an argument of `fit()` to a DataLoader, a LightningDataModule or None."""
+    loaders = as_list(given)
+    if len(loaders) > 1 or any(not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader") for loader in loaders):
+        raise ScriptError(f"the argument {name} of fit() must be one DataLoader; combine several datasets with ConcatDataset or StackDataset")
+    return next(iter(loaders), None)

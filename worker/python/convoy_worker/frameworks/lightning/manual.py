@@ -1,0 +1,119 @@
+"""Runs a LightningModule that uses manual optimization.
+
+It is presented to Convoy as a script in the "step" form: `setup()` builds the state of one rank,
+and `step()` runs the training hooks, which update the weights themselves.
+"""
+
+from numbers import Real
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.gradient_average import GradientAverage
+from convoy_worker.frameworks.lightning.adapter import Adapter, as_list, call_step
+from convoy_worker.frameworks.lightning.attributes import ModuleAttributes
+from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.frameworks.lightning.validation import LOSS_NAMES
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.attributes import global_ids
+from convoy_worker.training.loss_form import enter_training_mode
+
+
+class ManualOptimization:
+    def __init__(self, adapter: Adapter) -> None:
+        self.adapter = adapter
+        adapter.script.saved_attributes = lambda state: state["attributes"].saved_names()
+
+    def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
+        module = self.adapter.model(steps_per_epoch).to(device)
+        enter_training_mode(self.adapter.script, module)
+        optimizers, schedulers = parse_optimizers(module.configure_optimizers())
+        trainer = module.trainer
+        # Don't overlap the reduction with the backward pass, since each pass may reach only some of
+        # the networks. As in Lightning, buffers are not synchronized between ranks.
+        average = GradientAverage(module, overlaps=False)
+
+        def backward(loss: Tensor, _optimizer: Any, *arguments: Any, **options: Any) -> None:
+            average.arm()
+            loss.backward(*arguments, **options)
+            average.disarm()
+
+        wrap = lightning_package(module).core.optimizer.LightningOptimizer._to_lightning_optimizer
+        trainer.optimizers = optimizers
+        trainer.lr_scheduler_configs = [SimpleNamespace(scheduler=scheduler) for scheduler in schedulers]
+        trainer.strategy.backward = backward
+        trainer.strategy._lightning_optimizers = [wrap(optimizer, trainer.strategy) for optimizer in optimizers]
+        module.on_fit_start()
+        module.on_train_start()
+        attributes = ModuleAttributes(module, global_ids(self.adapter.script.modules()))
+        return {
+            "model": module,
+            "optimizers": optimizers,
+            "schedulers": schedulers,
+            "attributes": attributes,
+            "self": dict(attributes.objects),
+            # As in Lightning, this counts the updates of all optimizers together.
+            "global_step": 0,
+            "started_epochs": 0,
+        }
+
+    def step(self, state: dict[str, Any], batch: Any, progress: Any) -> dict[str, Any]:
+        with self.adapter.collecting_values() as values:
+            output = self.run_hooks(state, batch, progress)
+        loss = output.get("loss") if isinstance(output, dict) else output
+        return values | {"loss": logged_loss(values) if loss is None else loss}
+
+    def run_hooks(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
+        """Runs the hooks for one batch, and returns the result of `training_step`."""
+        module = state["model"]
+        self.adapter.enter(module, progress, training=True)
+        module.trainer.global_step = state["global_step"]
+        metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
+        module.trainer.callback_metrics = metrics | (dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {})
+        # This is the first step of a new epoch.
+        if state["started_epochs"] <= progress.epoch:
+            start_epoch(module, state["started_epochs"] > 0, progress)
+            state["started_epochs"] = progress.epoch + 1
+        index = progress.step % progress.steps_per_epoch
+        batch = self.adapter.transfer(module, batch)
+        module.on_train_batch_start(batch, index)
+        output = call_step(module.training_step, batch, index)
+        module.on_train_batch_end(output, batch, index)
+        state["global_step"] = module.trainer.global_step
+        self.adapter.reset_training_metrics()
+        return output
+
+
+def logged_loss(values: dict[str, Any]) -> Any:
+    """The logged value named "loss", or else the first whose name contains that word."""
+    losses = {name: value for name, value in values.items() if "loss" in name.lower() and isinstance(value, Tensor | Real)}
+    loss = losses.get("loss", next(iter(losses.values()), None))
+    return loss.float().mean() if isinstance(loss, Tensor) else loss
+
+
+def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:
+    """Runs the epoch hooks. `on_train_epoch_end` is delayed until here, because it must follow the
+    evaluation, which runs between steps.
+    """
+    trainer = module.trainer
+    if ends_previous:
+        trainer.current_epoch = progress.epoch - 1
+        module.on_train_epoch_end()
+        trainer.current_epoch = progress.epoch
+    module.on_train_epoch_start()
+
+
+def parse_optimizers(configured: Any) -> tuple[list[Any], list[Any]]:
+    """The optimizers and the schedulers in any result of `configure_optimizers()`."""
+    entries = as_list(configured)
+    if len(entries) == 2 and isinstance(entries[0], list | tuple):
+        optimizers = list(entries[0])
+        schedulers = as_list(entries[1])
+    else:
+        optimizers = [entry["optimizer"] if isinstance(entry, dict) else entry for entry in entries]
+        schedulers = [entry["lr_scheduler"] for entry in entries if isinstance(entry, dict) and "lr_scheduler" in entry]
+    if not all(isinstance(optimizer, torch.optim.Optimizer) for optimizer in optimizers):
+        raise ScriptError("configure_optimizers() must return optimizers, two lists of optimizers and schedulers, or dicts with the key 'optimizer'")
+    return optimizers, [scheduler["scheduler"] if isinstance(scheduler, dict) else scheduler for scheduler in schedulers]

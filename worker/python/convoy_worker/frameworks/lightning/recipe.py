@@ -1,0 +1,153 @@
+"""Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
+similar settings. The `state*` methods declare each one as the job spec key that replaces it, and
+warn about settings that Convoy ignores.
+"""
+
+import math
+import re
+from collections.abc import MutableSequence
+from typing import Any
+
+from torch.utils import data
+
+from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.frameworks.lightning.validation import metric_name
+from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
+from convoy_worker.script.takeover import TrainerCall
+
+PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
+# Options that cause no warning: they are either read directly here, or only control how the Trainer
+# logs, saves and uses its hardware.
+HANDLED_OPTIONS = frozenset({
+    "accelerator", "accumulate_grad_batches", "benchmark", "callbacks", "check_val_every_n_epoch", "default_root_dir", "deterministic", "devices",
+    "enable_checkpointing", "enable_model_summary", "enable_progress_bar", "inference_mode", "log_every_n_steps", "max_epochs", "num_nodes",
+    "num_sanity_val_steps", "strategy", "sync_batchnorm", "use_distributed_sampler",
+})  # fmt: skip
+# Lightning's default number of epochs if neither max_epochs nor max_steps is set.
+DEFAULT_EPOCHS = 1000
+
+
+class LightningRecipe:
+    def __init__(self, recipe: Recipe, call: TrainerCall, module: Any) -> None:
+        self.recipe = recipe
+        self.call = call
+        self.module = module
+        # Options are removed as they are handled. Any that remain are reported as having no effect.
+        self.options = {name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS}
+
+    def state(self, loader: Any) -> int | None:
+        """States the whole recipe. Returns the number of steps per Trainer epoch, if known."""
+        steps_per_pass = self.state_batch(loader)
+        self.state_length(steps_per_pass)
+        self.state_update()
+        self.state_callbacks()
+        unused = [name for name, value in self.options.items() if not (name == "logger" and value is False)]
+        self.recipe.list_unused("Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer have no effect", unused)
+        return steps_per_pass
+
+    def state_batch(self, loader: Any) -> int | None:
+        size = getattr(loader.batch_sampler, "batch_size", None)
+        accumulation = self.call.trainer.accumulate_grad_batches
+        devices = devices_per_node(self.call) * node_count(self.call)
+        if size:
+            self.recipe.state_batch(size, accumulation, devices, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
+        else:
+            # The batch size is unknown. Each batch of the sampler becomes one data shard (a part of
+            # a step's batch), so the shards' size determines the global batch.
+            self.recipe.state("training.data_shards", accumulation * devices)
+        self.recipe.state_drop_last(loader.drop_last, size)
+        batches = batch_count(loader)
+        return math.ceil(batches / (accumulation * devices)) if batches else None
+
+    def state_length(self, steps_per_pass: int | None) -> None:
+        """States the training length, which is the lower of max_epochs and max_steps."""
+        # Ignore max_steps with manual optimization: there it counts every optimizer's updates, and
+        # the hooks need whole epochs.
+        has_steps = self.module.automatic_optimization and "max_steps" in self.options
+        # Each limit is a number of steps. In `epochs`, -1 stands for no limit.
+        limits = [self.options.pop("max_steps")] if has_steps else []
+        epochs = self.call.options.get("max_epochs", -1)
+        if epochs == -1 and not limits:
+            epochs = DEFAULT_EPOCHS
+            self.recipe.script.notes.append(f"the Trainer sets no usable max_epochs or max_steps, so training defaults to {DEFAULT_EPOCHS} epochs")
+        if steps_per_pass is None and not limits:
+            self.recipe.state("training.epochs", epochs)
+            return
+        if steps_per_pass and epochs != -1:
+            limits.append(epochs * steps_per_pass)
+        steps = min(limits)
+        interval = self.evaluation_interval(steps_per_pass or steps) if self.module.automatic_optimization else None
+        if steps_per_pass:
+            self.recipe.state_length(steps, steps_per_pass, interval)
+        else:
+            self.recipe.state("training.steps", steps)
+            self.recipe.state("training.evaluate_every_steps", interval or steps)
+
+    def evaluation_interval(self, steps_per_pass: int) -> int | None:
+        interval = self.options.get("val_check_interval")
+        if not isinstance(interval, int | float):
+            return None
+        del self.options["val_check_interval"]
+        # A float is a fraction of an epoch, and an int is a number of batches.
+        steps = int(interval * steps_per_pass) if isinstance(interval, float) else interval // self.call.trainer.accumulate_grad_batches
+        return max(steps, 1)
+
+    def state_update(self) -> None:
+        precision = str(self.options.get("precision", "32"))
+        if precision in ("32", "32-true"):
+            self.recipe.state_optional("training.precision", None)
+            self.options.pop("precision", None)
+        elif precision in PRECISIONS and (self.module.automatic_optimization or PRECISIONS[precision] != "f16"):
+            self.recipe.state("training.precision", PRECISIONS[precision])
+            del self.options["precision"]
+        if self.options.get("gradient_clip_algorithm", "norm") == "norm":
+            self.options.pop("gradient_clip_algorithm", None)
+            limit = self.options.pop("gradient_clip_val", None)
+            self.recipe.state_optional("python.clip_norm", float(limit) if limit else None)
+
+    def state_callbacks(self) -> None:
+        kinds = lightning_package(self.module).callbacks
+        callbacks = self.call.trainer.callbacks
+        monitoring = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint) and callback.monitor]
+        of_validation = [callback for callback in monitoring if self.is_validation_metric(callback.monitor)]
+        of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
+        self.recipe.list_unused("only validation metrics can select the best epoch or trigger early stopping, so these are ignored", of_training)
+        stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
+        # A job ranks its epochs by a single metric, both for early stopping and for the best
+        # checkpoint.
+        rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
+        for monitor, mode in rankings[:1]:
+            self.recipe.state_ranking(metric_name(monitor), mode == "max")
+        self.recipe.list_unused("only the first monitored metric selects the best epoch, so these are ignored", [monitor for monitor, _ in rankings[1:]])
+        if not stoppers:
+            self.recipe.state_optional("training.patience", None)
+        for stopper in stoppers[:1]:
+            # The stopper's patience counts validation runs. Convoy evaluates after every epoch, so
+            # convert it to epochs.
+            self.recipe.state("training.patience", max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1))
+            thresholds = [name for name in ("min_delta", "stopping_threshold", "divergence_threshold") if getattr(stopper, name)]
+            self.recipe.list_unused("these arguments of EarlyStopping have no effect", thresholds)
+        replaced = (kinds.EarlyStopping, kinds.ModelCheckpoint, kinds.ProgressBar, kinds.ModelSummary, kinds.LearningRateMonitor)
+        unused = class_names([callback for callback in callbacks if not isinstance(callback, replaced)])
+        self.recipe.list_unused("these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"])
+
+    def is_validation_metric(self, name: str) -> bool:
+        """Guesses from the name, since the metrics that validation logs are not known yet."""
+        has_validation = type(self.module).validation_step is not lightning_package(self.module).LightningModule.validation_step
+        is_of_training = re.search(r"(?<![a-z])train", name.lower())
+        return has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
+
+
+def devices_per_node(call: TrainerCall) -> int:
+    """The number of devices that the script passes to the Trainer, or 1 if it gives no number."""
+    devices = call.options.get("devices", 1)
+    if isinstance(devices, str) and "," in devices:
+        devices = devices.strip(", ").split(",")
+    # Hydra has a type of its own for lists.
+    if isinstance(devices, MutableSequence | tuple):
+        return len(devices)
+    return int(devices) if str(devices).isdigit() else 1
+
+
+def node_count(call: TrainerCall) -> int:
+    return int(call.options.get("num_nodes", 1))

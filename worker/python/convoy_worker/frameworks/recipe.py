@@ -1,0 +1,127 @@
+"""Translates the *recipe* of a Lightning or Hugging Face Trainer (its batch size, training length
+and similar settings) into job spec keys, and warns where an existing spec differs.
+
+A *data shard* is one of the micro-batches into which Convoy splits each step's global batch.
+"""
+
+import json
+from typing import Any
+
+from torch import nn
+from torch.utils import data
+
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.script import Script
+
+# Must match `common/src/partition.rs`.
+MIN_SHARD_SAMPLES = 2
+# The values that these keys have if the spec does not set them.
+DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
+# The spec values that mean that an optional setting is off.
+OFF_VALUES = (None, "pytorch", "f32")
+# Convoy already knows whether higher or lower is better for these metrics.
+STANDARD_METRICS = ("loss", "accuracy")
+
+
+class Recipe:
+    def __init__(self, script: Script) -> None:
+        self.script = script
+        self.tables = {"python": script.python, "training": script.training}
+
+    def state(self, key: str, value: object) -> None:
+        """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
+        If an existing spec has a different value, that takes precedence, with a warning.
+        """
+        need(key, value)
+        table, name = key.split(".")
+        given = self.tables[table].get(name, DEFAULTS.get(key))
+        if given != value:
+            found = "does not set this key" if given is None else f"has {json.dumps(given)}"
+            self.script.warnings.append(
+                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found}. "
+                "The spec takes precedence, so change it to match the Trainer"
+            )
+
+    def state_optional(self, key: str, value: object | None) -> None:
+        """None means that the Trainer has this setting turned off."""
+        if value is not None:
+            self.state(key, value)
+            return
+        table, name = key.split(".")
+        given = self.tables[table].get(name)
+        if given not in OFF_VALUES:
+            self.script.warnings.append(f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not use; remove the key to match it")
+
+    def state_drop_last(self, drops_last: bool, size: int | None) -> None:
+        """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
+        self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
+
+    def list_unused(self, problem: str, subjects: list[str]) -> None:
+        if subjects:
+            self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
+
+    def state_batch(self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool) -> None:
+        """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
+        shard, or is split into several if the job needs more shards for its workers.
+        """
+        batches_per_step = accumulation * devices
+        shards = self.script.training["data_shards"]
+        # Choose the fewest equal parts per batch that give at least the requested number of shards.
+        divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
+        parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
+        need("training.data_shards", parts * batches_per_step)
+        self.state("training.global_batch", size * batches_per_step)
+        shard_size = self.shard_size()
+        has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
+        if has_batch_norm and accumulation > 1:
+            self.script.warnings.append(
+                f"BatchNorm's running statistics are updated once per step, not {accumulation} times as in the Trainer; in a short job, raise its momentum"
+            )
+        if shard_size != size:
+            effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
+            self.script.warnings.append(
+                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}. "
+                f"This {effect} a loss that compares samples or sums over them. "
+                f"To match the Trainer, set training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}. "
+                f"Or set training.global_batch = {size * shards}, which is like running the Trainer on more devices"
+            )
+
+    def shard_size(self) -> float:
+        return self.script.training["global_batch"] / self.script.training["data_shards"]
+
+    def check_validation_batch(self, size: int | None) -> None:
+        if size and size < self.shard_size():
+            self.script.warn_once(
+                f"validation batches have up to {self.shard_size():g} samples instead of the Trainer's {size}, because Convoy uses the size of a data shard; "
+                "check that no metric depends on batch size or padding"
+            )
+
+    def state_length(self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
+        has_whole_epochs = steps % steps_per_pass == 0 and evaluate_every_steps in (None, steps_per_pass)
+        if has_whole_epochs and "steps" not in self.script.training:
+            self.state("training.epochs", steps // steps_per_pass)
+            return
+        self.state("training.steps", steps)
+        self.state("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
+
+    def state_ranking(self, metric: str, is_highest_best: bool) -> None:
+        self.state("training.best_by", metric)
+        if metric not in STANDARD_METRICS:
+            self.state("training.best_is", "highest" if is_highest_best else "lowest")
+
+
+def sampler_of(loader: Any) -> Any:
+    """The loader's sampler. A plain BatchSampler is unwrapped, since Convoy forms the batches."""
+    return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
+
+
+def batch_count(loader: Any) -> int | None:
+    """The number of batches, or None if the sampler has no length."""
+    try:
+        return len(loader)
+    except TypeError:
+        return None
+
+
+def class_names(objects: list[Any]) -> list[str]:
+    return list(dict.fromkeys(type(entry).__name__ for entry in objects))

@@ -1,0 +1,23 @@
+"""Builds the objects through which Rust trains a script. Import it only after `require_torch`."""
+
+import json
+
+from convoy_worker.diagnostics.checks import Checks
+from convoy_worker.frameworks.selection import adapt
+from convoy_worker.loss.checks import LossChecks
+from convoy_worker.loss.replica import LossReplica
+from convoy_worker.ranks.checks import RankChecks
+from convoy_worker.ranks.replica import RankReplica
+
+
+def import_script(
+    spec_json: str, has_ranks: bool, on_gpu: bool, classes: int | None, data_shards: int
+) -> LossReplica | RankReplica:
+    """`classes` is given only if the data comes from Convoy's own readers."""
+    replica_type = RankReplica if has_ranks else LossReplica
+    return replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
+
+
+def create_checks(replica: LossReplica | RankReplica) -> Checks:
+    """Call this after `Replica.build`."""
+    return RankChecks(replica) if isinstance(replica, RankReplica) else LossChecks(replica)

@@ -1,0 +1,63 @@
+"""Warns if data shards (the micro-batches of a step) write different values to a model buffer.
+
+After each step, buffers are averaged over the shards. That is correct for a running average, but
+corrupts a buffer such as a queue of embeddings.
+"""
+
+from collections.abc import Callable, Iterable
+
+import torch
+from torch import nn
+
+from convoy_worker.loss.buffers import Buffers
+from convoy_worker.process.errors import list_names
+from convoy_worker.script.attributes import Snapshot
+from convoy_worker.tensors.packing import digest
+
+STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
+# A model may update a buffer only every N steps. With a prime interval, a check eventually falls on
+# such a step for any common N.
+CHECK_EVERY_STEPS = 17
+# The mean is computed in fixed point. This is far above its rounding error, so rounding alone
+# causes no warning.
+TOLERANCE = 1e-5
+
+
+class BufferCheck:
+    def __init__(self, buffers: Buffers, data_shards: int, warn: Callable[[str], None]) -> None:
+        self.buffers = buffers
+        self.warn = warn
+        slots = [slot for group in buffers.groups for slot in group.slots.items()]
+        self.watched = {name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)}
+
+    def digests(self) -> Snapshot:
+        """Hashes the current values of the watched buffers."""
+        return {name: digest([module._buffers[key]]) for name, (module, key) in self.watched.items() if module._buffers.get(key) is not None}
+
+    def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
+        """Warns of buffers whose value after this worker's last shard differs from the mean."""
+        if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
+            return
+        # Once a step's changes are applied, `start_views` hold the mean over all shards.
+        are_close = {
+            name: torch.isclose(own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True).all()
+            for group in self.buffers.groups
+            for name, own, mean in zip(group.slots, group.latest_views, group.start_views, strict=True)
+            if name in self.watched
+        }
+        # Read all results together, so that the CPU synchronizes with the GPU only once.
+        results = torch.stack(list(are_close.values())).tolist()
+        self.report(name for name, is_close in zip(are_close, results, strict=True) if not is_close)
+
+    def report(self, names: Iterable[str]) -> None:
+        """Warns of these buffers, and stops watching them."""
+        if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
+            self.warn(
+                f"data shards write different values to the buffer {list_names(new)}, and Convoy averages them after each step. That suits a running average, "
+                "but corrupts a queue or a memory bank. For those, set python.ranks = true, which gives each shard its own buffers"
+            )
+
+
+def is_statistic(module: nn.Module, key: str) -> bool:
+    """Whether the buffer holds normalization statistics, which are safe to average."""
+    return key in STATISTICS or any(kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d")) for kind in type(module).__mro__)

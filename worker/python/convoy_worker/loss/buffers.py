@@ -1,0 +1,116 @@
+"""Keeps a model's buffers, such as BatchNorm's statistics, identical on all workers.
+
+A step's batch is split into *data shards*, and every shard starts from the same buffer values. The
+step then applies the mean of the shards' changes. The changes are summed in fixed point, so the
+result does not depend on which worker computed which shard. A value that no shard changes stays
+bit-identical.
+"""
+
+import torch
+from torch import Tensor, nn
+
+from convoy_worker.process.errors import ScriptError
+
+# The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
+# value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
+FRACTION_BITS = 32
+MAX_SUM = 2.0**62
+# If a value is not finite at the start of a step, as a running minimum may be, its change is
+# measured from this base instead. No float32 equals the base, so such a change is never zero.
+NOT_FINITE_BASE = 0.5 + 2.0**-25
+
+
+class BufferGroup:
+    """The buffers of one dtype, handled as one flat vector."""
+
+    def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
+        # Maps each buffer's full name to its module and its key in that module.
+        self.slots = slots
+        buffers = [module._buffers[key] for module, key in slots.values()]
+        lengths = [buffer.numel() for buffer in buffers]
+        # `start` holds the values at the start of the step, and `latest` those after the latest
+        # shard.
+        self.start, self.latest = (torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2))
+        self.start_views, self.latest_views = (
+            [part.view(buffer.shape) for part, buffer in zip(vector.split(lengths), buffers, strict=True)] for vector in (self.start, self.latest)
+        )
+        self.sum = torch.zeros_like(self.start, dtype=torch.int64)
+
+    def live(self) -> list[Tensor]:
+        """The model's current buffers. Looked up each time, because `forward` may reassign them."""
+        buffers = [module._buffers.get(key) for module, key in self.slots.values()]
+        for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
+            if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
+                raise ScriptError(f"the buffer model.{name} changed its shape or type: keep both fixed, or use a plain attribute for a cache")
+        return buffers
+
+    def begin(self) -> None:
+        self.originals = self.live()
+        torch._foreach_copy_(self.start_views, self.originals)
+        self.base = self.start.double().nan_to_num(NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE)
+        # Clearing the 52 fraction bits of a float64 rounds it down to a power of two.
+        power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
+        # For each element, the change that one integer of `sum` stands for.
+        self.unit = power * 2.0**-FRACTION_BITS
+        self.sum.zero_()
+
+    def add(self, share: float) -> Tensor:
+        """Adds the latest shard's change, weighted by `share`. Returns whether it is finite."""
+        torch._foreach_copy_(self.latest_views, self.live())
+        is_unchanged = (self.latest == self.start) | (self.latest.isnan() & self.start.isnan())
+        change = (self.latest.double() - self.base).masked_fill_(is_unchanged, 0)
+        self.sum += (change / self.unit).clamp_(-MAX_SUM, MAX_SUM).mul_(share).round_().long()
+        return change.isfinite().all()
+
+    def restore(self) -> None:
+        # Put the original tensor objects back first. A tensor that `forward` assigned may be in use
+        # elsewhere, and must not be overwritten.
+        for (module, key), original in zip(self.slots.values(), self.originals, strict=True):
+            # A buffer that was updated in place from a value with a gradient would keep that pass's
+            # autograd graph alive, so detach it.
+            module._buffers[key] = original.detach() if original.grad_fn else original
+        torch._foreach_copy_(self.originals, self.start_views)
+
+    def apply(self) -> None:
+        mean = self.base + self.sum * self.unit
+        mean = mean if self.start.is_floating_point() else mean.round_()
+        self.start.copy_(torch.where(self.sum == 0, self.start, mean.to(self.start.dtype)))
+        self.restore()
+
+
+class Buffers:
+    def __init__(self, model: nn.Module, device: torch.device) -> None:
+        slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
+        for path, module in model.named_modules():
+            for key, buffer in module._buffers.items():
+                if buffer is None or not buffer.numel() or buffer.is_complex():
+                    continue
+                if 0 in buffer.stride():
+                    # An expanded tensor can't be written to.
+                    module._buffers[key] = buffer.contiguous()
+                slots.setdefault(buffer.dtype, {})[f"{path}.{key}".lstrip(".")] = module, key
+        self.groups = [BufferGroup(group, device) for group in slots.values()]
+
+    @torch.no_grad()
+    def begin(self) -> None:
+        """Makes the current values those that every shard starts from."""
+        for group in self.groups:
+            group.begin()
+
+    @torch.no_grad()
+    def add(self, share: float) -> list[Tensor]:
+        """Adds the changes made by a shard that has the fraction `share` of the step's samples.
+        Returns, for each dtype, whether the changes are finite.
+        """
+        return [group.add(share) for group in self.groups]
+
+    @torch.no_grad()
+    def restore(self) -> None:
+        for group in self.groups:
+            group.restore()
+
+    @torch.no_grad()
+    def apply(self) -> None:
+        """Applies the changes to the buffers, after the sums have been all-reduced."""
+        for group in self.groups:
+            group.apply()

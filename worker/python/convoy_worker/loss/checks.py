@@ -1,0 +1,113 @@
+"""Implements the reproducibility checks (`Checks`) and the diagnostic recomputation of a data shard
+(`Inspection`) for a script without `python.ranks`, which has a single model and a `loss()`.
+"""
+
+import contextlib
+from collections import deque
+from typing import Any, NamedTuple
+
+import torch
+
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.diagnostics.checks import Checks, hash_of
+from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, ShardInStep
+from convoy_worker.diagnostics.observer import Observer, is_finite
+from convoy_worker.loss.replica import LossReplica
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.attributes import Snapshot, differences
+from convoy_worker.state.encoding import Encoder
+from convoy_worker.tensors.compilation import without_compilation
+from convoy_worker.tensors.kernel_settings import may_have_fused_attention
+from convoy_worker.tensors.packing import digest
+from convoy_worker.training.loss_form import uncompiled
+
+
+class ProbedPass(NamedTuple):
+    has_gradients: bool
+    buffer_digests: Snapshot
+
+
+class LossChecks(Checks):
+    function = "loss()"
+    result = "the gradients of loss()"
+    model_cure = (
+        "Compute such values from `progress`. Or update them in after_step(), and save them in a buffer or with get_extra_state() and set_extra_state()."
+    )
+
+    def __init__(self, replica: LossReplica) -> None:
+        super().__init__(replica)
+        self.loss_replica = replica
+        self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
+
+    def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        replica = self.loss_replica
+        with replica.keeping_state():
+            loss = replica.forward(batch, step, shard)
+            if any(parameter.grad is not None for parameter in replica.gradients.parameters):
+                raise ScriptError("loss() calls backward(), but Convoy runs the backward pass itself: remove the call and return the loss")
+            self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(loss)
+            if loss.requires_grad:
+                with replica.kernels.strict_determinism():
+                    loss.backward()
+            gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
+            self.latest_passes.append(ProbedPass(bool(gradients), replica.buffer_check.digests()))
+            return replica.digest([*gradients, *replica.model.buffers()])
+
+    def review_first_batches(self) -> None:
+        first, other = self.latest_passes
+        self.loss_replica.buffer_check.report(differences(first.buffer_digests, other.buffer_digests))
+        if not (first.has_gradients or other.has_gradients):
+            raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
+
+    def backward_with_digests(self, *arguments: Any) -> Snapshot:
+        """Runs `LossReplica.backward`, and returns digests of the shard's gradients and buffers."""
+        replica = self.loss_replica
+        replica.gradients.digests = {}
+        try:
+            replica.backward(*arguments)
+            return {"gradients": hash_of(replica.gradients.digests), "buffers": digest(group.latest for group in replica.buffers.groups)}
+        finally:
+            replica.gradients.digests = None
+
+    def state_digests(self) -> Snapshot:
+        # Flatten the state into one dict, with an entry for each weight, buffer and other part.
+        weights, rest = self.loss_replica.state.describe("")
+        entries = {**weights, **{f"model.{name}": value for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()}, **rest}
+        return {name: self.replica.digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}
+
+    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
+        return LossInspection(self.loss_replica, source, ShardInStep(*where))
+
+
+class LossInspection(Inspection):
+    def __init__(self, replica: LossReplica, source: BatchSource, where: ShardInStep) -> None:
+        super().__init__(replica, uncompiled(replica.model), source, where.samples)
+        self.loss_replica = replica
+        self.where = where
+
+    def run_forward(self, batch: Any, samples: int) -> None:
+        with self.loss_replica.keeping_state():
+            self.loss_replica.forward(batch, self.where.step, self.where.shard, samples)
+
+    def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
+        """Runs without loss scaling, because a step is skipped only if no smaller scale helps."""
+        replica = self.loss_replica
+        # Some buffers, such as a running minimum, are infinite on purpose.
+        finite_buffers = [name for name, buffer in self.model.named_buffers() if is_finite(buffer)]
+        with replica.keeping_state(), without_compilation():
+            with observer.observing() if observer else contextlib.nullcontext():
+                loss = replica.forward(batch, self.where.step, self.where.shard, samples)
+            if observer:
+                observer.watch_backward(loss)
+            if loss.requires_grad:
+                with replica.kernels.strict_determinism():
+                    (loss * (samples / self.where.step_samples)).backward()
+            bad_buffer = next((name for name in finite_buffers if not is_finite(self.model.get_buffer(name))), None)
+            gradients = [parameter.grad for parameter in replica.gradients.parameters]
+            return ObservedPass(
+                operations=observer.operations if observer else [],
+                results=replica.latest_results.to_lists() if replica.latest_results else ([], [], []),
+                is_finite=not bad_buffer and is_finite([loss, gradients]),
+                bad_loss=observer.writer_of(loss) if observer and not is_finite(loss) else None,
+                bad_buffer=bad_buffer,
+            )

@@ -1,0 +1,122 @@
+"""Lets a script call `torch.distributed` even though `python.ranks` is off, and warns where the
+call then means something else than under DDP.
+
+Each data shard (a fixed part of a batch) runs in a world of size 1, however many workers there are.
+A collective therefore sees only that shard, not the whole batch.
+"""
+
+import contextlib
+import functools
+import inspect
+import os
+import traceback
+import types
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.importing import is_job_code
+
+COLLECTIVES = (
+    "all_gather",
+    "all_gather_into_tensor",
+    "all_gather_object",
+    "all_reduce",
+    "all_reduce_coalesced",
+    "all_to_all",
+    "all_to_all_single",
+    "broadcast",
+    "broadcast_object_list",
+    "gather",
+    "gather_object",
+    "reduce",
+    "reduce_scatter",
+    "reduce_scatter_tensor",
+    "scatter",
+    "scatter_object_list",
+)
+# This function is watched too, because most code skips its collective if the world size is 1.
+WORLD_SIZE = "get_world_size"
+MAX_WARNINGS = 10
+
+
+def join_world_of_one() -> None:
+    if torch.distributed.is_available():
+        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+        torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+
+
+class CollectiveCheck:
+    def __init__(self, script: Path, data_shards: int, warn: Callable[[str], None]) -> None:
+        """Wraps the collectives. Call before importing the script, which may import them."""
+        self.script = script
+        self.data_shards = data_shards
+        self.warn = warn
+        self.is_in_loss = False
+        self.warned: set[str] = set()
+        # With a single shard, the shard is the whole batch, so there is nothing to warn about.
+        if data_shards > 1 and torch.distributed.is_available():
+            for name in (*COLLECTIVES, WORLD_SIZE):
+                if function := getattr(torch.distributed, name, None):
+                    setattr(torch.distributed, name, self.watched(name, function))
+
+    def watched(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        def note_call() -> None:
+            self.note_call(name)
+
+        # Makes torch.compile call `note_call` once while tracing, without a graph break. This is
+        # what `torch.compiler.assume_constant_result` does, but that would import the compiler
+        # before the script has configured it.
+        vars(note_call)["_dynamo_marked_constant"] = True
+
+        @functools.wraps(function)
+        def wrapper(*arguments: Any, **options: Any) -> Any:
+            note_call()
+            return function(*arguments, **options)
+
+        return wrapper
+
+    @contextlib.contextmanager
+    def in_loss(self) -> Iterator[None]:
+        self.is_in_loss = True
+        try:
+            yield
+        finally:
+            self.is_in_loss = False
+
+    def note_call(self, name: str) -> None:
+        """Warns about a call of `name`. Ignores calls that libraries make outside the loss, and
+        torch's own calls of `get_world_size`.
+        """
+        if len(self.warned) >= MAX_WARNINGS or self.data_shards == 1:
+            return
+        # The frames are innermost first. `callers[0]` is the code that made the call, and `own` is
+        # the nearest frame of the job's own code.
+        stack = [frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if package_of(frame) != "convoy_worker"]
+        if name == WORLD_SIZE and stack and package_of(stack[0]) == "torch":
+            return
+        callers = [frame for frame in stack if package_of(frame) not in ("torch", "contextlib")]
+        own = next((frame for frame in callers if is_job_code(frame.f_code.co_filename, self.script)), None)
+        if not callers or not (self.is_in_loss or own is callers[0]):
+            return
+        caller = f"{os.path.relpath(own.f_code.co_filename, self.script.parent)}:{own.f_lineno}" if own else package_of(callers[0])
+        if own and own is not callers[0]:
+            caller += f" (through {package_of(callers[0])})"
+        if (warning := self.describe(name, caller)) not in self.warned:
+            need("python.ranks", True)
+            self.warned.add(warning)
+            self.warn(warning)
+
+    def describe(self, name: str, caller: str) -> str:
+        effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"
+        return (
+            f"{name}() in {caller} {effect} only one of the {self.data_shards} data shards, not the whole batch. "
+            "If the result needs the whole batch, set python.ranks = true"
+        )
+
+
+def package_of(frame: types.FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]

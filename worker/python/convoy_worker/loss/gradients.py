@@ -1,0 +1,158 @@
+"""Sums the gradients of a worker's data shards (fixed parts of the batch), for a script without
+`python.ranks`.
+
+The sums are grouped into *buckets*. During the backward pass of the worker's last shard, each
+bucket is handed to `link`, the Rust side, to be all-reduced with the other workers. A gradient's
+*magnitude* is its largest absolute value.
+"""
+
+import functools
+import math
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.tensors.autograd_graph import used_leaves
+from convoy_worker.tensors.bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook
+from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.packing import Tensors
+
+
+class GradientSums(BucketSums):
+    """In "bitwise" mode the sums are integers, and the Rust side chooses their `scales`."""
+
+    def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
+        self.names = list(parameters)
+        self.parameters = list(parameters.values())
+        # Only parameters with the same group id share a bucket. On a GPU, frozen parameters form
+        # group 0, whose buckets need no reduction. On a CPU, all parameters are in one group.
+        groups = [int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters]
+        super().__init__(self.parameters, groups, device, is_bitwise)
+        # Keep each parameter's AccumulateGrad node alive. Autograd runs the hook on the CUDA stream
+        # on which that node was created, and a new node could be created on any stream that a
+        # forward pass uses.
+        self.accumulators: list[Any] = []
+        for index, parameter in enumerate(self.parameters):
+            add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
+            # A frozen parameter has no such node, so unfreeze it for a moment.
+            requires_grad = parameter.requires_grad
+            parameter.requires_grad_(True)
+            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter).node)
+            parameter.requires_grad_(requires_grad)
+        # Set during a backward pass whose gradients are summed.
+        self.link: Any = None
+        # On a GPU, the buckets that this worker has added to since they were last zeroed.
+        self.written: set[int] = set()
+        # If set, receives the digest of each gradient.
+        self.digests: dict[int, str] | None = None
+
+    def begin(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
+        """Resets the sums. `idle_buckets` got no gradient on any worker the previous time, so they
+        are not all-reduced.
+        """
+        self.scales, self.limit = scales, limit
+        self.idle_buckets = idle_buckets
+        self.magnitudes = [ABSENT] * len(self.parameters)
+        self.gpu_magnitudes: list[tuple[int, Tensor]] = []
+        if self.on_gpu:
+            # An idle bucket that this worker did not write to is still zero. Clear the others.
+            are_zero = set(idle_buckets) - self.written
+            if others := [sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero]:
+                torch._foreach_zero_(others)
+            self.written.clear()
+
+    def backward(self, loss: Tensor, link: Any, is_last: bool) -> None:
+        """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon
+        as it is complete.
+        """
+        expected = self.expected_parameters(loss, is_last)
+        self.awaited = [expected.intersection(members) for members in self.members]
+        self.link, self.is_last, self.next_bucket = link, is_last, 0
+        try:
+            if loss.requires_grad:
+                loss.backward()
+            while self.next_bucket < len(self.buckets):
+                self.add_next_bucket()
+        finally:
+            self.link = None
+
+    def expected_parameters(self, loss: Tensor, is_last: bool) -> set[int]:
+        """The parameters that may get a gradient. In the last shard, waiting for an unused one would
+        hold back the reduction of all later buckets.
+        """
+        trained = {index for index, parameter in enumerate(self.parameters) if parameter.requires_grad}
+        used = used_leaves(loss) if is_last and len(self.buckets) > 1 else None
+        return trained if used is None else {index for index in trained if id(self.parameters[index]) in used}
+
+    def on_gradient(self, index: int, _: Tensor) -> None:
+        if self.link is None:
+            return
+        self.link.check()
+        awaited = self.awaited[self.bucket_of[index]]
+        if index not in awaited:
+            raise ScriptError(f"model.{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint")
+        awaited.remove(index)
+        # All workers must submit the buckets in the same order, whatever order their gradients
+        # arrive in.
+        while self.next_bucket < len(self.buckets) and not self.awaited[self.next_bucket]:
+            self.add_next_bucket()
+
+    def add_next_bucket(self) -> None:
+        bucket = self.next_bucket
+        self.next_bucket += 1
+        gradients = {index: self.take_gradient(index) for index in self.members[bucket] if self.parameters[index].grad is not None}
+        if self.digests is not None:
+            self.digests.update((index, digest_on(gradient.device, [gradient])) for index, gradient in gradients.items())
+        if not self.on_gpu:
+            self.add_on_cpu(bucket, gradients)
+        elif gradients:
+            self.add_on_gpu(bucket, gradients)
+        if self.is_last and bucket not in self.idle_buckets:
+            self.link.submit(bucket)
+
+    def take_gradient(self, index: int) -> Tensor:
+        parameter = self.parameters[index]
+        gradient = self.in_layout(index, parameter.grad)
+        parameter.grad = None
+        return gradient
+
+    def add_on_cpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
+        rounding = Rounding(self.scales, self.limit)
+        for index in self.members[bucket]:
+            # On a CPU the sums are not cleared in `begin`: the first gradient overwrites its sum.
+            is_first = self.magnitudes[index] == ABSENT
+            if index in gradients:
+                self.record(index, self.add_one_on_cpu(index, gradients[index], rounding, is_first))
+            elif is_first and self.is_last:
+                # No shard had a gradient, so clear the previous step's values.
+                self.parts[index].zero_()
+
+    def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
+        self.written.add(bucket)
+        self.gpu_magnitudes.extend(zip(gradients, torch._foreach_norm(list(gradients.values()), math.inf), strict=True))
+        self.add_all_on_gpu(bucket, gradients, Rounding(self.scales, self.limit))
+
+    def record(self, index: int, magnitude: float) -> None:
+        self.magnitudes[index] = math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
+
+    def unread_magnitudes(self) -> Tensor:
+        """The magnitudes that are still on a GPU, for `complete_magnitudes`."""
+        return torch.stack([value for _, value in self.gpu_magnitudes]) if self.gpu_magnitudes else torch.empty(0, device="cpu")
+
+    def complete_magnitudes(self, unread: list[float]) -> list[float]:
+        """The largest absolute value of each parameter's gradients."""
+        for (index, _), magnitude in zip(self.gpu_magnitudes, unread, strict=True):
+            self.record(index, magnitude)
+        return self.magnitudes
+
+    def assign(self, is_present: list[bool], loss_scale: float) -> None:
+        """Makes the reduced sums the gradients of the parameters."""
+        present = [index for index, has_gradient in enumerate(is_present) if has_gradient]
+        self.to_floats({index: self.scales[index] for index in present})
+        if loss_scale != 1 and present:
+            torch._foreach_div_([self.views[index] for index in present], loss_scale)
+        for parameter, view, has_gradient in zip(self.parameters, self.views, is_present, strict=True):
+            # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
+            parameter.grad = view.detach().to(parameter.dtype) if has_gradient else None

@@ -1,0 +1,209 @@
+"""The *replica* (a worker's copy of the model and optimizer) for a script without `python.ranks`.
+
+Each batch is split into fixed *data shards*. The worker computes its shards one after another on a
+single model. For each *run* of a step, the Rust side calls `begin_run`, then `forward` and
+`backward` per shard, then `read_results` and `apply`. A *spare* is a worker that has no shards.
+"""
+
+import contextlib
+import itertools
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from convoy_worker.data.samples import SampleResults
+from convoy_worker.loss.buffer_check import BufferCheck
+from convoy_worker.loss.buffers import Buffers
+from convoy_worker.loss.collectives import CollectiveCheck, join_world_of_one
+from convoy_worker.loss.gradients import GradientSums
+from convoy_worker.loss.state import State
+from convoy_worker.process.errors import explaining_sizes
+from convoy_worker.state.optimization import Optimization
+from convoy_worker.tensors.packing import Tensors
+from convoy_worker.training.logged_values import ShardValues, read_with_values
+from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
+from convoy_worker.training.replica import Replica
+
+
+class RunResults(NamedTuple):
+    # The largest absolute value of each gradient.
+    magnitudes: list[float]
+    # `losses` and `logged` have one entry per shard.
+    losses: list[float]
+    logged: list[list[tuple[str, float]]]
+    are_buffers_finite: bool
+
+
+class LossReplica(Replica):
+    # The per-sample results of the latest `forward`, if the loss has a value for each sample.
+    latest_results: SampleResults | None = None
+
+    def join_world(self, script: Path) -> None:
+        join_world_of_one()
+        self.collectives = CollectiveCheck(script, self.data_shards, self.warning_log.warn)
+
+    def adapt_script(self) -> None:
+        self.script.note_collective = self.collectives.note_call
+
+    def build_model(self) -> dict[str, Any]:
+        self.seeder.seed("model")
+        self.model = build_model(self.script).to(self.device)
+        self.optimization = Optimization(self.script, uncompiled(self.model), self.steps, self.python.get("clip_norm"))
+        return {"model": uncompiled(self.model)}
+
+    def build_state(self) -> list[Tensor]:
+        """Returns the tensors that a step all-reduces: gradient buckets, then buffer changes."""
+        plain = uncompiled(self.model)
+        self.buffers = Buffers(plain, self.device)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
+        self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
+        self.state = State(plain, self.optimization, self.device, self.steps_per_epoch, self.script.schedule_settings())
+        return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
+
+    def trained_sizes(self) -> list[int]:
+        return [parameter.numel() for parameter in self.gradients.parameters]
+
+    def bucket_members(self) -> list[list[int]]:
+        return self.gradients.members
+
+    def weight_bytes(self) -> int:
+        return sum(tensor.nbytes for tensor in (*self.model.parameters(), *self.model.buffers()))
+
+    def monitors(self) -> list[str]:
+        return self.optimization.monitors()
+
+    def state_tensors(self, engine: str) -> Tensors:
+        return self.state.tensors(engine)
+
+    def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        return self.state.load(tensors, is_fork)
+
+    def extra_state_names(self) -> list[str]:
+        return list(self.state.describe("")[1]["extra"])
+
+    def train_without_peers(self) -> None:
+        # With a single shard, buffers always equal their mean, so there is nothing to check.
+        self.buffer_check.watched.clear()
+
+    def begin_run(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
+        self.gradients.begin(scales, limit, idle_buckets)
+        self.buffers.begin()
+        self.losses: list[Tensor] = []
+        self.buffers_are_finite: list[Tensor] = []
+        self.sample_results: list[SampleResults] = []
+        self.logged: list[ShardValues] = []
+
+    def forward(self, batch: Any, step: int, shard: int, samples: int | None = None) -> Tensor:
+        """Returns a batch's mean loss. A per-sample loss must have `samples` values, if given."""
+        self.clear_gradients()
+        self.state.flags.restore()
+        self.seeder.seed("shard", step, shard)
+        with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint), self.debugging(shard):
+            returned = self.script.call("loss", self.model, batch, self.progress(step))
+        loss, values = split_result(returned)
+        self.latest_values = ShardValues(values, self.warning_log.warn_once)
+        mean, self.latest_results = average_loss(loss, samples)
+        return mean
+
+    def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
+        """Adds the gradients and buffer changes of a shard that has the fraction `share` of the
+        step's samples. For the last shard, also submits all sums to `link` to be all-reduced.
+        """
+        with self.kernels.strict_determinism():
+            self.gradients.backward(loss * (share * loss_scale), link, is_last)
+        # A share of 0 comes from `contribute_zeros`. It has no results or values to report.
+        self.is_spare = not share
+        self.losses.append(loss.detach().to(self.device))
+        self.sample_results += [self.latest_results] if self.latest_results and share else []
+        self.logged += [self.latest_values] if share else []
+        self.buffers_are_finite += self.buffers.add(share)
+        self.buffers.restore()
+        # The buffers' sums are numbered after the gradient buckets; see `build_state`.
+        for group in range(len(self.buffers.groups) if is_last else 0):
+            link.submit(len(self.gradients.buckets) + group)
+
+    def contribute_zeros(self, step: int, link: Any) -> None:
+        """Takes part in a step as a spare, by acting as a last shard with no samples."""
+        if self.losses:
+            # This worker computed a shard only as a cross-check, so discard that shard's sums.
+            self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
+        self.clear_gradients()
+        self.script.skip_loss(self.progress(step))
+        self.backward(torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True)
+
+    def read_results(self) -> RunResults:
+        """Reads all results of the run, including those per sample, with a single GPU sync."""
+        shards = len(self.losses)
+        # Per-sample results are reported only if every shard has them.
+        by_sample = self.sample_results if len(self.sample_results) == shards else []
+        scalars = torch.stack(self.losses + self.buffers_are_finite)
+        vectors = [scalars, self.gradients.unread_magnitudes(), *itertools.chain.from_iterable(by_sample)]
+        contents, logged = read_with_values(vectors, self.logged)
+        # Take the results apart in the order of `vectors`.
+        lists = iter(contents)
+        values = next(lists)
+        magnitudes = self.gradients.complete_magnitudes(next(lists))
+        self.sample_lists = [tuple(next(lists) for _ in results) for results in by_sample]
+        return RunResults(magnitudes, values[:shards], logged, all(values[shards:]))
+
+    def read_sample_results(self) -> list[tuple[list[Any], ...]]:
+        """Each shard's losses, labels and predictions in the latest run; empty if not available."""
+        return self.sample_lists
+
+    def apply(self, step: int, is_present: list[bool] | None, loss_scale: float) -> float:
+        """Updates the state from the reduced sums, and returns the step's learning rate.
+        `is_present` says which parameters have a gradient. If it is None, the step is skipped: the
+        optimizer does not run, but the schedulers and `after_step` do.
+        """
+        learning_rate = self.optimization.learning_rate()
+        self.seeder.seed("update", step)
+        self.clear_gradients()
+        if is_present is not None:
+            self.gradients.assign(is_present, loss_scale)
+            self.buffers.apply()
+            if not self.is_spare:
+                self.buffer_check.compare_with_mean(step, self.progress(step).ends_epoch)
+            self.optimization.update()
+        self.optimization.advance("step", step + 1, {})
+        with torch.no_grad(), self.debugging_exceptions("after_step()"):
+            self.script.call("after_step", self.model, self.progress(step))
+        self.state.steps = step + 1
+        self.state.flags.save()
+        return learning_rate
+
+    def clear_gradients(self) -> None:
+        for parameter in self.state.flags.parameters:
+            parameter.grad = None
+
+    def roll_back(self) -> None:
+        """Undoes what a pass did to the state."""
+        self.clear_gradients()
+        self.buffers.restore()
+        self.state.flags.restore()
+
+    @contextlib.contextmanager
+    def keeping_state(self) -> Iterator[None]:
+        self.buffers.begin()
+        try:
+            yield
+        finally:
+            self.roll_back()
+
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+        self.seeder.seed(*seed)
+        with self.keeping_state(), torch.no_grad():
+            self.model.eval()
+            results = function(self.model)
+            # Call `train` as well as restoring the flags, because a module may override `train` and
+            # `eval`.
+            self.model.train()
+        return results
+
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        # Round up, because with `training.steps` the last epoch may be shorter.
+        self.state.epochs = -(-steps // self.steps_per_epoch)
+        self.seeder.seed("schedule", steps)
+        self.optimization.advance("epoch", self.state.epochs, metrics)

@@ -1,0 +1,76 @@
+"""Saves and loads the training state of a script without `python.ranks`, as named tensors.
+Checkpoints and transfers to new workers both use these.
+"""
+
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from convoy_worker.state.encoding import JSON_NAME, Decoder, Encoder
+from convoy_worker.state.flags import Flags
+from convoy_worker.state.format import MODEL_PREFIX, VERSION, check_dtypes, check_order, check_shapes, check_version, load_entries
+from convoy_worker.state.optimization import Optimization
+from convoy_worker.tensors.packing import Tensors, digest
+
+
+class State:
+    def __init__(self, model: nn.Module, optimization: Optimization, device: torch.device, steps_per_epoch: int, settings: object) -> None:
+        self.model, self.optimization, self.device, self.steps_per_epoch = model, optimization, device, steps_per_epoch
+        self.flags = Flags(model)
+        self.steps = self.epochs = 0
+        # `recipe` is a digest that shows whether a fork (a job started from another's checkpoint)
+        # has a different schedule than its parent, in which case its schedule is replayed. A lambda
+        # scheduler may depend on any of `settings`. A scheduler that follows a metric can't be
+        # replayed, so `settings` are then left out, and it restarts only if its own configuration
+        # has changed.
+        follows_metric = bool(optimization.monitors())
+        recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
+        self.recipe = digest([recipe.tensors[JSON_NAME]])
+
+    def describe(self, engine: str) -> tuple[Tensors, dict[str, Any]]:
+        """Returns the model's tensors, and a dict of everything else. `engine` is the part of the
+        state that Rust holds.
+        """
+        entries = self.model.state_dict()
+        weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
+        check_dtypes(weights)
+        return weights, {
+            "version": VERSION,
+            "engine": engine,
+            "steps": self.steps,
+            "epochs": self.epochs,
+            "changed_flags": self.flags.changes(),
+            "recipe": self.recipe,
+            "order": [type(self.optimization.optimizer).__name__, *self.optimization.order],
+            "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+            "buffers": {name: buffer for name, buffer in self.model.named_buffers() if name not in entries},
+            **self.optimization.state_dict(),
+        }
+
+    def tensors(self, engine: str) -> Tensors:
+        weights, rest = self.describe(engine)
+        return {**weights, **Encoder(rest).tensors}
+
+    @torch.no_grad()
+    def load(self, tensors: Tensors, is_fork: bool) -> str:
+        """Loads the state, and returns Rust's part of it. If this raises `StateMismatch`, nothing
+        has changed.
+        """
+        check_version(tensors, VERSION)
+        weights, own = self.describe("")
+        decoder = Decoder(tensors, self.device, Encoder(own).objects)
+        stored = decoder.value
+        check_shapes({**weights, **own["buffers"]}, {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)} | stored["buffers"])
+        check_order(own["order"], stored["order"])
+        load_entries(self.model, "", tensors, stored["extra"])
+        for name, buffer in own["buffers"].items():
+            buffer.copy_(stored["buffers"][name])
+        self.steps, self.epochs = stored["steps"], stored["epochs"]
+        self.flags.load_changes(stored["changed_flags"])
+        if is_fork and stored["recipe"] != self.recipe:
+            self.optimization.load_with_own_schedule(stored, self.steps, self.epochs, self.steps_per_epoch)
+        else:
+            self.optimization.load_state_dict(stored)
+            decoder.load_object_states()
+        return stored["engine"]

@@ -1,0 +1,313 @@
+"""Implements the reproducibility checks of `diagnostics.checks` for a script with ranks.
+
+Here a *probe* is a digest of one whole step of rank 0, run without other workers on the batch of
+any data shard. The worker that owns rank 0 uses the model that it trains with, while other workers
+build a new one from the saved state. Probes therefore also differ if the script keeps anything
+outside its state. *Drift* means the unsaved attributes that have changed since startup.
+"""
+
+import contextlib
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from torch import Tensor
+
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.diagnostics.checks import GPU_CURE, Checks, Probe, hash_of
+from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
+from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
+from convoy_worker.distributed.rank import RankObserver
+from convoy_worker.process.errors import ConvoyError, ScriptError, list_names, noting
+from convoy_worker.ranks.inspection import RankInspection
+from convoy_worker.ranks.local_ranks import LocalRank
+from convoy_worker.ranks.memory import Activations, plan_memory
+from convoy_worker.ranks.replica import RankReplica, Work
+from convoy_worker.ranks.snapshot import RANK_PREFIX
+from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, public_items
+from convoy_worker.state.encoding import JSON_NAME
+from convoy_worker.state.format import MODEL_PREFIX
+from convoy_worker.tensors.kernel_settings import may_have_fused_attention
+
+# The two ranks that are used to test running several ranks on one worker.
+PAIR = (0, 1)
+MODULE_CURE = "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state()."
+STATE_CURE = "Keep everything that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
+GLOBAL_CURE = "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that each rank gets its own copy."
+EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
+MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
+
+# A batch and its number of samples.
+ValidationBatch = tuple[BatchSource, int]
+
+
+class RankChecks(Checks):
+    result = "the results of a step"
+
+    def __init__(self, replica: RankReplica) -> None:
+        super().__init__(replica)
+        self.rank_replica = replica
+        self.ranks = replica.ranks
+        self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
+        self.function = "loss()" if replica.shorthand else "step()"
+        self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
+        self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
+        # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
+        # them.
+        self.harmless_drift: set[str] = set()
+        # The saved attributes of a LightningModule may include timestamps, so in that case probes
+        # ignore the plain values in a rank's state.
+        self.may_store_times = replica.script.saved_attributes is not None
+        self.as_built = self.attribute_snapshot()
+
+    def attribute_snapshot(self) -> Snapshot:
+        """Also includes the modules and constants of rank 0, if this worker has built that rank."""
+        local = self.ranks.built.get(0)
+        if not local:
+            return self.attributes.snapshot()
+        modules = {prefix.removesuffix(".") or "model": module for prefix, module in local.state.modules.items()}
+        attributes = Attributes(modules | local.state.constants() | self.attributes.roots, self.attributes.modules.values())
+        attributes.skipped_ids = local.state.saved_ids()
+        list_saved = self.replica.script.saved_attributes
+        saved = list_saved(local.state.root) if list_saved else set()
+        return {path: value for path, value in attributes.snapshot().items() if model_attribute_of(path) not in saved}
+
+    def drift(self) -> Snapshot:
+        # Ignore missing attributes, since a worker without rank 0 lacks that rank's attributes.
+        return {path: value for path, value in super().drift().items() if value}
+
+    def state_digests(self) -> Snapshot:
+        tensors = self.replica.state_tensors("")
+        if self.may_store_times:
+            tensors = {name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)}
+        weights = {name: self.replica.digest([tensor]) for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+        private = self.ranks.snapshot.private_tensors(0) or {}
+        named = {name: self.replica.digest([tensor]) for name, tensor in private.items() if name not in weights and name != JSON_NAME}
+        return {**weights, **named, "the rest of the state": self.replica.digest(tensor for name, tensor in tensors.items() if name not in weights)}
+
+    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
+        return RankInspection(self.rank_replica, source, ShardInStep(*where))
+
+    def review_first_batches(self) -> None:
+        """Does nothing, since `check_ranks` covers the first batches."""
+
+    def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        local = self.ranks.get(0)
+        attention = AttentionSearch(self.replica.kernels.is_strict)
+        with observed(local, attention):
+            (trace,) = self.trace([Work(local, batch, shard, self.shard_samples)], step, Peers([0], self.replica.device))
+        self.may_have_fused_attention = attention.is_found
+        return hash_of(trace)
+
+    def trace(self, works: list[Work], step: int, peers: Peers) -> list[list[str]]:
+        """Computes a step. Returns, for each rank, digests of its contributions and final state."""
+        traces: list[list[str]] = [[] for _ in works]
+        for work, trace in zip(works, traces, strict=True):
+            work.local.rank.trace = trace
+        with contextlib.suppress(MissingRank):
+            self.rank_replica.compute(works, step, peers)
+            for work, trace in zip(works, traces, strict=True):
+                captured = work.local.state.capture()
+                if self.may_store_times:
+                    del captured.private[JSON_NAME]
+                trace.extend(self.replica.digest(tensors.values()) for tensors in captured)
+        return traces
+
+    def work(self, index: int, source: BatchSource) -> Work:
+        return Work(self.ranks.get(index), self.replica.fetch(source), index, self.shard_samples)
+
+    def plan_memory(self, source: BatchSource) -> int | None:
+        """Returns the most ranks that fit into this worker's memory, or None if all fit."""
+        work = self.work(0, source)
+        activations = Activations(parameter for _, parameter in work.local.state.named_parameters())
+        # Some functions, such as those of `torch.func`, refuse hooks on saved tensors.
+        with contextlib.suppress(RuntimeError, MissingRank), observed(work.local, activations), activations.watching():
+            self.rank_replica.compute([work], 0, Peers([0], self.replica.device))
+        plan = plan_memory(work.local, activations)
+        max_ranks = plan.max_ranks()
+        script = self.replica.script
+        if plan.rank_bytes >= 1e6:
+            script.notes.append(f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB of memory, plus {plan.rank_bytes / 1e6:,.0f} MB per data shard")
+        if max_ranks:
+            self.ranks.capacity = max_ranks
+            workers = -(-self.replica.data_shards // max_ranks)
+            script.warnings.append(
+                f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. "
+                f"Run the job with {workers} or more workers. If failures leave fewer than that, the job waits for a replacement or a spare"
+            )
+        return max_ranks
+
+    def check_ranks(self, step: int, sources: list[BatchSource]) -> None:
+        """Checks that results don't depend on whether ranks share a worker: computes ranks 0 and 1
+        together, then each alone with the recorded collectives, and compares them.
+        """
+        if self.ranks.capacity < len(PAIR):
+            return
+        before = self.global_objects()
+        # Rank 1 is built here to see which globals `setup()` changes.
+        self.ranks.build(1)
+        # The globals that building another rank has reassigned or changed.
+        rebound = differences(before, self.global_objects())
+        del before
+        recording = RecordingPeers(PAIR, self.replica.device)
+        works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
+        cure = GLOBAL_CURE if self.has_own_setup else ""
+        with noting(f"This step passed with one rank but fails with two ranks in one process, where they share all globals. {cure}"):
+            together = self.trace(works, step, recording)
+        self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
+        del works
+        # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
+        for index in reversed(PAIR):
+            # If `setup()` writes globals, run it again, as on a worker that has only this rank.
+            if rebound:
+                self.ranks.build(index)
+            if self.trace_alone(self.work(index, sources[index]), step, recording) != together[index]:
+                self.report_shared_globals(rebound + self.find_shared_globals(step, sources))
+                return
+
+    def trace_alone(self, work: Work, step: int, recording: RecordingPeers) -> list[str] | None:
+        with contextlib.suppress(ConvoyError):
+            return self.trace([work], step, ReplayingPeers(recording))[0]
+        return None
+
+    def global_objects(self) -> Snapshot:
+        """Describes each global's identity and contents, without keeping a reference to it."""
+        modules = self.attributes.modules
+        identities = {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
+        contents = Attributes({}, modules.values()).snapshot()
+        return {path: f"{identities.get(path)} {contents.get(path)}" for path in identities | contents}
+
+    def find_shared_globals(self, step: int, sources: list[BatchSource]) -> list[str]:
+        works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
+        watch = GlobalWatch(Attributes({}, self.attributes.modules.values()))
+        with observed(works[0].local, watch), observed(works[1].local, watch):
+            self.trace(works, step, Peers(PAIR, self.replica.device))
+        return watch.changed
+
+    def report_shared_globals(self, names: list[str]) -> None:
+        replica = self.replica
+        problem = "the results of a step differ depending on whether a worker has one data shard or several"
+        if names:
+            problem += f", since the ranks on one worker share {list_names(map(container_of, names))}"
+        cure = "Keep such values in local variables or in the state. A worker's ranks take turns, switching at any collective, including DDP's forward pass."
+        if names and self.has_own_setup:
+            cure += f" {GLOBAL_CURE}"
+        if replica.device.type != "cpu" and not names:
+            cure += f" {GPU_CURE}"
+        if replica.is_bitwise:
+            raise ScriptError(f"{problem}\n{cure}")
+        if names:
+            replica.script.warnings.append(f"{problem}. {cure}")
+
+    def require_equal_weights(self, ranks: list[LocalRank]) -> None:
+        digests = [self.shared_digests(local) for local in ranks]
+        for local, other in zip(ranks[1:], digests[1:], strict=True):
+            if names := differences(digests[0], other):
+                raise ScriptError(
+                    f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in {list_names(names)}\n"
+                    "Weights and optimizers must stay equal: call each trained module through DistributedDataParallel or all-reduce its "
+                    "gradients. Don't change weights only on rank 0, or with random numbers that differ between ranks."
+                )
+
+    def shared_digests(self, local: LocalRank) -> Snapshot:
+        captured = local.state.capture()
+        weights = {name.removeprefix(MODEL_PREFIX): self.replica.digest([tensor]) for name, tensor in captured.weights.items()}
+        return {**weights, "the optimizers or schedulers": self.replica.digest(captured.shared.values())}
+
+    def compare_own_ranks(self) -> None:
+        """Checks that this worker's ranks agree, since the snapshot stores only the first rank's
+        weights.
+        """
+        current = [local for local in self.ranks.built.values() if local.version == self.ranks.snapshot.version]
+        if len(current) > 1:
+            self.require_equal_weights(current)
+
+    def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
+        """Ignores drift, because only the owner of rank 0 has that rank's attributes to compare."""
+        super().blame_state(step, probes, [{} for _ in drifts])
+
+    def drift_since_setup(self) -> list[str]:
+        """Unlike `drift`, this includes changes made during the startup checks."""
+        return differences(self.as_built, self.attribute_snapshot())
+
+    def has_new_drift(self) -> bool:
+        return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift_since_setup()))
+
+    def check_drift(self, source: BatchSource, step: int, validation: ValidationBatch | None) -> None:
+        """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
+        when = f"between a running rank and a copy restored from its state after step {step + 1}"
+        drift = self.drift_since_setup()
+        trained = self.probe(source, step, 0)
+        changed_metrics = self.find_changed_metrics(validation, step) if validation else []
+        # Replace rank 0 with a new one, which the next probe restores from the snapshot.
+        self.ranks.build(0)
+        if (probe := self.probe(source, step, 0)) != trained:
+            raise self.fault(when, [trained, probe], drift)
+        if changed_metrics:
+            raise ScriptError(
+                f"the results of evaluate() differ {when}. The affected metrics are {list_names(changed_metrics)}. "
+                f"The likely cause is that these values vary but are not saved with the job's state: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+            )
+        self.harmless_drift.update(map(container_of, drift))
+
+    def find_changed_metrics(self, validation: ValidationBatch, step: int) -> list[str]:
+        """Finds metrics that differ on a rebuilt rank. After a worker is lost, such a rank may
+        evaluate before any step has set its attributes.
+        """
+        trained = self.probe_evaluation(validation, step)
+        self.ranks.build(0)
+        with noting(f"This evaluation passed after a step but fails on a new rank, which lacks attributes set during training. {EVALUATION_CURE}"):
+            rebuilt = self.probe_evaluation(validation, step)
+        changed = differences(trained, rebuilt)
+        # Ignore results that differ on every run, such as timings.
+        unstable = differences(rebuilt, self.probe_evaluation(validation, step)) if changed else []
+        return [name for name in changed if name not in unstable]
+
+    def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
+        """Digests the metrics of rank 0 for one batch."""
+        source, samples = validation
+        replica = self.rank_replica
+        replica.begin_evaluation(step + 1)
+        replica.evaluate(source, 0, 0, samples)
+        digests = replica.evaluation.digests()
+        # Begin again, to release the rank and the results.
+        replica.begin_evaluation(step + 1)
+        return digests
+
+
+def model_attribute_of(path: str) -> str | None:
+    found = MODEL_ATTRIBUTE.match(path)
+    return found[1] if found else None
+
+
+@contextlib.contextmanager
+def observed(local: LocalRank, observer: RankObserver) -> Iterator[None]:
+    local.rank.observer = observer
+    try:
+        yield
+    finally:
+        local.rank.observer = RankObserver()
+
+
+class AttentionSearch(RankObserver):
+    def __init__(self, is_needed: bool) -> None:
+        self.is_needed = is_needed
+        self.is_found = False
+
+    def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
+        self.is_found |= self.is_needed and any(map(may_have_fused_attention, losses))
+        return contextlib.nullcontext()
+
+
+class GlobalWatch(RankObserver):
+    """Finds the globals that other ranks change while one rank waits in a collective."""
+
+    def __init__(self, attributes: Attributes) -> None:
+        self.attributes = attributes
+        self.changed: list[str] = []
+
+    @contextlib.contextmanager
+    def around_wait(self) -> Iterator[None]:
+        before = self.attributes.snapshot()
+        yield
+        self.changed += differences(before, self.attributes.snapshot())

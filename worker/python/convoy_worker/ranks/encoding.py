@@ -1,0 +1,48 @@
+"""Extends `state.encoding` for a script with `python.ranks`. It adds devices, and instances
+of the script's own classes, such as a logger's meters, which a step may create.
+"""
+
+import sys
+from typing import Any
+
+import torch
+
+from convoy_worker.process.errors import StateMismatch
+from convoy_worker.ranks.state_parts import has_own_state, is_script_class, is_script_object
+from convoy_worker.state.encoding import Decoder, Encoder
+
+
+class RankEncoder(Encoder):
+    def encode(self, value: Any, path: str) -> Any:
+        if isinstance(value, torch.device):
+            return ["device", str(value)]
+        kind = type(value)
+        if is_script_object(value) and not has_own_state(value) and find_class(kind.__module__, kind.__name__) is kind:
+            return ["instance", kind.__module__, kind.__name__, self.encode(vars(value), path)]
+        return super().encode(value, path)
+
+
+class RankDecoder(Decoder):
+    def decode(self, encoded: Any) -> Any:
+        match encoded:
+            case ["device", name]:
+                return torch.device(name)
+            case ["instance", module, name, attributes]:
+                kind = find_class(module, name)
+                if kind is None:
+                    raise StateMismatch(f"the saved state contains a {module}.{name}, but no such class is imported: import it at the top of the script")
+                instance: Any = object.__new__(kind)
+                vars(instance).update(self.decode(attributes))
+                return instance
+        return super().decode(encoded)
+
+
+def find_class(module: str, name: str) -> type | None:
+    """Returns the named class if it is part of the job's code and its instances can be rebuilt from
+    their attributes alone; otherwise None. Never imports a module.
+    """
+    kind = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+    if not isinstance(kind, type) or not is_script_class(kind):
+        return None
+    constructor: object = kind.__new__
+    return kind if constructor is object.__new__ else None

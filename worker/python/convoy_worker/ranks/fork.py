@@ -1,0 +1,45 @@
+"""Loads the optimizers of a *fork*, which is a new job that starts from a parent job's checkpoint,
+for a script in the "step" form. The fork takes the parent's optimizer moments, but keeps its own
+hyperparameters and learning-rate schedules.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+
+from convoy_worker.ranks.state import RankState
+from convoy_worker.state.optimization import is_timm_scheduler
+
+
+def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]) -> None:
+    """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
+    schedulers is then stepped as many times as the parent's was.
+    """
+    repeated = {path: scheduler for path, scheduler in state.schedulers.items() if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)}
+    scheduled = {id(scheduler.optimizer) for scheduler in repeated.values()}
+    optimizer_states = {}
+    for path, optimizer in state.optimizers.items():
+        # If the optimizer's settings are unchanged and no scheduler controls it, keep the parent's
+        # parameter groups, because a step may have changed the learning rate by hand.
+        keeps_groups = has_same_optimizers and id(optimizer) not in scheduled
+        optimizer_states[path] = stored[path] if keeps_groups else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
+    state.load_optimizers(optimizer_states)
+    for path, scheduler in state.schedulers.items():
+        if path in repeated:
+            for _ in range(advances_of(stored.get(path, {}))):
+                scheduler.step()
+        elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):
+            scheduler.load_state_dict(stored[path])
+            warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job; only an LRScheduler can take new settings in a fork")
+
+
+def follows_metric(scheduler: Any) -> bool:
+    return isinstance(scheduler, ReduceLROnPlateau)
+
+
+def advances_of(scheduler_state: dict[str, Any]) -> int:
+    """How often a scheduler was stepped. A `ChainedScheduler` has no count, so ask its first."""
+    if "last_epoch" not in scheduler_state and scheduler_state.get("_schedulers"):
+        return advances_of(scheduler_state["_schedulers"][0])
+    return int(scheduler_state.get("last_epoch", 0))

@@ -1,0 +1,170 @@
+"""Builds the ranks that a worker runs for a script with `python.ranks`, and keeps them up to date.
+
+Each rank has its own *replica*: the model, optimizer and other state that the script's `setup()`
+returns. The *snapshot* is the worker's copy of the state of all ranks after the last complete step.
+A replica is restored from it when the worker takes over a rank or has to undo a pass.
+"""
+
+import gc
+import weakref
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.overrides import TorchFunctionMode
+
+from convoy_worker.distributed import pending_gradients
+from convoy_worker.distributed.peers import Peers
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import ScriptError, noting
+from convoy_worker.ranks.fork import follows_metric
+from convoy_worker.ranks.originals import is_mutable
+from convoy_worker.ranks.snapshot import Recipe, Snapshot
+from convoy_worker.ranks.state import Captured, RankState
+from convoy_worker.script.attributes import Attributes, global_ids
+from convoy_worker.script.script import Script
+from convoy_worker.script.seeding import Seeder
+from convoy_worker.state.encoding import JSON_NAME, Encoder
+from convoy_worker.tensors.packing import digest
+
+REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even after training has started: reset any globals that the function relies on"
+
+
+@dataclass
+class LocalRank:
+    rank: Rank
+    state: RankState
+    # Seeds the global random generators, and also those in this rank's state.
+    seeder: Seeder
+    # The version of the snapshot that this rank's state equals; None once the state has changed.
+    version: int | None = None
+    # Whether the state is still exactly as `setup()` returned it.
+    is_as_built: bool = True
+
+    def mark_changed(self) -> None:
+        self.version = None
+        self.is_as_built = False
+
+
+class ZeroedMemory(TorchFunctionMode):
+    """Zeroes new uninitialised tensors, which would otherwise differ between workers until the
+    script fills them.
+    """
+
+    def __torch_function__(self, function: Any, _types: Any, arguments: Any = (), options: Any = None) -> Any:
+        result = function(*arguments, **(options or {}))
+        if function in (torch.empty, torch.empty_like, Tensor.new_empty):
+            result.detach().zero_()
+        return result
+
+
+class LocalRanks:
+    def __init__(self, script: Script, setup: Callable[[], Any], job_seed: int, settings: object) -> None:
+        """Builds rank 0, whose state becomes the job's initial state. `settings` are the values
+        that a learning rate scheduler may depend on.
+        """
+        self.script = script
+        self.setup = setup
+        self.setup_calls = 0
+        self.job_seed = job_seed
+        self.setup_seeder = Seeder(job_seed)
+        self.setup_seeder.find_generators(Attributes({}, script.modules()))
+        self.broadcasts: list[Tensor] = []
+        self.earlier_modules: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.built: dict[int, LocalRank] = {}
+        # The most ranks that may be built at once. Building another one first releases an existing
+        # rank.
+        self.capacity = Rank.world.size
+        state = self.build_first().state
+        captured = state.capture()
+        # The recipe tells a fork of the job whether to restart its schedulers. A scheduler that
+        # follows a metric can't be replayed, so in that case `settings` are left out, and only a
+        # change to the initial state counts.
+        is_repeatable = not any(map(follows_metric, state.schedulers.values()))
+        recipe = Recipe(digest([captured.shared[JSON_NAME]]), digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]))
+        self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
+        self.snapshot.commit(self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device)))
+
+    def get(self, index: int) -> LocalRank:
+        """Returns the rank, after building it or restoring it from the snapshot as needed."""
+        local = self.built.get(index)
+        if local and local.version == self.snapshot.version:
+            return local
+        # None if the snapshot has no state for this rank yet. The rank then starts with the
+        # per-rank state that `setup()` gives it, so it must be unchanged since it was built.
+        private = self.snapshot.private_tensors(index)
+        if local is None or (private is None and not local.is_as_built):
+            local = self.build(index)
+        if private is None:
+            private = {name: tensor.clone() for name, tensor in local.state.capture(with_shared=False).private.items()}
+        self.restore(local, private)
+        local.version = self.snapshot.version
+        return local
+
+    def get_as_rank_zero(self, index: int) -> LocalRank:
+        """Returns the rank, loaded with rank 0's buffers and other per-rank state."""
+        local = self.built.get(index) or self.build(index)
+        private = self.snapshot.private_tensors(0)
+        assert private is not None
+        local.mark_changed()
+        self.restore(local, private)
+        return local
+
+    def restore(self, local: LocalRank, private: dict[str, Tensor]) -> None:
+        with local.rank.activated():
+            local.state.restore(Captured(self.snapshot.weights, self.snapshot.shared, private))
+        if not self.snapshot.keeps_gradients:
+            pending_gradients.restore(local.state.named_parameters(), {})
+        local.is_as_built = False
+
+    def build_first(self) -> LocalRank:
+        """Builds rank 0. If its state includes mutable globals, builds it again, so that it has its
+        own copies of them.
+        """
+        # The key "" holds the top-level entries of the dict that `setup()` returned.
+        entries = self.build(0).state.initial.values[""]
+        Rank.world.globals.find({key: value for key, value in entries.items() if is_mutable(value)})
+        return self.build(0) if Rank.world.globals.listed else self.built[0]
+
+    def build(self, index: int) -> LocalRank:
+        # Release any old copy of this rank, and enough others to stay within the capacity.
+        kept = [other for other in self.built if other != index]
+        self.keep_only(kept[: self.capacity - 1])
+        rank = Rank(index, self.broadcasts, is_replica=True)
+        with rank.activated():
+            root = self.run_setup()
+        if not isinstance(root, dict):
+            raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
+        rank.globals = Rank.world.globals.after_setup(root)
+        shared_ids = global_ids(self.script.modules())
+        with rank.activated():
+            state = RankState(root, rank, shared_ids)
+        for prefix, module in state.modules.items():
+            if module in self.earlier_modules:
+                name = prefix.removesuffix(".") or "module"
+                raise ScriptError(
+                    f"`{name}` is the same object for two ranks, but each rank needs its own copy; build a new one in each call of setup() or model()"
+                )
+        self.earlier_modules.update(state.modules.values())
+        seeder = Seeder(self.job_seed)
+        seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
+        self.built[index] = LocalRank(rank, state, seeder)
+        return self.built[index]
+
+    def run_setup(self) -> Any:
+        self.setup_seeder.seed("model")
+        self.setup_calls += 1
+        with ZeroedMemory(), noting(REPEATED_SETUP_NOTE if self.setup_calls > 1 else None):
+            return self.setup()
+
+    def keep_only(self, indexes: Collection[int]) -> None:
+        released = [index for index in self.built if index not in indexes]
+        for index in released:
+            for average in self.built.pop(index).rank.averages:
+                average.remove_hooks()
+        if released:
+            # Modules, optimizers and schedulers form reference cycles, so collect them to free
+            # their memory.
+            gc.collect()

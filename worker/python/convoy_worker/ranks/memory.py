@@ -1,0 +1,121 @@
+"""Estimates how many ranks fit into a worker's memory, by measuring one step of one rank. With
+`python.ranks`, each rank on a worker has its own model, optimizer and activations.
+"""
+
+import contextlib
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.process_group import outside_graphs
+from convoy_worker.distributed.rank import Rank, RankObserver
+from convoy_worker.ranks.local_ranks import LocalRank
+
+# The node's agent sets this variable to the worker's share of the node's memory; see
+# `convoy_data::MEMORY_VARIABLE`.
+MEMORY_VARIABLE = "CONVOY_WORKER_MEMORY_BYTES"
+# Memory set aside on a GPU for CUDA's context, cuDNN's workspaces and NCCL's buffers, and on a CPU
+# for Python, torch and the data loaders.
+RESERVE_BYTES = {"cuda": 2 << 30, "cpu": 1 << 29}
+# The backward pass and fragmentation need half as much again as the saved activations.
+ACTIVATION_FACTOR = 1.5
+# The moments per weight to assume for an optimizer that has made no update yet, as in Adam.
+ASSUMED_MOMENTS = 2
+
+
+class SavedTensor:
+    """Wraps a tensor that autograd saves, and calls `release` when autograd drops it."""
+
+    def __init__(self, tensor: Tensor, release: Callable[[], None]) -> None:
+        self.tensor = tensor.detach()
+        self.release = release
+
+    def __del__(self) -> None:
+        self.release()
+
+
+class Activations(RankObserver):
+    """Tracks the bytes that autograd holds for backward passes, not counting weights."""
+
+    def __init__(self, weights: Iterable[Tensor]) -> None:
+        self.weights = {weight.untyped_storage().data_ptr() for weight in weights}
+        self.references: Counter[tuple[int, int]] = Counter()
+        self.live_bytes = 0
+        self.peak_bytes = 0
+        # The most bytes held while the rank waits in a collective. All of a worker's ranks hold
+        # that much at the same time.
+        self.waiting_bytes = 0
+
+    def watching(self) -> contextlib.AbstractContextManager[Any]:
+        return torch.autograd.graph.saved_tensors_hooks(self.save, lambda saved: saved.tensor)
+
+    @outside_graphs
+    def save(self, tensor: Tensor) -> SavedTensor:
+        if tensor.layout != torch.strided or tensor.untyped_storage().data_ptr() in self.weights:
+            return SavedTensor(tensor, lambda: None)
+        storage = (tensor.untyped_storage().data_ptr(), tensor.untyped_storage().nbytes())
+        self.count(storage, 1)
+        return SavedTensor(tensor, lambda: self.count(storage, -1))
+
+    def count(self, storage: tuple[int, int], change: int) -> None:
+        """Updates the reference count of `storage`, which is (address, size in bytes)."""
+        was_live = self.references[storage] > 0
+        self.references[storage] += change
+        # A storage's size is added at its first reference and subtracted when its last is dropped.
+        self.live_bytes += storage[1] * ((self.references[storage] > 0) - was_live)
+        self.peak_bytes = max(self.peak_bytes, self.live_bytes)
+
+    @contextlib.contextmanager
+    def around_wait(self) -> Iterator[None]:
+        self.waiting_bytes = max(self.waiting_bytes, self.live_bytes)
+        yield
+
+
+class MemoryPlan(NamedTuple):
+    # The memory needed per rank, and the memory needed once per worker.
+    rank_bytes: int
+    fixed_bytes: int
+
+    def max_ranks(self) -> int | None:
+        """At least 1, or None if all of the job's ranks fit or the memory size is unknown."""
+        device = Rank.world.device
+        if device.type == "cpu":
+            total = int(os.environ.get(MEMORY_VARIABLE, "0"))
+        else:
+            total = torch.cuda.get_device_properties(device).total_memory
+        ranks = max((total - RESERVE_BYTES[device.type] - self.fixed_bytes) // max(self.rank_bytes, 1), 1)
+        return ranks if total and ranks < Rank.world.size else None
+
+
+def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
+    """`local` must have run a step, so that its optimizers have their state. If that step only
+    accumulated gradients, the size of the state is estimated.
+    """
+    captured = local.state.capture()
+    pending = [parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None]
+    pending_bytes = total_bytes(pending)
+    state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
+    gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
+    # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
+    sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
+    # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
+    # and the new per-rank part.
+    snapshot_bytes = state_bytes + total_bytes(captured.private.values())
+    # Accumulated gradients may differ on every rank, and the snapshot holds them all. Non-finite
+    # ones don't count: they only mean that a GradScaler skipped its update.
+    if all(parameter.grad.to_dense().isfinite().all() for parameter in pending):
+        snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
+    if Rank.world.device.type == "cpu":
+        snapshot_bytes += total_bytes(local.rank.broadcasts)
+    # What the running rank needs beyond `waiting_bytes`. Ranks take turns, so this counts only
+    # once.
+    working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
+    return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
+
+
+def total_bytes(tensors: Iterable[Tensor]) -> int:
+    return sum({id(tensor): tensor.nbytes for tensor in tensors}.values())

@@ -1,0 +1,362 @@
+"""The `Replica` for a script with `python.ranks`, which runs its training steps and evaluations.
+
+Each of the worker's data shards (fixed parts of the batch) is a *rank* with its own model and
+optimizer. `train` runs one step of these ranks. The result is then either committed to the
+*snapshot*, the worker's copy of the state of all ranks, or rolled back. A spare worker runs a
+*shadow*, which repeats the step of rank 0 but contributes nothing.
+"""
+
+import contextlib
+import functools
+import math
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+
+from convoy_worker.data.datasets import BatchSource
+from convoy_worker.distributed import data_parallel, pending_gradients
+from convoy_worker.distributed.lockstep import Lockstep, Task
+from convoy_worker.distributed.peers import GroupPeers, MissingRank, Peers
+from convoy_worker.distributed.process_group import join_world, warn_of_global_ranks
+from convoy_worker.distributed.rank import Call, Rank, World
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.heap import Heap
+from convoy_worker.ranks.fork import load_with_own_schedules
+from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
+from convoy_worker.ranks.shorthand import Shorthand
+from convoy_worker.ranks.snapshot import Recipe, Update
+from convoy_worker.ranks.step import RankProgress, StepResult, parse_result
+from convoy_worker.script.importing import calling_line
+from convoy_worker.state.encoding import JSON_NAME
+from convoy_worker.tensors.bucket_sums import magnitudes_of
+from convoy_worker.tensors.gpu import read_vectors
+from convoy_worker.tensors.packing import Tensors
+from convoy_worker.training.logged_values import read_with_values
+from convoy_worker.training.replica import AUTOCAST_TYPES, Replica
+
+# The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
+# size.
+LARGE_JSON_BYTES = 1 << 18
+LARGE_JSON_WARNING = "the state has long lists or arrays, and saving them after every step slows training; keep running sums or a single tensor instead"
+PENDING_NOTE = (
+    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after each step. "
+    "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
+)
+
+
+class Work(NamedTuple):
+    """A batch for a rank. A check may give a rank the batch and the seed of another shard."""
+
+    local: LocalRank
+    batch: Any
+    shard: int
+    samples: int
+
+
+class TrainedStep(NamedTuple):
+    """The results of a step. The first three fields have one entry per rank of this worker: its
+    loss, its logged values and, if known, its per-sample results.
+    """
+
+    losses: list[float]
+    logged: list[list[tuple[str, float]]]
+    samples: list[tuple[list[Any], ...]]
+    are_weights_finite: bool
+    learning_rate: float
+    # Digests of what rank 0 contributed to each collective, if they were requested.
+    trace: list[str]
+
+
+class RankReplica(Replica):
+    def join_world(self, script: Path) -> None:
+        join_world(World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn)
+        data_parallel.install()
+        if self.is_bitwise:
+            # Otherwise TorchScript would optimise a function after its first calls, changing its
+            # gradients.
+            torch._C._jit_set_profiling_mode(False)
+
+    def adapt_script(self) -> None:
+        self.shorthand = Shorthand(self) if self.script.form == "loss" else None
+        warn_of_global_ranks(self.script.modules(), self.warning_log.warn)
+        register_optimizer_step_pre_hook(self.before_update)
+        register_optimizer_step_post_hook(after_update)
+
+    def build_model(self) -> dict[str, Any]:
+        if self.datasets.validation_samples or self.script.has_data:
+            self.require_evaluate()
+        self.ranks = LocalRanks(self.script, self.setup, self.training["seed"], self.script.schedule_settings())
+        self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
+        first = self.ranks.get(0).state
+        self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
+        self.has_peers = True
+        self.failed_shard: int | None = None
+        self.heap = Heap()
+        # `update` and `stepped` hold a computed step until it is committed or rolled back.
+        self.update: Update | None = None
+        self.stepped: list[LocalRank] = []
+        self.evaluated: LocalRank | None = None
+        return {}
+
+    def require_evaluate(self) -> None:
+        if not self.shorthand and "evaluate" not in self.script.functions:
+            raise ScriptError(f"{self.script.path.name} has validation data, but no evaluate(state, batch); define that function, which may return None")
+
+    def setup(self) -> Any:
+        state = self.shorthand.setup() if self.shorthand else self.script.call("setup")
+        # Apply the kernel settings again, since the script may have changed them.
+        self.kernels.apply()
+        return state
+
+    def build_state(self) -> list[Tensor]:
+        """Returns no fixed tensors to all-reduce, since the script makes its own collectives."""
+        return []
+
+    def trained_sizes(self) -> list[int]:
+        return self.sizes
+
+    def weight_bytes(self) -> int:
+        return sum(tensor.nbytes for tensor in self.ranks.snapshot.model_tensors().values())
+
+    def monitors(self) -> list[str]:
+        return self.shorthand.monitors if self.shorthand else []
+
+    def state_tensors(self, engine: str) -> Tensors:
+        return self.ranks.snapshot.tensors(engine)
+
+    def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        snapshot = self.ranks.snapshot
+        update, description = snapshot.read(tensors)
+        if is_fork and description["recipe"] != list(snapshot.recipe):
+            update = update._replace(shared=self.shared_state_of_fork(update, Recipe(*description["recipe"])))
+        snapshot.replace(update, description["metrics"])
+        if not description["keeps_gradients"]:
+            snapshot.drop_gradients()
+        return description["engine"]
+
+    def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
+        """Combines the parent job's optimizer moments with this job's settings and schedules."""
+        snapshot = self.ranks.snapshot
+        snapshot.replace(parent._replace(shared=snapshot.shared), {})
+        state = self.ranks.get_as_rank_zero(0).state
+        stored = state.decode_shared(parent.shared).value
+        if self.shorthand:
+            self.shorthand.load_with_own_schedule(state, stored["optimizer"])
+        else:
+            load_with_own_schedules(state, stored, parent_recipe.optimizers == snapshot.recipe.optimizers, self.warning_log.warn)
+        return state.capture().shared
+
+    def extra_state_names(self) -> list[str]:
+        return list(self.ranks.get(0).state.describe().private["extra"])
+
+    def train_without_peers(self) -> None:
+        self.has_peers = False
+
+    def progress(self, step: int) -> RankProgress:
+        return RankProgress(**vars(super().progress(step)), metrics=dict(self.ranks.snapshot.metrics))
+
+    def own_ranks(self, indexes: list[int]) -> None:
+        """Prepares the ranks of the next step, and frees all others."""
+        self.evaluated = None
+        self.ranks.capacity = max(self.ranks.capacity, len(indexes))
+        self.ranks.keep_only(indexes)
+        # Retain freed memory only for a single rank. Several ranks have one thread each, and every
+        # thread's heap would stay at its peak size.
+        self.heap.set_retaining(self.device.type == "cpu" and len(indexes) == 1)
+        for index in indexes:
+            self.ranks.get(index)
+
+    def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
+        """Runs one step. Each of `shards` is (index, batch, number of samples). The caller must
+        then call `commit`, `skip` or `roll_back`.
+        """
+        self.failed_shard = None
+        works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
+        peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
+        first = works[0].local
+        first.rank.is_shadow = is_shadow
+        trace: list[str] = []
+        first.rank.trace = trace if traces_rank_zero and first.rank.index == 0 else None
+        try:
+            results = self.compute(works, step, peers)
+        except MissingRank:
+            # This happens only in the trial run of `convoy validate`, which has no other ranks.
+            # Report the step as skipped.
+            return TrainedStep([math.nan], [], [], False, 0.0, [])
+        finally:
+            first.rank.is_shadow = False
+        # The weights and optimizers are equal on all ranks, so only the first rank's are captured.
+        captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
+        if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
+            self.warning_log.warn_once(LARGE_JSON_WARNING)
+        self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
+        # In "fast" mode, a shadow's results may differ from rank 0's, so it reloads the snapshot
+        # instead of keeping them.
+        self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
+        by_sample = [result.samples for result in results if result.samples]
+        losses, logged = read_with_values([result.loss.reshape(1) for result in results], [result.logged for result in results])
+        return TrainedStep(
+            losses=[loss for (loss,) in losses],
+            logged=logged,
+            samples=[tuple(read_vectors(list(samples))) for samples in by_sample] if len(by_sample) == len(results) else [],
+            are_weights_finite=are_weights_finite(first) and all(work.local.state.has_finite_buffers() for work in works),
+            learning_rate=first.rank.learning_rate or 0.0,
+            trace=trace,
+        )
+
+    def fetch_work(self, shard: int, source: BatchSource, samples: int) -> Work:
+        local = self.ranks.get(shard)
+        with self.noting_failure(shard):
+            return Work(local, self.fetch(source), shard, samples)
+
+    @contextlib.contextmanager
+    def noting_failure(self, shard: int) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            self.failed_shard = shard
+            raise
+
+    def last_failed_shard(self) -> int | None:
+        """The shard whose exception has ended the latest step."""
+        return self.failed_shard
+
+    def commit(self) -> None:
+        assert self.update
+        self.ranks.snapshot.commit(self.update)
+        self.update = None
+        for local in self.stepped:
+            # These ranks already have the committed state, so `LocalRanks.get` need not restore
+            # them.
+            local.version = self.ranks.snapshot.version
+        self.stepped = []
+
+    def skip(self) -> None:
+        """Undoes a step that was not finite."""
+        self.roll_back()
+        self.ranks.snapshot.drop_gradients()
+
+    def roll_back(self) -> None:
+        """Discards the step. Its ranks are restored from the snapshot when they are next needed."""
+        self.update = None
+        self.stepped = []
+
+    def compute(self, works: list[Work], step: int, peers: Peers) -> list[StepResult]:
+        """Runs the script's step, which changes the ranks but not the snapshot."""
+        progress = self.progress(step)
+        tasks = [Task(work.local.rank, work.local.seeder, functools.partial(self.run_step, work, progress)) for work in works]
+        for work in works:
+            work.local.mark_changed()
+            work.local.rank.learning_rate = None
+        try:
+            with self.kernels.strict_determinism():
+                results = Lockstep(tasks, peers).run()
+        except BaseException:
+            # Discard the interrupted ranks. Restoring them would not reset what `state_dict` omits,
+            # such as a GradScaler's stage within the step.
+            interrupted = [work.local.rank.index for work in works]
+            self.ranks.keep_only([index for index in self.ranks.built if index not in interrupted])
+            raise
+        for work in works:
+            self.end_step(work.local)
+        return results
+
+    def run_step(self, work: Work, progress: RankProgress) -> StepResult:
+        work.local.rank.updated = []
+        work.local.seeder.seed("shard", progress.step, work.shard)
+        with self.noting_failure(work.shard), self.debugging(work.shard):
+            return self.call_step(work, progress)
+
+    def call_step(self, work: Work, progress: RankProgress) -> StepResult:
+        if self.shorthand:
+            return self.shorthand.step(work.local, work.batch, progress, work.samples)
+        dtype = AUTOCAST_TYPES.get(self.training["precision"])
+        # Disable autocast's weight cache, which would be stale after an update inside the step.
+        with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
+            returned = self.script.call("step", work.local.state.root, work.batch, progress)
+        return parse_result(returned, work.samples, self.warning_log.warn_once)
+
+    def before_update(self, optimizer: Any, *_: Any) -> None:
+        rank = Rank.current
+        rank.note_learning_rate(optimizer)
+        if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
+            line = calling_line(self.script.path)
+            cure = "if it is used across steps, add it to the dict that setup() returns"
+            self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved in checkpoints; {cure}")
+
+    def end_step(self, local: LocalRank) -> None:
+        rank = local.rank
+        rank.trace = None
+        Rank.world.globals.require_same_objects(rank.globals, local.state.root)
+        has_pending = pending_gradients.drop_all_but_pending(local.state.named_parameters(), local.state.optimized_parameters())
+        if has_pending and PENDING_NOTE not in self.script.notes:
+            self.script.notes.append(PENDING_NOTE)
+        # Report a learning rate even if the step made no update.
+        for optimizer in local.state.optimizers.values():
+            rank.note_learning_rate(optimizer)
+        for average in rank.averages:
+            average.disarm()
+
+    def begin_evaluation(self, steps: int) -> None:
+        super().begin_evaluation(steps)
+        self.evaluated = None
+
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+        """Evaluates a shard on its own rank, but with rank 0's buffers, so that the metrics match
+        the model that `convoy fetch` returns.
+        """
+        if not self.evaluated or self.evaluated.rank.index != shard:
+            self.evaluated = None
+            self.evaluated = self.ranks.get_as_rank_zero(shard)
+        local = self.evaluated
+        modes = [(module, module.training) for module in local.state.modules.values()]
+        for module, _ in modes:
+            module.eval()
+        local.seeder.seed(*seed)
+        work = functools.partial(function, self.script.select_evaluated(local.state.root))
+        try:
+            (results,) = EvaluationLockstep([Task(local.rank, local.seeder, work)], Peers([shard], self.device), self.script.warnings).run()
+        except MissingRank as error:
+            raise ScriptError(str(error)) from None
+        # Call `train` instead of setting the flag, because a module may override `train` and
+        # `eval`.
+        for module, mode in modes:
+            module.train(mode)
+        return results
+
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        self.ranks.snapshot.metrics = dict(sorted(metrics.items()))
+
+
+class EvaluationLockstep(Lockstep):
+    """Runs an evaluation on one rank alone, and warns about collectives in it. Ranks can't
+    communicate then, because they have different numbers of validation batches.
+    """
+
+    def __init__(self, tasks: list[Task], peers: Peers, warnings: list[str]) -> None:
+        super().__init__(tasks, peers)
+        self.warnings = warnings
+
+    def send(self, call: Call) -> Any:
+        warning = (
+            f"in an evaluation, the collective in {call.line} does not communicate: it acts as if all ranks had this rank's batch. "
+            "Convoy merges the results of evaluate() across ranks itself"
+        )
+        if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
+            self.warnings.append(warning)
+        return super().send(call)
+
+
+def after_update(optimizer: Any, *_: Any) -> None:
+    pending_gradients.mark_as_used(optimizer)
+    if Rank.current.lockstep and optimizer not in Rank.current.updated:
+        Rank.current.updated.append(optimizer)
+
+
+def are_weights_finite(local: LocalRank) -> bool:
+    trained = [parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad and parameter.is_floating_point() and parameter.numel()]
+    return all(map(math.isfinite, magnitudes_of(trained)))

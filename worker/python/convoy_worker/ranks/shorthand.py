@@ -1,0 +1,98 @@
+"""Runs a script in the "loss" form with `python.ranks`.
+
+Ranks always run a `setup()` and a `step()`. This module builds those two functions from the
+script's `model()`, `optimizer()` and `loss()`, as a standard DDP training loop would combine them.
+"""
+
+import weakref
+from typing import Any
+
+import torch
+
+from convoy_worker.distributed.gradient_average import GradientAverage, finish_averages
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.ranks.local_ranks import LocalRank
+from convoy_worker.ranks.state import RankState
+from convoy_worker.ranks.step import RankProgress, StepResult
+from convoy_worker.state.optimization import Optimization
+from convoy_worker.training.logged_values import ShardValues
+from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
+from convoy_worker.training.replica import Replica
+
+
+class Shorthand:
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.monitors: list[str] = []
+        self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = weakref.WeakKeyDictionary()
+
+    def setup(self) -> dict[str, Any]:
+        replica = self.replica
+        model = build_model(replica.script).to(replica.device)
+        optimization = Optimization(replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm"))
+        self.monitors = optimization.monitors()
+        self.optimizations[Rank.current] = optimization
+        # The constructor registers the object with the rank. Don't overlap reductions, since any
+        # parameter may be unused on any rank.
+        GradientAverage(uncompiled(model), overlaps=False)
+        return {
+            "model": model,
+            "optimizer": optimization.optimizer,
+            "schedulers": [schedule.scheduler for schedule in optimization.schedules],
+            "scaler": torch.amp.GradScaler(replica.device.type, enabled=replica.training["precision"] == "f16"),
+            # How many steps and epochs the schedulers have been advanced through.
+            "steps": 0,
+            "epochs": 0,
+        }
+
+    def load_with_own_schedule(self, state: RankState, optimizer_state: dict[str, Any]) -> None:
+        optimization = self.optimizations[state.rank]
+        optimization.load_with_own_schedule({"optimizer": optimizer_state}, state.root["steps"], state.root["epochs"], self.replica.steps_per_epoch)
+
+    def step(self, local: LocalRank, batch: Any, progress: RankProgress, samples: int) -> StepResult:
+        replica = self.replica
+        state = local.state.root
+        optimization = self.optimizations[local.rank]
+        average = local.rank.averages[-1]
+        scaler = state["scaler"]
+        # Let the schedulers catch up. They may be behind because epochs end outside a step, and
+        # because a non-finite step is undone.
+        advance_schedulers(optimization, state, progress.step, progress)
+        average.broadcast_buffers()
+        with replica.autocast():
+            returned, values = split_result(replica.script.call("loss", state["model"], batch, progress))
+            loss, results = average_loss(returned, samples)
+        logged = ShardValues(values, replica.warning_log.warn_once)
+        average.arm()
+        # Begin the pass now, so that the rank joins the reduction even if its loss reaches no
+        # parameter.
+        average.begin_pass()
+        scaled = scaler.scale(loss)
+        if loss.requires_grad:
+            scaled.backward()
+        else:
+            finish_averages(local.rank)
+        # Reseed, because an optimizer or `after_step` that draws random numbers must get the same
+        # ones on all ranks.
+        local.seeder.seed("update", progress.step)
+        scaler.unscale_(optimization.optimizer)
+        optimization.prepare_gradients()
+        scaler.step(optimization.optimizer)
+        scaler.update()
+        advance_schedulers(optimization, state, progress.step + 1, progress)
+        with torch.no_grad():
+            replica.script.call("after_step", state["model"], progress)
+        # Clear the gradients. If the scaler skipped the update, they would otherwise be saved as
+        # accumulated gradients.
+        for parameter in optimization.parameters():
+            parameter.grad = None
+        return StepResult(loss.detach(), results, logged)
+
+
+def advance_schedulers(optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress) -> None:
+    while state["steps"] < steps:
+        state["steps"] += 1
+        optimization.advance("step", state["steps"], {})
+    while state["epochs"] < progress.epoch:
+        state["epochs"] += 1
+        optimization.advance("epoch", state["epochs"], progress.metrics)

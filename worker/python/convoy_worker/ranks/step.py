@@ -1,0 +1,50 @@
+"""The types that a script with `python.ranks` exchanges with Convoy in each step: the `progress`
+argument, and the parsed result of `step()`.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from numbers import Real
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from convoy_worker.data.samples import SampleResults
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.training.logged_values import ShardValues
+from convoy_worker.training.replica import Progress
+
+
+@dataclass(frozen=True)
+class RankProgress(Progress):
+    # The metrics of the latest evaluation; empty before the first.
+    metrics: dict[str, float]
+
+
+class StepResult(NamedTuple):
+    loss: Tensor
+    # The per-sample results, if the loss has a value for each sample.
+    samples: SampleResults | None
+    logged: ShardValues
+
+
+def parse_result(returned: Any, samples: int, warn: Callable[[str], None]) -> StepResult:
+    """If `step()` returns a dict, the loss is its entry "loss", or else its first entry."""
+    entries = returned if isinstance(returned, Mapping) else {"loss": returned}
+    loss, by_sample = parse_loss(entries.get("loss", next(iter(entries.values()), None)), samples)
+    return StepResult(loss, by_sample, ShardValues(entries, warn))
+
+
+def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
+    if hasattr(loss, "__array__") and not isinstance(loss, Tensor):
+        loss = torch.tensor(loss, device="cpu")
+    if loss is None or isinstance(loss, Real):
+        return torch.tensor(float(loss or 0), device="cpu"), None
+    if isinstance(loss, Tensor) and loss.shape == (samples,):
+        unknown = torch.empty(0, dtype=torch.long)
+        return loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown)
+    if isinstance(loss, Tensor) and loss.numel() == 1:
+        return loss.detach().float().reshape(()), None
+    found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+    raise ScriptError(f"step() must return its loss as a scalar or one value per sample, a dict of such values, or None, not {found}")

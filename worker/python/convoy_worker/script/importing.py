@@ -1,0 +1,101 @@
+"""Imports a user's script as `python script.py` would run it, except that `__name__` is "__main__"
+only if the spec sets `python.main`. Also tells the job's own code apart from libraries.
+
+Workers import from the *pinned copy*: the snapshot of the code taken when the job was submitted.
+"""
+
+import functools
+import importlib.util
+import inspect
+import os
+import sys
+import types
+from importlib import machinery
+from pathlib import Path
+from typing import Any
+
+from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.lifecycle import START_FOLDER
+from convoy_worker.process.pins import COPY
+from convoy_worker.script.takeover import Takeover, TrainerCall
+
+
+class UncachedLoader(machinery.SourceFileLoader):
+    def set_data(self, *arguments: Any, **options: Any) -> None:
+        """Writes no .pyc files, since the pinned code is shared with other workers."""
+
+
+def code_folder(script: Path) -> Path:
+    """The root of the job's code: the pinned copy if there is one, else the script's folder."""
+    return Path(COPY).absolute() if COPY else script.parent
+
+
+def is_job_code(file: str, script: Path) -> bool:
+    return is_code_in(file, code_folder(script))
+
+
+def calling_line(script: Path) -> str:
+    """The innermost line of the job's code on this thread's stack, such as `train.py:12`."""
+    frame = inspect.currentframe()
+    while frame and not short_name(frame.f_code.co_filename, script):
+        frame = frame.f_back
+    return f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}" if frame else script.name
+
+
+@functools.cache
+def short_name(file: str, script: Path) -> str | None:
+    """The file's path relative to the script's folder, or None if it is not the job's code."""
+    return os.path.relpath(file, script.parent) if is_job_code(file, script) else None
+
+
+def is_code_in(file: str, folder: Path) -> bool:
+    """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
+    is_installed = "/site-packages" in file or file.startswith((f"{sys.prefix}/lib", f"{sys.base_prefix}/lib"))
+    return f"{file}/".startswith(f"{folder}/") and not is_installed
+
+
+def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> tuple[types.ModuleType, TrainerCall | None]:
+    """Returns the module, and the script's call to start a Trainer if it made one. Such a call is
+    intercepted, and ends the import.
+    """
+
+    def find_in(folder: str) -> machinery.FileFinder:
+        # A path hook. Entries such as `sys.path.append("src")` point into the working directory,
+        # which holds the original code, so redirect them to the pinned copy.
+        absolute = Path(os.path.abspath(folder))
+        if not is_job_code(folder, path) and is_code_in(str(absolute), Path(START_FOLDER)):
+            folder = str(code_folder(path) / absolute.relative_to(START_FOLDER))
+        if not (is_job_code(folder, path) and Path(folder).is_dir()):
+            # This tells Python to try the next path hook.
+            raise ImportError
+        return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))
+
+    def refuse_training(*_: Any) -> None:
+        if is_main:
+            raise ScriptError(
+                f"{calling_line(path)} trains without a Trainer, but python.main requires a Hugging Face or Lightning Trainer; "
+                "port the training loop to Convoy, and remove python.main"
+            )
+        raise trains_at_import(path)
+
+    name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
+    if is_main:
+        name = "__main__"
+    loader = UncachedLoader(name, str(path))
+    spec = importlib.util.spec_from_file_location(name, path, loader=loader)
+    assert spec is not None
+    sys.argv = argv
+    sys.path_hooks.insert(0, find_in)
+    sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
+    module = sys.modules[name] = importlib.util.module_from_spec(spec)
+    takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
+    # Any optimizer step during the import is an error.
+    with register_optimizer_step_pre_hook(refuse_training), takeover.intercepting():
+        loader.exec_module(module)
+    return module, takeover.call
+
+
+def trains_at_import(path: Path) -> ScriptError:
+    return ScriptError(f'{path.name} trains while it is imported; move its training loop under `if __name__ == "__main__":`')

@@ -1,0 +1,103 @@
+"""Seeds every random generator of a script from the job's seed and the current position in the job,
+such as the step and data shard. Random numbers therefore never depend on which worker draws them.
+"""
+
+import contextlib
+import functools
+import hashlib
+import json
+import random
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+
+from convoy_worker.script.attributes import Attributes, Snapshot
+
+try:
+    import numpy.random as numpy_random
+except ImportError:
+    numpy_random = None
+
+NUMPY_GENERATORS = (numpy_random.Generator, numpy_random.RandomState) if numpy_random else ()
+
+
+class Seeder:
+    def __init__(self, job_seed: int) -> None:
+        self.job_seed = job_seed
+        # The script's own generators, by the path at which they were found.
+        self.found: dict[str, Any] = {}
+        # For each generator whose seed should differ between ranks, the rank to mix into the seed.
+        self.rank_by_generator: dict[str, int] = {}
+
+    def find_generators(self, attributes: Attributes) -> None:
+        """From now on, also seeds the generators that the script holds itself."""
+        self.attributes = attributes
+        self.find_again()
+
+    def find_again(self) -> None:
+        self.found = {path: value for path, value in self.attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
+
+    def seed(self, *place: object) -> None:
+        """Seeds all generators for `place`, such as ("shard", step, shard)."""
+
+        def derive(name: str) -> int:
+            key = (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
+            return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(), "little")
+
+        torch.default_generator.manual_seed(derive("torch"))
+        # This is False in a forked loader process, which must not touch the GPU.
+        has_gpu = torch.cuda.is_initialized()
+        if has_gpu:
+            torch.cuda.manual_seed(derive("cuda"))
+        random.seed(derive("random"))
+        if numpy_random:
+            numpy_random.seed(derive("numpy") % 2**32)
+        if "cv2" in sys.modules:
+            sys.modules["cv2"].setRNGSeed(derive("cv2") % 2**31)
+        for path, generator in self.found.items():
+            if isinstance(generator, torch.Generator):
+                if has_gpu or generator.device.type == "cpu":
+                    generator.manual_seed(derive(path))
+            elif hasattr(generator, "bit_generator"):
+                generator.bit_generator.state = type(generator.bit_generator)(derive(path)).state
+            else:
+                generator.seed(derive(path) % 2**32)
+
+    def states(self) -> Snapshot:
+        """A digest of each generator's state, apart from those of CUDA and OpenCV."""
+        generators = {"torch": torch.default_generator, "random": random, "numpy": numpy_random, **self.found}
+        readable = [(name, generator) for name, generator in generators.items() if generator and not isinstance(generator, random.SystemRandom)]
+        return {name: hashlib.sha256(state_of(generator)).hexdigest() for name, generator in readable}
+
+    @contextlib.contextmanager
+    def keeping_generators(self) -> Iterator[None]:
+        """Restores the generators' states on exit, except OpenCV's, which can't be read."""
+        generators = [torch.default_generator, random, *self.found.values()]
+        if numpy_random:
+            generators.append(numpy_random)
+        if torch.cuda.is_initialized():
+            generators.append(torch.cuda.default_generators[0])
+        restorers = [save_generator(generator) for generator in generators]
+        yield
+        for restore in restorers:
+            restore()
+
+
+def state_of(generator: Any) -> bytes:
+    if isinstance(generator, torch.Generator):
+        return bytes(generator.get_state().tolist())
+    if hasattr(generator, "getstate"):
+        return json.dumps(generator.getstate()).encode()
+    state = generator.get_state(legacy=False) if hasattr(generator, "get_state") else generator.bit_generator.state
+    return json.dumps(state, default=lambda array: array.tolist()).encode()
+
+
+def save_generator(generator: Any) -> Callable[[], None]:
+    """Returns a function that takes the generator back to its present state."""
+    if hasattr(generator, "bit_generator") and not hasattr(generator, "get_state"):
+        return functools.partial(setattr, generator.bit_generator, "state", generator.bit_generator.state)
+    if hasattr(generator, "getstate"):
+        return functools.partial(generator.setstate, generator.getstate())
+    return functools.partial(generator.set_state, generator.get_state())

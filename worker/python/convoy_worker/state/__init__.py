@@ -1,0 +1,1 @@
+"""The parts of the training state, and of its stored format, that all scripts share."""

@@ -1,0 +1,102 @@
+"""Encodes nested Python values, such as an optimizer's state, as a dict of named tensors, one of
+which holds JSON. Checkpoints use this instead of pickle, so that loading them runs no code.
+"""
+
+import json
+import sys
+from collections import Counter, deque
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.process.errors import StateMismatch
+from convoy_worker.tensors.packing import DTYPE_NAMES, Tensors, from_text, host_bytes, to_text
+
+JSON_TYPES = (type(None), bool, int, float, str)
+ROOT = "state"
+JSON_NAME = f"{ROOT}.json"
+
+
+class Encoder:
+    """Encodes `value` into `self.tensors`. A value that JSON can't represent becomes a list whose
+    first item names its kind.
+    """
+
+    def __init__(self, value: Any) -> None:
+        self.tensors: Tensors = {}
+        # Functions and other objects are not stored, only listed here by path. When decoding, the
+        # receiver substitutes its own object from the same path.
+        self.objects: dict[str, Any] = {}
+        self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))
+
+    def encode(self, value: Any, path: str) -> Any:
+        if type(value) in JSON_TYPES:
+            return value
+        if isinstance(value, Tensor):
+            return self.encode_tensor(value, path)
+        if isinstance(value, dict):
+            items = [[self.encode(key, path), self.encode(item, f"{path}.{key}")] for key, item in value.items()]
+            return ["counter" if isinstance(value, Counter) else "dict", items]
+        for kind in (list, tuple, set, deque):
+            if isinstance(value, kind):
+                ordered = sorted(value, key=repr) if kind is set else value
+                return [kind.__name__, [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)], getattr(value, "maxlen", None)]
+        if isinstance(value, bytes):
+            return ["bytes", value.hex()]
+        numpy = sys.modules.get("numpy")
+        if numpy and isinstance(value, numpy.ndarray | numpy.generic) and not value.dtype.hasobject:
+            return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
+        self.objects[path] = value
+        # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
+        has_state = hasattr(value, "load_state_dict") and not isinstance(value, type | torch.optim.Optimizer)
+        return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
+
+    def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
+        # If the path is already taken, a number makes the name unique.
+        name = f"{path}.{len(self.tensors)}" if path in self.tensors else path
+        self.tensors[name] = tensor if tensor.dtype in DTYPE_NAMES else host_bytes(tensor)
+        # Store the strides, because they select the kernel and so can change the result of an
+        # update.
+        strides = (tensor if tensor.is_contiguous() else torch.empty_like(tensor)).stride()
+        return ["tensor", name, str(tensor.dtype).removeprefix("torch."), tensor.shape, strides, tensor.is_cpu]
+
+
+class Decoder:
+    """The inverse of `Encoder`. The values share no memory with `tensors`."""
+
+    def __init__(self, tensors: Tensors, device: torch.device, objects: dict[str, Any]) -> None:
+        self.tensors, self.device, self.objects = tensors, device, objects
+        # Objects and their stored states. The caller loads these only after accepting the whole
+        # state.
+        self.object_states: list[tuple[Any, Any]] = []
+        self.value = self.decode(json.loads(to_text(tensors[JSON_NAME])))
+
+    def load_object_states(self) -> None:
+        for owner, state in self.object_states:
+            owner.load_state_dict(state)
+
+    def decode(self, encoded: Any) -> Any:
+        match encoded:
+            case ["tensor", name, dtype, shape, strides, is_cpu]:
+                tensor = torch.empty_strided(shape, strides, dtype=getattr(torch, dtype), device="cpu" if is_cpu else self.device)
+                return tensor.copy_(self.tensors[name].view(tensor.dtype).view(shape))
+            case ["dict" | "counter" as kind, items]:
+                mapping = {self.decode(key): self.decode(item) for key, item in items}
+                return mapping if kind == "dict" else Counter(mapping)
+            case ["deque", items, max_length]:
+                return deque(map(self.decode, items), max_length)
+            case ["list" | "tuple" | "set" as kind, items, _]:
+                return {"list": list, "tuple": tuple, "set": set}[kind](map(self.decode, items))
+            case ["bytes", digits]:
+                return bytes.fromhex(digits)
+            case ["numpy", digits, dtype, shape]:
+                # Indexing with `()` turns a 0-dimensional array back into a scalar.
+                return sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype).reshape(shape)[()]
+            case ["object", path, state]:
+                if path not in self.objects:
+                    raise StateMismatch(f"{path} can't be stored without pickle: use only tensors, numbers, strings, lists and dicts")
+                if state is not None:
+                    self.object_states.append((self.objects[path], self.decode(state)))
+                return self.objects[path]
+        return encoded

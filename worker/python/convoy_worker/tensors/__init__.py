@@ -1,0 +1,1 @@
+"""Packs, hashes and sums tensors, and controls PyTorch's choice of kernels."""

@@ -1,0 +1,85 @@
+"""Sets PyTorch's global options according to a job's `training.precision` and
+`training.reproducibility`.
+"""
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.process.errors import NONDETERMINISTIC_OPERATOR
+from convoy_worker.tensors.autograd_graph import graph_nodes, is_opaque
+
+F32_NOTE = (
+    'training.precision "f32" turns off TF32, which can halve the speed of convolutions. '
+    "Set it to \"pytorch\" to keep PyTorch's defaults and the script's own settings"
+)
+
+
+class KernelSettings:
+    def __init__(self, training: dict[str, Any], device: torch.device) -> None:
+        self.threads: int = training["threads_per_worker"]
+        self.precision: str = training["precision"]
+        self.is_bitwise: bool = training["reproducibility"] == "bitwise"
+        self.on_gpu: bool = device.type != "cpu"
+        # In strict mode, a nondeterministic operator raises an error instead of a warning. PyTorch
+        # makes fused attention deterministic only in that mode.
+        self.is_strict = self.is_bitwise and self.on_gpu
+
+    def apply(self) -> None:
+        """Call before the script is imported, and again once it may have changed the options."""
+        torch.set_num_threads(self.threads)
+        if self.on_gpu and self.precision != "pytorch":
+            uses_tf32 = self.precision == "tf32"
+            torch.set_float32_matmul_precision("high" if uses_tf32 else "highest")
+            torch.backends.cudnn.allow_tf32 = uses_tf32
+        if not self.is_bitwise:
+            return
+        # Only warn here: an operator without a deterministic kernel may still give equal results,
+        # which Convoy's reproducibility checks will verify.
+        torch.use_deterministic_algorithms(True, warn_only=True)
+        torch.utils.deterministic.fill_uninitialized_memory = False
+        torch.backends.cudnn.benchmark = False
+        if self.on_gpu:
+            os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
+            torch.backends.cuda.enable_cudnn_sdp(False)
+
+    def notes(self) -> list[str]:
+        return [F32_NOTE] if self.on_gpu and self.precision == "f32" else []
+
+    @contextlib.contextmanager
+    def strict_determinism(self) -> Iterator[None]:
+        """Applies strict mode to a training pass. Evaluation and updates may use any operator."""
+        if not self.is_strict:
+            yield
+            return
+        torch.use_deterministic_algorithms(True)
+        try:
+            yield
+        finally:
+            torch.use_deterministic_algorithms(True, warn_only=True)
+
+    def unfuse_attention(self) -> None:
+        """Switches to unfused attention, and leaves strict mode, which is then no longer needed."""
+        self.is_strict = False
+        torch.backends.cuda.enable_flash_sdp(False)
+        torch.backends.cuda.enable_mem_efficient_sdp(False)
+        if "torch._dynamo" in sys.modules:
+            # Existing compiled graphs still contain fused attention, so discard them.
+            torch.compiler.reset()
+
+
+def needs_unfused_attention(error: Exception) -> bool:
+    """Whether `error` is about a nondeterministic operator in strict mode, or about the missing
+    second derivative of fused attention.
+    """
+    message = str(error)
+    return NONDETERMINISTIC_OPERATOR in message or "derivative for aten::_scaled_dot" in message
+
+
+def may_have_fused_attention(loss: Tensor) -> bool:
+    return any(is_opaque(node) or "ScaledDotProduct" in node.name() for node in graph_nodes(loss))

@@ -1,0 +1,3 @@
+"""What training has in common with and without ranks: the base class `Replica`, evaluation,
+logged values and reports.
+"""

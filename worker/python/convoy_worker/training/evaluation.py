@@ -1,0 +1,167 @@
+"""Computes the validation metrics of a user's script separately for each data shard (a fixed part
+of the data), and merges the results in shard order. The final metrics therefore do not depend on
+which worker evaluated which shard.
+"""
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.script import Script
+from convoy_worker.state.encoding import Decoder, Encoder
+from convoy_worker.tensors.packing import digest, pack, unpack
+
+
+class BatchOutputs(dict[str, Any]):
+    """A batch's mean metrics by name, plus raw `outputs` for the script's `summarize_outputs`."""
+
+    def __init__(self, means: Mapping[str, Any], outputs: Any) -> None:
+        super().__init__(means)
+        self.outputs = outputs
+
+
+class Evaluation:
+    def __init__(self, script: Script, device: torch.device) -> None:
+        self.script, self.device = script, device
+        self.metrics = script.call("metrics")
+        if self.metrics is not None:
+            script.provided["metrics"] = self.metrics
+        if self.metrics is not None and "evaluate" not in script.functions:
+            raise ScriptError("the script defines metrics(), so it must also define evaluate(model, batch, metrics) to update them")
+        # The metrics by name. A single metric or collection gets the name "".
+        self.named: dict[str, Any] = dict(self.metrics) if isinstance(self.metrics, dict) else {} if self.metrics is None else {"": self.metrics}
+        for metric in self.named.values():
+            if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
+                raise ScriptError(f"metrics() must return a torchmetrics Metric or MetricCollection, or a dict of them, not {type(metric).__name__}")
+            metric.to(device)
+        self.begin()
+
+    def begin(self) -> None:
+        """Starts a new evaluation, discarding the results of all shards."""
+        # Maps each finished shard to (sums, metric states, *outputs); see `enter_shard`.
+        self.shards: dict[int, Any] = {}
+        self.shard: int | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        """Clears the results of the current shard."""
+        # Rows of (metric name, sum, count).
+        self.sums: list[tuple[str, Any, Any]] = []
+        # For each batch, the index of its first sample (for sorting) and `BatchOutputs.outputs`.
+        self.outputs: list[tuple[int, Any]] = []
+        for metric in self.named.values():
+            metric.reset()
+
+    def summarizes_outputs(self) -> bool:
+        return self.script.summarize_outputs is not None
+
+    def all_metrics(self) -> list[Any]:
+        """Returns all torchmetrics metrics, including those inside collections and wrappers."""
+        modules = [module for metric in self.named.values() for module in metric.modules()]
+        for module in modules:
+            if isinstance(module, sys.modules["torchmetrics"].MetricCollection):
+                # Of metrics that share state (a "compute group"), a collection updates only one.
+                # Calling values() copies the state to the others.
+                module.values()
+        return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
+
+    def add(self, results: Any, first_sample: int, samples: int) -> None:
+        """Adds what `evaluate` returned for a batch."""
+        if not isinstance(results, Mapping | None):
+            raise ScriptError(f"evaluate() must return a dict of metrics or None, not {type(results).__name__}")
+        if isinstance(results, BatchOutputs):
+            self.outputs.append((first_sample, results.outputs))
+        for name, value in (results or {}).items():
+            # A value is either a (sum, count) pair or a mean over the batch's samples.
+            is_pair = isinstance(value, tuple | list) and len(value) == 2
+            total, count = (as_number(name, value[0]), as_number(name, value[1])) if is_pair else (as_number(name, value) * samples, samples)
+            self.sums.append((name, total, count))
+
+    def enter_shard(self, shard: int | None) -> None:
+        """Sets aside the results of the current shard if the next batch belongs to another."""
+        if self.shard is not None and self.shard != shard:
+            states = [copy_states(metric) for metric in self.all_metrics()]
+            # Outputs are appended one by one, so that without any this is still the (sums, states)
+            # pair that workers of older releases expect.
+            self.shards[self.shard] = (add_up(self.sums), states, *self.outputs)
+            self.reset()
+        self.shard = shard
+
+    def digests(self) -> dict[str, str]:
+        """Describes each result of the current shard, for comparisons."""
+        digests = {name: repr((total, count)) for name, total, count in add_up(self.sums)}
+        for index, metric in enumerate(self.all_metrics()):
+            digests[f"metric {index} ({type(metric).__name__})"] = digest(Encoder(copy_states(metric)).tensors.values())
+        return digests
+
+    def export(self) -> Tensor:
+        """Serializes the results of this worker's shards for `merge`."""
+        self.enter_shard(None)
+        return pack(Encoder(self.shards).tensors)
+
+    def merge(self, exports: list[Tensor]) -> dict[str, float]:
+        """The metrics over the shards of all workers."""
+        shards = {shard: result for packed in exports for shard, result in Decoder(unpack(packed), self.device, {}).value.items()}
+        # Per shard, in shard order: its rows of sums, and its list with a state per metric.
+        sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
+        # The outputs of all batches, keyed by each batch's first sample.
+        outputs = dict(batch for parts in shards.values() for batch in parts[2:])
+        results = {name: total / count if count else float("nan") for name, total, count in add_up([row for rows in sums for row in rows])}
+        for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
+            merge_states(metric, metric_states)
+        summary = self.script.call("summarize", self.metrics) if "summarize" in self.script.functions else self.scalars()
+        if outputs and self.script.summarize_outputs:
+            summary = self.script.summarize_outputs([outputs[first_sample] for first_sample in sorted(outputs)])
+        results.update((name, as_number(name, value)) for name, value in summary.items())
+        self.begin()
+        # "Loss" and "Accuracy" are recognized in any case; other names are kept as they are.
+        return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}
+
+    def scalars(self) -> dict[str, Any]:
+        """Computes the metrics and returns those that are a single number."""
+        results = {}
+        for name, metric in self.named.items():
+            value = metric.compute()
+            prefix = f"{name}." if len(self.named) > 1 else ""
+            results.update({prefix + key: item for key, item in value.items()} if isinstance(value, Mapping) else {name or type(metric).__name__: value})
+        # Exclude the per-class results of mean average precision by name, because they look like
+        # scalars if there is only one class.
+        return {name: value for name, value in results.items() if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))}
+
+
+def as_number(name: str, value: Any) -> float:
+    try:
+        return float(value)
+    except (TypeError, ValueError, RuntimeError):
+        raise ScriptError(f"the metric {name!r} must be one number or a (sum, count) pair, not {str(value)[:100]}") from None
+
+
+def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float]]:
+    """Adds the sums and the counts of rows with the same name."""
+    totals: dict[str, tuple[str, float, float]] = {}
+    for name, total, count in rows:
+        _, total_before, count_before = totals.get(name, (name, 0.0, 0.0))
+        totals[name] = name, total_before + total, count_before + count
+    return list(totals.values())
+
+
+def copy_states(metric: Any) -> dict[str, Any]:
+    return {name: state.clone() if isinstance(state, Tensor) else list(state) for name, state in metric.metric_state.items()}
+
+
+def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
+    """Combines the states of the shards as torchmetrics combines those of ranks."""
+    for name, reduction in metric._reductions.items():
+        values = [state[name] for state in states]
+        if isinstance(values[0], list):
+            setattr(metric, name, [item for value in values for item in value])
+        else:
+            stacked = torch.stack(values)
+            setattr(metric, name, reduction(stacked) if reduction else stacked)
+    # Mark the metric as updated, drop its cached result, and stop compute() from synchronizing
+    # state that is already merged.
+    metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = len(states), None, False, False

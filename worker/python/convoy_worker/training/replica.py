@@ -1,0 +1,278 @@
+"""A *replica* is one worker's copy of a user's script, with its model and data. The Rust engine
+drives training through this class.
+
+The base class handles what all scripts share: importing, loading data and evaluating. `LossReplica`
+implements training with one model per worker, and `RankReplica` with one per data shard (a fixed
+part of the batch), for `python.ranks`.
+"""
+
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.data.datasets import BatchSource, Datasets
+from convoy_worker.data.fork_hazards import fork_warnings
+from convoy_worker.data.loading import Batch, Loader, Request
+from convoy_worker.data.read_ahead import ReadAhead
+from convoy_worker.data.sample_check import Rules, SampleCheck
+from convoy_worker.data.sampler import Sampler
+from convoy_worker.process.errors import ConvoyError, ScriptError
+from convoy_worker.process.lifecycle import importing_torch
+from convoy_worker.process.needed_keys import need
+from convoy_worker.process.warning_log import WarningLog
+from convoy_worker.script.attributes import Attributes
+from convoy_worker.script.script import Adapt, Script
+from convoy_worker.script.seeding import Seeder
+from convoy_worker.script.sources import Sources
+from convoy_worker.script.stated_batch import stated_batch
+from convoy_worker.state.handover import Handover
+from convoy_worker.tensors.compilation import never_run_uncompiled, prefer_native_roi_align
+from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.kernel_settings import KernelSettings
+from convoy_worker.tensors.packing import Tensors
+from convoy_worker.training.evaluation import Evaluation
+from convoy_worker.training.loss_form import split_result
+from convoy_worker.training.reports import save_images
+
+if TYPE_CHECKING:
+    from convoy_worker.script.debugger import Debugger
+
+AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
+
+
+@dataclass(frozen=True)
+class Progress:
+    """The `progress` argument of a script's functions. `step` and `epoch` count from 0."""
+
+    step: int
+    epoch: int
+    ends_epoch: bool
+    steps: int
+    steps_per_epoch: int
+    epochs: int
+
+
+class Replica(ABC):
+    # Set for one step of `convoy replay --pdb`.
+    debugger: "Debugger | None" = None
+
+    def __init__(self, spec: dict[str, Any], on_gpu: bool, classes: int | None, data_shards: int, adapt: Adapt) -> None:
+        """Imports the script and opens its datasets. `classes` is given only if the data comes from
+        Convoy's own readers instead.
+        """
+        self.python = spec["python"]
+        self.training = spec["training"]
+        self.data_shards = self.training["data_shards"] = data_shards
+        self.keeps_comparing = spec.get("checks", {}).get("recompute_every_steps") != 0
+        self.is_bitwise = self.training["reproducibility"] == "bitwise"
+        self.device = torch.device("cuda:0" if on_gpu else "cpu")
+        self.kernels = KernelSettings(self.training, self.device)
+        # Turning on deterministic mode imports torch's compiler, which is another large import.
+        with importing_torch():
+            self.kernels.apply()
+        if on_gpu:
+            torch.cuda.init()
+        self.seeder = Seeder(self.training["seed"])
+        provided = {"epochs": self.training["epochs"], "global_batch": self.training["global_batch"], "device": self.device}
+        path = Path(self.python["script"]).absolute()
+        self.warning_log = WarningLog()
+        self.join_world(path)
+        self.seeder.seed("import")
+        self.sources = Sources(self.warning_log.warn)
+        self.script = Script(path, spec, provided | ({"classes": classes} if classes else {}), self.warning_log, adapt)
+        self.adapt_script()
+        self.datasets = Datasets(self.script, self.seeder)
+        self.sampler: Sampler | None = None
+        if self.script.has_sampler:
+            self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
+        if (self.script.has_ranks or self.sampler) and not self.script.is_main and (stated := stated_batch(self.script, data_shards)):
+            # Such scripts tend to rely on their batch size, so even a trial run needs it. Round it
+            # up to a multiple of the number of data shards.
+            need("training.global_batch", stated + -stated % data_shards)
+
+    @abstractmethod
+    def join_world(self, script: Path) -> None:
+        """Initialises `torch.distributed`, before the script is imported."""
+
+    @abstractmethod
+    def adapt_script(self) -> None:
+        """Runs after the import, before any function of the script."""
+
+    @abstractmethod
+    def build_model(self) -> dict[str, Any]:
+        """Builds the model. Returns named objects to search for random generators to seed."""
+
+    @abstractmethod
+    def build_state(self) -> list[Tensor]:
+        """Runs after the loaders are forked. Returns the tensors that every step all-reduces."""
+
+    @abstractmethod
+    def trained_sizes(self) -> list[int]:
+        """The number of elements of each parameter that is in an optimizer."""
+
+    @abstractmethod
+    def weight_bytes(self) -> int:
+        """The size of all parameters and buffers."""
+
+    @abstractmethod
+    def monitors(self) -> list[str]:
+        """The metrics that schedulers follow."""
+
+    @abstractmethod
+    def state_tensors(self, engine: str) -> Tensors:
+        """The training state as named tensors. `engine` is Rust's part, to be stored with it."""
+
+    @abstractmethod
+    def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        """The inverse of `state_tensors`. After a `StateMismatch`, nothing has changed."""
+
+    @abstractmethod
+    def extra_state_names(self) -> list[str]:
+        """The names of the entries in the model's `state_dict` that are not tensors."""
+
+    @abstractmethod
+    def train_without_peers(self) -> None:
+        """Makes later steps compute only the first data shard, as a single-process trial does."""
+
+    @abstractmethod
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+        """Calls `function` with the first argument of the script's `evaluate`. Leaves the buffers
+        and flags unchanged.
+        """
+
+    @abstractmethod
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        """Receives the results of the evaluation after `steps` steps."""
+
+    def sample_counts(self) -> list[int]:
+        """The numbers of training and validation samples. A sampler decides the first, if any."""
+        return [self.sampler.draws if self.sampler else self.datasets.samples, self.datasets.validation_samples]
+
+    def build(self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None) -> list[Tensor]:
+        """Builds everything else. Returns the tensors that every step all-reduces."""
+        script = self.script
+        datasets = self.datasets
+        datasets.size_hint = size_hint
+        self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
+        self.steps = script.steps = steps
+        roots = self.build_model()
+        script.warnings.extend(script.command_line.warnings())
+        self.evaluation = Evaluation(script, self.device)
+        # Apply the kernel settings again, since the script may have changed them.
+        self.kernels.apply()
+        script.warnings.extend(self.kernels.notes())
+        if self.is_bitwise:
+            never_run_uncompiled()
+        if self.is_bitwise and self.device.type != "cpu":
+            prefer_native_roi_align()
+        modules = script.modules()
+        self.attributes = Attributes({**roots, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
+        self.attributes.skipped_ids.update(map(id, script.ignored_objects))
+        self.seeder.find_generators(self.attributes)
+        rules = Rules(self.is_bitwise, self.keeps_comparing)
+        self.sources.complete()
+        script.warnings.extend(fork_warnings(Attributes({"dataset": datasets.training, "validation_dataset": datasets.validation}, modules)))
+        self.loader = Loader(SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes)
+        self.handover = Handover(self.device)
+        self.read_ahead = ReadAhead(self.device)
+        return self.build_state()
+
+    def request_batch(self, is_training: bool, epoch: int, indexes: list[int]) -> Batch:
+        return self.submit(Request(is_training, epoch, indexes))
+
+    def request_draws(self, epoch: int, position: int) -> tuple[Batch, list[int]]:
+        """Requests the sampler's batch at `position` of an epoch. Also returns its indexes."""
+        assert self.sampler
+        request = self.sampler.request(epoch, position)
+        return self.submit(request), request.indexes
+
+    def submit(self, request: Request) -> Batch:
+        batch = self.loader.submit(request)
+        batch.close = self.read_ahead.close_later
+        return batch
+
+    def fetch(self, source: BatchSource) -> Any:
+        try:
+            return self.read_ahead.fetch(source)
+        except ConvoyError:
+            if self.debugger and isinstance(source, Batch):
+                # The exception was raised in a loader process, so load the batch again here, where
+                # the debugger can stop at it.
+                with self.debugger.examining_exceptions("the dataset"):
+                    self.datasets.load(source.request)
+            raise
+
+    def attach_debugger(self, shard: int, terminal: str) -> None:
+        # Import lazily, because importing `pdb` changes how Python reads its input.
+        from convoy_worker.script.debugger import Debugger
+
+        self.debugger = Debugger(self.script.path, shard, terminal)
+
+    def debugging(self, shard: int) -> contextlib.AbstractContextManager[None]:
+        """A context around the script's work on a data shard, in which a debugger may stop."""
+        return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
+
+    def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:
+        return self.debugger.examining_exceptions(subject) if self.debugger else contextlib.nullcontext()
+
+    def digest(self, tensors: Iterable[Tensor]) -> str:
+        return digest_on(self.device, tensors)
+
+    def progress(self, step: int) -> Progress:
+        length = self.steps_per_epoch
+        ends_epoch = (step + 1) % length == 0 or step + 1 == self.steps
+        return Progress(step, step // length, ends_epoch, self.steps, length, self.training["epochs"])
+
+    def autocast(self) -> contextlib.AbstractContextManager[Any]:
+        dtype = AUTOCAST_TYPES.get(self.training["precision"])
+        return torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
+
+    def begin_evaluation(self, steps: int) -> None:
+        self.script.provided["progress"] = self.progress(max(steps - 1, 0))
+        self.evaluation.begin()
+
+    def evaluate(self, source: BatchSource, shard: int, first_sample: int, samples: int) -> None:
+        """Adds a validation batch to the evaluation."""
+        batch = self.fetch(source)
+        self.evaluation.enter_shard(shard)
+        results = self.run_in_eval_mode(lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample))
+        self.evaluation.add(results, first_sample, samples)
+
+    def report(self, steps: int) -> None:
+        """Runs the script's `report` after `steps` steps."""
+
+        def call_report(model: Any) -> Any:
+            with torch.no_grad(), self.autocast():
+                return self.script.call("report", model, self.progress(max(steps - 1, 0)))
+
+        save_images(self.run_in_eval_mode(call_report, 0, ("report",)), steps, self.warning_log.warn_once)
+
+    def call_evaluate(self, model: Any, batch: Any) -> Any:
+        script = self.script
+        with torch.no_grad(), self.autocast():
+            if "evaluate" in script.functions:
+                return script.call("evaluate", model, batch)
+            loss, _ = split_result(script.call("loss", model, batch, script.provided["progress"]))
+            return {"loss": mean_of(loss)}
+
+    def merge_evaluations(self, exports: list[Tensor]) -> list[tuple[str, float]]:
+        self.seeder.seed("summarize")
+        results = self.evaluation.merge(exports)
+        self.check_monitors(list(results))
+        return list(results.items())
+
+    def check_monitors(self, names: list[str]) -> None:
+        for monitor in self.monitors():
+            if monitor not in names:
+                cure = f'set its "monitor" to one of {", ".join(names)}' if names else "define validation_dataset()"
+                raise ScriptError(f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}")
+
+
+def mean_of(loss: Any) -> Any:
+    return loss.float().mean() if isinstance(loss, Tensor) and loss.ndim == 1 else loss
