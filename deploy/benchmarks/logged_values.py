@@ -53,4 +53,7 @@ def after_step(model: nn.Module, progress: Any) -> None:
         first_has_values = has_values(UNTIMED_STEPS + index)
         ratios[first_has_values].append(first / second if first_has_values else second / first)
     ratio = statistics.geometric_mean(map(statistics.median, ratios.values()))
-    print(f"a step takes {1000 * statistics.median(seconds):.1f} ms, and {ratio:.4f} times as long when it logs {VALUES} values")
+    print(
+        f"a step takes {1000 * statistics.median(seconds):.1f} ms, and {ratio:.4f} times as long "
+        f"when it logs {VALUES} values"
+    )

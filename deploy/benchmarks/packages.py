@@ -25,7 +25,11 @@ def seconds_to_start(flags: list[str], module: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("file")
-    parser.add_argument("--module", default="torch", help="module to import; it must be available both with and without --packages")
+    parser.add_argument(
+        "--module",
+        default="torch",
+        help="module to import; it must be available both with and without --packages",
+    )
     parser.add_argument("--rounds", type=int, default=5)
     arguments = parser.parse_args()
     flags = ["--packages", arguments.file]

@@ -1,10 +1,13 @@
 """Compares `convoy predict` with a PyTorch script that uses a DataLoader. Both use all cores.
 
-    python3 predict.py MODEL.safetensors IMAGES     # a built-in ResNet-18 classifier, and a folder of JPEG files
+    python3 predict.py MODEL.safetensors IMAGES
+
+MODEL is a built-in ResNet-18 classifier, and IMAGES is a folder of JPEG files.
 
 Convoy's time is that of the whole command. PyTorch's time begins after its imports, when it loads
 the model. The order of the contenders rotates from round to round.
 """
+
 import argparse
 import functools
 import os
@@ -20,8 +23,14 @@ from safetensors.torch import load_file
 from torch.utils.data import DataLoader, Dataset
 from torchvision import models, transforms
 
-PREPARE = transforms.Compose([transforms.Resize(256), transforms.CenterCrop(224), transforms.ToTensor(),
-                              transforms.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])])
+PREPARE = transforms.Compose(
+    [
+        transforms.Resize(256),
+        transforms.CenterCrop(224),
+        transforms.ToTensor(),
+        transforms.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225]),
+    ]
+)
 
 
 class Images(Dataset):
@@ -46,30 +55,43 @@ def with_pytorch(model: Path, files: list[Path], workers: int) -> None:
 
 
 def with_convoy(model: Path, folder: Path) -> None:
-    subprocess.run(["convoy", "predict", model, folder, "-o", "csv"], check=True, capture_output=True)
+    subprocess.run(
+        ["convoy", "predict", model, folder, "-o", "csv"], check=True, capture_output=True
+    )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
     parser.add_argument("model", type=Path)
     parser.add_argument("images", type=Path)
     parser.add_argument("--rounds", type=int, default=7)
     arguments = parser.parse_args()
-    files = sorted(file for file in arguments.images.iterdir() if file.suffix.lower() in (".jpg", ".jpeg"))
-    contenders: dict[str, Callable[[], None]] = {"Convoy": functools.partial(with_convoy, arguments.model, arguments.images)}
+    files = sorted(
+        file for file in arguments.images.iterdir() if file.suffix.lower() in (".jpg", ".jpeg")
+    )
+    contenders: dict[str, Callable[[], None]] = {
+        "Convoy": functools.partial(with_convoy, arguments.model, arguments.images)
+    }
     for workers in (0, len(os.sched_getaffinity(0))):
-        contenders[f"PyTorch, {workers} loader workers"] = functools.partial(with_pytorch, arguments.model, files, workers)
+        contenders[f"PyTorch, {workers} loader workers"] = functools.partial(
+            with_pytorch, arguments.model, files, workers
+        )
     names = list(contenders)
     rates: dict[str, list[float]] = {name: [] for name in names}
     for turn in range(arguments.rounds):
-        for name in names[turn % len(names):] + names[:turn % len(names)]:
+        for name in names[turn % len(names) :] + names[: turn % len(names)]:
             began = time.monotonic()
             contenders[name]()
             rates[name].append(len(files) / (time.monotonic() - began))
     for name in names:
         ratios = [ours / theirs for ours, theirs in zip(rates["Convoy"], rates[name], strict=True)]
-        print(f"{name}: {statistics.median(rates[name]):.0f} images/s; Convoy's rate is {statistics.median(ratios):.2f} "
-              f"[{min(ratios):.2f} - {max(ratios):.2f}] times this rate")
+        print(
+            f"{name}: {statistics.median(rates[name]):.0f} images/s; Convoy's rate is "
+            f"{statistics.median(ratios):.2f} [{min(ratios):.2f} - {max(ratios):.2f}] times this "
+            "rate"
+        )
 
 
 if __name__ == "__main__":

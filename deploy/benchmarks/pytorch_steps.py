@@ -33,13 +33,17 @@ def build(case: str) -> tuple[nn.Module, torch.optim.Optimizer]:
     return network, torch.optim.SGD(trained, LEARNING_RATE, momentum=0.9, foreach=True)
 
 
-def step(network: nn.Module, optimizer: torch.optim.Optimizer, micro_batches: int, has_masks: bool) -> None:
+def step(
+    network: nn.Module, optimizer: torch.optim.Optimizer, micro_batches: int, has_masks: bool
+) -> None:
     """Runs one step. Images are copied from the host already normalised; the loss is read once."""
     optimizer.zero_grad(set_to_none=True)
     samples, losses = BATCH // micro_batches, []
     for _ in range(micro_batches):
         images = torch.randn(samples, 3, SIDE, SIDE).to("cuda", non_blocking=True)
-        targets = torch.randint(CLASSES, (samples, SIDE, SIDE) if has_masks else (samples,)).to("cuda", non_blocking=True)
+        targets = torch.randint(CLASSES, (samples, SIDE, SIDE) if has_masks else (samples,)).to(
+            "cuda", non_blocking=True
+        )
         loss = F.cross_entropy(network(images), targets)
         if micro_batches > 1:
             loss = loss / micro_batches
@@ -52,7 +56,12 @@ def step(network: nn.Module, optimizer: torch.optim.Optimizer, micro_batches: in
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=["ResNet-18", "frozen ResNet-18", "U-Net"])
-    parser.add_argument("micro_batches", type=int, nargs="+", help="numbers of micro-batches per step; one step is measured for each")
+    parser.add_argument(
+        "micro_batches",
+        type=int,
+        nargs="+",
+        help="numbers of micro-batches per step; one step is measured for each",
+    )
     arguments = parser.parse_args()
     torch.manual_seed(0)
     network, optimizer = build(arguments.case)

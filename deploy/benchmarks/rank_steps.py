@@ -40,12 +40,32 @@ def convoy_command(arguments: argparse.Namespace, steps: int) -> list[str]:
     if arguments.example == "simclr":
         settings["python.parameters.sync_batch_norm"] = str(arguments.sync_batch_norm).lower()
     flags = [f"--set={key}={value}" for key, value in settings.items()]
-    return ["convoy", "run", f"{arguments.example}.toml", "--workers", str(arguments.workers), *flags]
+    return [
+        "convoy",
+        "run",
+        f"{arguments.example}.toml",
+        "--workers",
+        str(arguments.workers),
+        *flags,
+    ]
 
 
 def torchrun_command(arguments: argparse.Namespace, steps: int) -> list[str]:
-    launcher = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1", f"--nproc-per-node={arguments.workers}"]
-    return [*launcher, "torchrun_twin.py", arguments.example, f"--batch-size={arguments.batch_size}", f"--steps={steps}"]
+    launcher = [
+        sys.executable,
+        "-m",
+        "torch.distributed.run",
+        "--standalone",
+        "--local-addr=127.0.0.1",
+        f"--nproc-per-node={arguments.workers}",
+    ]
+    return [
+        *launcher,
+        "torchrun_twin.py",
+        arguments.example,
+        f"--batch-size={arguments.batch_size}",
+        f"--steps={steps}",
+    ]
 
 
 def step_seconds(command: list[str], example: str, steps: int) -> float:
@@ -56,11 +76,15 @@ def step_seconds(command: list[str], example: str, steps: int) -> float:
         with (project / f"{example}.py").open("a") as script:
             script.write(TIMER.format(times=str(times)))
         environment = os.environ | {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo"}
-        run = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+        run = subprocess.run(
+            command, cwd=project, env=environment, capture_output=True, text=True, check=False
+        )
         if run.returncode:
             sys.exit(f"{' '.join(command)} failed:\n{run.stdout}{run.stderr}")
         starts = [float(line) for line in times.read_text().split()]
-    return statistics.median([later - earlier for earlier, later in itertools.pairwise(starts)][-steps:])
+    return statistics.median(
+        [later - earlier for earlier, later in itertools.pairwise(starts)][-steps:]
+    )
 
 
 def main() -> None:
@@ -71,19 +95,32 @@ def main() -> None:
     parser.add_argument("--batch-size", type=int, default=32, help="samples per data shard")
     parser.add_argument("--steps", type=int, default=9)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--sync-batch-norm", action="store_true", help="only for Convoy; torch's SyncBatchNorm needs GPUs")
+    parser.add_argument(
+        "--sync-batch-norm",
+        action="store_true",
+        help="only for Convoy; torch's SyncBatchNorm needs GPUs",
+    )
     arguments = parser.parse_args()
     steps = UNTIMED_STEPS + arguments.steps
-    commands = {"Convoy": convoy_command(arguments, steps), "DDP": torchrun_command(arguments, steps)}
+    commands = {
+        "Convoy": convoy_command(arguments, steps),
+        "DDP": torchrun_command(arguments, steps),
+    }
     ratios = []
     for number in range(arguments.rounds):
         order = sorted(commands, reverse=number % 2 == 1)
-        seconds = {name: step_seconds(commands[name], arguments.example, arguments.steps) for name in order}
+        seconds = {
+            name: step_seconds(commands[name], arguments.example, arguments.steps) for name in order
+        }
         # Scale DDP's time to the same number of samples: its step has one batch per worker, and
         # Convoy's has one per data shard.
         seconds["DDP"] *= arguments.shards / arguments.workers
         ratios.append(seconds["Convoy"] / seconds["DDP"])
-        print(f"round {number + 1}: Convoy {1000 * seconds['Convoy']:.0f} ms, DDP {1000 * seconds['DDP']:.0f} ms", flush=True)
+        print(
+            f"round {number + 1}: Convoy {1000 * seconds['Convoy']:.0f} ms, DDP "
+            f"{1000 * seconds['DDP']:.0f} ms",
+            flush=True,
+        )
     print(f"Convoy / DDP: {statistics.median(ratios):.2f} [{min(ratios):.2f}-{max(ratios):.2f}]")
 
 

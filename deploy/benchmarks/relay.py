@@ -15,7 +15,7 @@ CHUNK_BYTES = 1 << 16
 
 
 class Pacer:
-    """Limits the rate of one direction of a connection. Idle time allows only a very short burst."""
+    """Limits the rate of one direction of a connection. Idle time allows only a short burst."""
 
     MAX_BURST_S = 0.02
 
@@ -54,7 +54,9 @@ class Relay:
         with client, socket.create_connection(self.store) as store:
             for end in (client, store):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            responses = threading.Thread(target=self.forward_responses, args=(store, client), daemon=True)
+            responses = threading.Thread(
+                target=self.forward_responses, args=(store, client), daemon=True
+            )
             responses.start()
             # The handshake of a new connection takes a round trip too.
             time.sleep(self.delay_s)
@@ -71,7 +73,9 @@ class Relay:
             responses.join()
 
     def forward_responses(self, store: socket.socket, client: socket.socket) -> None:
-        """Moves the bytes within the kernel, to take little CPU time from the programs being measured."""
+        """Moves the bytes within the kernel, to take little CPU time from the programs being
+        measured.
+        """
         reader, writer = os.pipe()
         pacer = Pacer(self.bytes_per_second)
         with contextlib.suppress(OSError):

@@ -1,7 +1,8 @@
 """ResNet-50 as a Convoy script and as a plain PyTorch loop, for a fake GPU that counts their calls.
 
 tests/gpu/counts.rs runs both. The loop also prints the bytes that DDP reduces and broadcasts in a
-step. It measures them on the CPU, since the fake GPU (`gpu_stand_in`) can't run PyTorch's NCCL backend.
+step. It measures them on the CPU, since the fake GPU (`gpu_stand_in`) can't run PyTorch's NCCL
+backend.
 """
 
 import argparse

@@ -1,4 +1,6 @@
-"""The job of spot.py: a tiny network with slow steps, and frozen weights that make its checkpoints large."""
+"""The job of spot.py: a tiny network with slow steps, and frozen weights that make its checkpoints
+large.
+"""
 
 import os
 import time

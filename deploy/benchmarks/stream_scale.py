@@ -32,7 +32,11 @@ ORIGINALS = 6
 # The objects of one shard, for each kind of folder.
 SUFFIXES = {"counted": [".tar"], "indexed": [".tar", ".tar.index"], "parquet": [".parquet"]}
 # Each folder's number of shards, and their suffixes.
-FOLDERS = {f"{kind}-{shards}": (shards, suffixes) for kind, suffixes in SUFFIXES.items() for shards in (6, 10_000, 100_000)}
+FOLDERS = {
+    f"{kind}-{shards}": (shards, suffixes)
+    for kind, suffixes in SUFFIXES.items()
+    for shards in (6, 10_000, 100_000)
+}
 
 
 def make_samples(seed: int, images: int) -> Iterator[tuple[bytes, int]]:
@@ -62,7 +66,13 @@ def make_parquet(seed: int, images: int) -> bytes:
 
 
 def weed_shell(master: str, command: str) -> None:
-    subprocess.run(["weed", "shell", f"-master={master}"], input=command, text=True, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        ["weed", "shell", f"-master={master}"],
+        input=command,
+        text=True,
+        check=True,
+        stdout=subprocess.DEVNULL,
+    )
 
 
 # Encodes a length-delimited protobuf field: its tag, its length as a varint, and its content.
@@ -75,7 +85,9 @@ def protobuf_field(number: int, content: bytes) -> bytes:
 
 
 def link_objects(master: str, originals: str, links: dict[str, str]) -> None:
-    """Gives each key of `links` the content of the object in the folder `originals` whose name is its value."""
+    """Gives each key of `links` the content of the object in the folder `originals` whose name is
+    its value.
+    """
     with tempfile.TemporaryDirectory() as scratch:
         file = Path(scratch, "entries.meta")
         # Export SeaweedFS's metadata of the originals, write a renamed copy for each link, and
@@ -86,12 +98,20 @@ def link_objects(master: str, originals: str, links: dict[str, str]) -> None:
             (length,) = struct.unpack_from(">I", saved)
             entries.append(saved[4 : 4 + length])
             saved = saved[4 + length :]
-        by_name = {name: next(entry for entry in entries if protobuf_field(1, name.encode()) in entry) for name in set(links.values())}
+        by_name = {
+            name: next(entry for entry in entries if protobuf_field(1, name.encode()) in entry)
+            for name in set(links.values())
+        }
         with file.open("wb") as output:
             for key, original in links.items():
                 folder, name = key.rsplit("/", 1)
-                # Later fields of a protobuf message override earlier ones: here the folder and the name.
-                entry = by_name[original] + protobuf_field(1, f"/buckets/{BUCKET}/{folder}".encode()) + protobuf_field(2, protobuf_field(1, name.encode()))
+                # Later fields of a protobuf message override earlier ones: here the folder and the
+                # name.
+                entry = (
+                    by_name[original]
+                    + protobuf_field(1, f"/buckets/{BUCKET}/{folder}".encode())
+                    + protobuf_field(2, protobuf_field(1, name.encode()))
+                )
                 output.write(struct.pack(">I", len(entry)) + entry)
         weed_shell(master, f"fs.meta.load -v=false {file}")
 
@@ -101,7 +121,11 @@ def upload(arguments: argparse.Namespace) -> None:
     store.create_bucket(Bucket=BUCKET)
     for suffix, make in {".tar": make_shard, ".parquet": make_parquet}.items():
         for seed in range(ORIGINALS):
-            store.put_object(Bucket=BUCKET, Key=f"originals/original-{seed}{suffix}", Body=make(seed, SHARD_SAMPLES))
+            store.put_object(
+                Bucket=BUCKET,
+                Key=f"originals/original-{seed}{suffix}",
+                Body=make(seed, SHARD_SAMPLES),
+            )
         store.put_object(Bucket=BUCKET, Key=f"test/test-0{suffix}", Body=make(ORIGINALS, 1_000))
     subprocess.run(["convoy", "data", "index", f"s3://{BUCKET}/originals"], check=True)
     links = {}
@@ -112,7 +136,9 @@ def upload(arguments: argparse.Namespace) -> None:
             for suffix in suffixes:
                 links[f"{folder}/{stem}{suffix}"] = f"original-{number % ORIGINALS}{suffix}"
         names = [stem + suffixes[0] for stem in stems]
-        info = {"splits": {"train": {"filenames": names, "shard_lengths": [SHARD_SAMPLES] * shards}}}
+        info = {
+            "splits": {"train": {"filenames": names, "shard_lengths": [SHARD_SAMPLES] * shards}}
+        }
         store.put_object(Bucket=BUCKET, Key=f"{folder}/_info.json", Body=json.dumps(info).encode())
     link_objects(arguments.master, "originals", links)
 
@@ -126,7 +152,10 @@ def start(arguments: argparse.Namespace) -> None:
         shards, (suffix, *_) = FOLDERS[folder]
         with running_cluster(1) as cluster:
             data, started = f"s3://{BUCKET}", time.monotonic()
-            settings = f"--set data.train={data}/{folder}/train-*{suffix} --set data.test={data}/test/test-*{suffix}"
+            settings = (
+                f"--set data.train={data}/{folder}/train-*{suffix} --set "
+                f"data.test={data}/test/test-*{suffix}"
+            )
             if not arguments.full_index:
                 settings += " --set data.lazy_index=true"
             name = cluster.convoy(f"submit job.toml --workers 1 {settings}")
@@ -135,19 +164,30 @@ def start(arguments: argparse.Namespace) -> None:
             job = cluster.wait_for_step(name, 200)
             worker, agent = peak_mb(job["workers"][0]["pid"]), peak_mb(cluster.processes[1].pid)
             samples = shards * SHARD_SAMPLES
-            print(f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak memory: worker {worker:.0f} MB, agent {agent:.0f} MB")
+            print(
+                f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak memory: "
+                f"worker {worker:.0f} MB, agent {agent:.0f} MB"
+            )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     commands = parser.add_subparsers(required=True)
     command = commands.add_parser("upload")
     command.add_argument("folders", nargs="*")
-    command.add_argument("--master", default="127.0.0.1:9333", help="the address of SeaweedFS's master")
+    command.add_argument(
+        "--master", default="127.0.0.1:9333", help="the address of SeaweedFS's master"
+    )
     command.set_defaults(run=upload)
     command = commands.add_parser("start")
     command.add_argument("folders", nargs="*")
-    command.add_argument("--full-index", action="store_true", help="index the whole dataset before training, instead of setting data.lazy_index")
+    command.add_argument(
+        "--full-index",
+        action="store_true",
+        help="index the whole dataset before training, instead of setting data.lazy_index",
+    )
     command.set_defaults(run=start)
     arguments = parser.parse_args()
     arguments.run(arguments)

@@ -1,4 +1,7 @@
-"""The U-Net of Ronneberger et al. (2015) with BatchNorm, padding and a quarter of the channels, for recompute.py."""
+"""The U-Net of Ronneberger et al. (2015) with BatchNorm, padding and a quarter of the channels, for
+recompute.py.
+"""
+
 from itertools import pairwise
 
 import torch
@@ -10,7 +13,11 @@ WIDTHS = (16, 32, 64, 128, 256)
 
 def block(inputs: int, outputs: int) -> nn.Sequential:
     def layers(channels: int) -> list[nn.Module]:
-        return [nn.Conv2d(channels, outputs, 3, padding=1, bias=False), nn.BatchNorm2d(outputs), nn.ReLU(inplace=True)]
+        return [
+            nn.Conv2d(channels, outputs, 3, padding=1, bias=False),
+            nn.BatchNorm2d(outputs),
+            nn.ReLU(inplace=True),
+        ]
 
     return nn.Sequential(*layers(inputs), *layers(outputs))
 

@@ -132,7 +132,11 @@ def rsync_round(folder: Path) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, help="folder that contains convoy, convoy-agent and convoy-coordinator")
+    parser.add_argument(
+        "programs",
+        type=Path,
+        help="folder that contains convoy, convoy-agent and convoy-coordinator",
+    )
     parser.add_argument("scratch", type=Path, help="folder on the disk to be measured")
     parser.add_argument("--files", type=int, default=100_000)
     parser.add_argument("--file-bytes", type=int, default=40_000)

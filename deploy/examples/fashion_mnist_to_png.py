@@ -7,7 +7,18 @@ import zlib
 from collections import Counter
 from pathlib import Path
 
-CLASSES = ["top", "trouser", "pullover", "dress", "coat", "sandal", "shirt", "sneaker", "bag", "boot"]
+CLASSES = [
+    "top",
+    "trouser",
+    "pullover",
+    "dress",
+    "coat",
+    "sandal",
+    "shirt",
+    "sneaker",
+    "bag",
+    "boot",
+]
 SIDE = 28
 # The IDX headers, which precede one byte for each pixel or label.
 IMAGES_HEADER_BYTES = 16
@@ -23,7 +34,12 @@ def grey_png(pixels: bytes) -> bytes:
     header = struct.pack(">IIBBBBB", SIDE, SIDE, 8, 0, 0, 0, 0)
     # Each row begins with its filter type, where 0 is none.
     rows = b"".join(b"\0" + pixels[start : start + SIDE] for start in range(0, len(pixels), SIDE))
-    return b"\x89PNG\r\n\x1a\n" + png_chunk(b"IHDR", header) + png_chunk(b"IDAT", zlib.compress(rows)) + png_chunk(b"IEND", b"")
+    return (
+        b"\x89PNG\r\n\x1a\n"
+        + png_chunk(b"IHDR", header)
+        + png_chunk(b"IDAT", zlib.compress(rows))
+        + png_chunk(b"IEND", b"")
+    )
 
 
 def write_split(source: Path, prefix: str, max_images: int, destination: Path) -> None:
@@ -43,7 +59,9 @@ def write_split(source: Path, prefix: str, max_images: int, destination: Path) -
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("source", type=Path, help="the folder with the four .gz files")
-    parser.add_argument("destination", type=Path, help="the folder in which to create train/ and test/")
+    parser.add_argument(
+        "destination", type=Path, help="the folder in which to create train/ and test/"
+    )
     arguments = parser.parse_args()
     write_split(arguments.source, "train", 5_000, arguments.destination / "train")
     write_split(arguments.source, "t10k", 1_000, arguments.destination / "test")

@@ -16,7 +16,10 @@ def serve(path, host, torch_folder):
     address = f"http://{host}:{server.server_port}"
 
     parent, name = os.path.split(os.environ["CONVOY_PORTABLE_PYTHON"])
-    run(f"tar -C {parent} --hard-dereference -c {name}/bin {name}/lib | gzip -1 > {path}/python.tar.gz")
+    run(
+        f"tar -C {parent} --hard-dereference -c {name}/bin {name}/lib | gzip -1 > "
+        f"{path}/python.tar.gz"
+    )
     version = run(f"{parent}/{name}/bin/python3 --version").split()[1]
     python = {
         "name": "cpython",

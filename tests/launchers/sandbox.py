@@ -1,4 +1,6 @@
-"""What the tests on Slurm and Kubernetes share: namespaces without a route out, a small job, and the commands of the manual."""
+"""What the tests on Slurm and Kubernetes share: namespaces without a route out, a small job, and
+the commands of the manual.
+"""
 
 import json
 import os
@@ -44,15 +46,31 @@ folder = "checkpoints"
 
 
 def enter(more_namespaces=(), prefix=()):
-    """Runs this script again as the first process of new namespaces, so that all it starts ends with it. Outside it returns the exit code, and inside None."""
+    """Runs this script again as the first process of new namespaces, so that all it starts ends
+    with it. Outside it returns the exit code, and inside None.
+    """
     if INSIDE in os.environ:
         return None
     with tempfile.TemporaryDirectory(prefix="convoy-launchers-") as folder:
         os.chmod(folder, 0o755)
-        environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+        environment = {
+            name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")
+        }
         environment[INSIDE] = folder
-        environment["PATH"] = os.pathsep.join([os.environ["CONVOY_BIN_DIR"], os.environ["PATH"], "/usr/sbin"])
-        unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child", *more_namespaces]
+        environment["PATH"] = os.pathsep.join(
+            [os.environ["CONVOY_BIN_DIR"], os.environ["PATH"], "/usr/sbin"]
+        )
+        unshare = [
+            "unshare",
+            "--net",
+            "--mount",
+            "--uts",
+            "--pid",
+            "--fork",
+            "--mount-proc",
+            "--kill-child",
+            *more_namespaces,
+        ]
         # A shell as the first process collects the orphans of killed daemons.
         again = ["sh", "-c", '"$@"; exit $?', "sh", sys.executable, "-B", *sys.argv]
         return subprocess.run([*prefix, *unshare, *again], env=environment, check=False).returncode
@@ -76,19 +94,30 @@ def set_up_network(hosts, bridge, address, name_server):
 
 
 def attempt(line, **options):
-    return subprocess.run(line, shell=True, text=True, capture_output=True, timeout=TIMEOUT_S, check=False, **options)
+    return subprocess.run(
+        line, shell=True, text=True, capture_output=True, timeout=TIMEOUT_S, check=False, **options
+    )
 
 
 def run(line, **options):
     """The standard output of a line of shell that must succeed."""
     ended = attempt(line, **options)
-    assert ended.returncode == 0, f"{line} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
+    assert ended.returncode == 0, (
+        f"{line} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
+    )
     return ended.stdout.strip()
 
 
 def start(line, log, **options):
     with open(log, "a") as output:
-        return subprocess.Popen(f"exec {line}", shell=True, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options)
+        return subprocess.Popen(
+            f"exec {line}",
+            shell=True,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            **options,
+        )
 
 
 def eventually(what, look, explain=str):
@@ -113,8 +142,12 @@ def write_job(path, epochs):
     (path / "data").mkdir(parents=True)
     draw = random.Random(7)
     for split, count in (("train", 2400), ("test", 48)):
-        (path / f"data/{split}-images").write_bytes(struct.pack(">4I", 0x803, count, 12, 12) + draw.randbytes(count * 12 * 12))
-        (path / f"data/{split}-labels").write_bytes(struct.pack(">2I", 0x801, count) + bytes(index % 4 for index in range(count)))
+        (path / f"data/{split}-images").write_bytes(
+            struct.pack(">4I", 0x803, count, 12, 12) + draw.randbytes(count * 12 * 12)
+        )
+        (path / f"data/{split}-labels").write_bytes(
+            struct.pack(">2I", 0x801, count) + bytes(index % 4 for index in range(count))
+        )
     (path / "job.toml").write_text(SPEC.format(epochs=epochs))
     return path
 

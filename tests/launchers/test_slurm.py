@@ -1,4 +1,6 @@
-"""The commands of docs/how-to/run-on-slurm.md on a real Slurm; `cargo xtask test --long slurm` runs this."""
+"""The commands of docs/how-to/run-on-slurm.md on a real Slurm; `cargo xtask test --long slurm` runs
+this.
+"""
 
 import json
 import os
@@ -35,14 +37,19 @@ def wait_for(log, pattern, times=1):
 
 def wait_for_step_after(log, saved):
     def look():
-        return any(int(step) > saved for step in re.findall(r"checkpoint after step (\d+)", log.read_text().replace(",", "")))
+        return any(
+            int(step) > saved
+            for step in re.findall(r"checkpoint after step (\d+)", log.read_text().replace(",", ""))
+        )
 
     eventually(f"the job is past step {saved}", look, log.read_text)
 
 
 def seconds_until(line, pattern, path):
     began = time.monotonic()
-    with subprocess.Popen(line, shell=True, cwd=path, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+    with subprocess.Popen(
+        line, shell=True, cwd=path, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
         lines = [(time.monotonic() - began, text) for text in process.stdout]
     times = [seconds for seconds, text in lines if re.search(pattern, text)]
     assert process.returncode == 0 and times, lines
@@ -80,13 +87,17 @@ class Slurm(unittest.TestCase):
         (self.path / ".convoyignore").write_text("*.kill\n")
         with open(self.path / "lightning_classifier.py", "a") as script:
             script.write("import kills\nkills.install(globals())\n")
-        packages = os.pathsep.join(str(ROOT / ".tools" / name) for name in ("lightning", "example-packages", "torchvision"))
+        packages = os.pathsep.join(
+            str(ROOT / ".tools" / name) for name in ("lightning", "example-packages", "torchvision")
+        )
         options = {"cwd": self.path, "env": {**os.environ, "PYTHONPATH": packages}}
         job = "lightning_classifier.toml --set training.data_shards=4" + SUMMARY
         run(f"convoy run {job} --workers 1", **options)
         reference = weights(self.path / "summary.json")
         (self.path / "20.kill").touch()
-        output = run(documented("srun -N3 $GPUS convoy run").replace("job.toml", job) + " 2>&1", **options)
+        output = run(
+            documented("srun -N3 $GPUS convoy run").replace("job.toml", job) + " 2>&1", **options
+        )
         self.assertFalse((self.path / "20.kill").exists(), output)
         for words in ("3 workers", "exactly once", reference):
             self.assertIn(words, output)
@@ -104,7 +115,11 @@ class Slurm(unittest.TestCase):
         wait_for_step_after(log, saved)
         run(f"scancel {job}")
         self.assertGreater(int(wait_for(log, SAVED, 2)), saved)
-        eventually("it stays cancelled", lambda: "JobState=CANCELLED" in run(f"scontrol show job {job}"), log.read_text)
+        eventually(
+            "it stays cancelled",
+            lambda: "JobState=CANCELLED" in run(f"scontrol show job {job}"),
+            log.read_text,
+        )
 
     def test_requeued_job_continues_on_fewer_nodes_and_ends_with_the_weights_of_one_machine(self):
         job, log = self.submit(EPOCHS, documented("sbatch "))
@@ -115,16 +130,28 @@ class Slurm(unittest.TestCase):
         # It also runs the batch script.
         slurm_cluster.kill_node("n1")
         wait_for(log, "on 2 tasks")
-        eventually("the job ends", lambda: "JobState=COMPLETED" in run(f"scontrol show job {job}"), log.read_text)
+        eventually(
+            "the job ends",
+            lambda: "JobState=COMPLETED" in run(f"scontrol show job {job}"),
+            log.read_text,
+        )
         self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
-        self.assertEqual(log.read_text().count("exactly once: each of 2,400 samples in each of"), 1, log.read_text())
+        self.assertEqual(
+            log.read_text().count("exactly once: each of 2,400 samples in each of"),
+            1,
+            log.read_text(),
+        )
         self.assertEqual([run.name for run in (self.path / "checkpoints").iterdir()], ["job-1"])
 
     def test_one_task_prints_and_names_the_key_that_leaves_tasks_without_a_worker(self):
         write_job(self.path, 1)
         ended = attempt("srun -N3 --ntasks-per-node=2 convoy run job.toml", cwd=self.path)
         self.assertEqual(ended.returncode, 0, ended.stderr)
-        for words in ("3 workers for 1 epoch", "3 coordinators", "only 3 of 6 slots will be used, because training.data_shards = 3"):
+        for words in (
+            "3 workers for 1 epoch",
+            "3 coordinators",
+            "only 3 of 6 slots will be used, because training.data_shards = 3",
+        ):
             self.assertEqual(ended.stderr.count(words), 1, ended.stderr)
         self.assertEqual(ended.stdout.count("weights SHA-256"), 1, ended.stdout)
         self.assertEqual([path.name for path in (self.path / ".convoy").glob(".slurm*")], [])
@@ -134,25 +161,40 @@ class Slurm(unittest.TestCase):
         (self.path / "data/train-labels").unlink()
         ended = attempt(documented("srun -N3 $GPUS convoy run"), cwd=self.path)
         self.assertNotEqual(ended.returncode, 0)
-        self.assertEqual(len([line for line in ended.stderr.splitlines() if line.startswith("error:")]), 1, ended.stderr)
+        self.assertEqual(
+            len([line for line in ended.stderr.splitlines() if line.startswith("error:")]),
+            1,
+            ended.stderr,
+        )
         self.assertIn("train-labels", ended.stderr)
 
     def test_too_few_tasks_are_refused_at_once(self):
         spec = write_job(self.path, 1) / "job.toml"
         spec.write_text(spec.read_text().replace("min_workers = 1", "min_workers = 3"))
         ended = attempt("srun -N2 convoy run job.toml --local-addr eth0", cwd=self.path)
-        self.assertEqual((ended.returncode, ended.stderr.count("elastic.min_workers = 3")), (1, 1), ended.stderr)
+        self.assertEqual(
+            (ended.returncode, ended.stderr.count("elastic.min_workers = 3")), (1, 1), ended.stderr
+        )
 
     def test_job_that_is_requeued_after_its_run_does_not_train_again(self):
         write_job(self.path, 1)
-        script = 'srun convoy run job.toml --local-addr eth0; [ -n "$SLURM_RESTART_COUNT" ] || { scontrol requeue $SLURM_JOB_ID; sleep infinity; }'
-        job = run(f"sbatch -N2 --requeue --open-mode=append --parsable --wrap '{script}'", cwd=self.path)
+        script = (
+            'srun convoy run job.toml --local-addr eth0; [ -n "$SLURM_RESTART_COUNT" ] || { '
+            "scontrol requeue $SLURM_JOB_ID; sleep infinity; }"
+        )
+        job = run(
+            f"sbatch -N2 --requeue --open-mode=append --parsable --wrap '{script}'", cwd=self.path
+        )
         wait_for(self.path / f"slurm-{job}.out", "job-1 has already finished")
 
     def test_tasks_with_a_number_of_workers_stay_separate_jobs_and_say_so(self):
         write_job(self.path, 1)
         ended = attempt("srun -N3 convoy run job.toml --workers 1", cwd=self.path)
-        self.assertEqual((ended.returncode, ended.stderr.count("each of the 3 tasks trains a job of its own")), (0, 1), ended.stderr)
+        self.assertEqual(
+            (ended.returncode, ended.stderr.count("each of the 3 tasks trains a job of its own")),
+            (0, 1),
+            ended.stderr,
+        )
         self.assertEqual(len(list((self.path / "checkpoints").iterdir())), 3)
 
     def test_task_of_an_array_requeues_only_itself(self):
@@ -170,7 +212,9 @@ class Slurm(unittest.TestCase):
         write_job(self.path, 1)
         log = self.path / "output"
         script = ["script", "--quiet", "--flush", "--return", "--command", line, log]
-        with subprocess.Popen(script, cwd=self.path, text=True, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as terminal:
+        with subprocess.Popen(
+            script, cwd=self.path, text=True, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
+        ) as terminal:
             print(typed, file=terminal.stdin, flush=True)
             self.assertEqual(terminal.wait(sandbox.TIMEOUT_S), 0, log.read_text())
         return log.read_text()
@@ -178,16 +222,29 @@ class Slurm(unittest.TestCase):
     def test_interactive_shell_trains_on_its_own_node_and_can_launch_on_all(self):
         typed = "convoy run job.toml && srun --overlap bash -c 'convoy run job.toml; exit $?'; exit"
         output = self.on_terminal("srun -N2 --pty env HISTFILE= bash --norc", typed)
-        self.assertEqual(re.findall(r"only this node|on \d tasks?", output), ["only this node", "on 1 task", "on 2 tasks"], output)
+        self.assertEqual(
+            re.findall(r"only this node|on \d tasks?", output),
+            ["only this node", "on 1 task", "on 2 tasks"],
+            output,
+        )
 
     def test_script_on_a_terminal_trains_on_all_nodes(self):
-        self.assertIn("on 2 tasks", self.on_terminal("srun -N2 --pty bash -c 'convoy run job.toml; exit $?'"))
+        self.assertIn(
+            "on 2 tasks", self.on_terminal("srun -N2 --pty bash -c 'convoy run job.toml; exit $?'")
+        )
 
     def test_run_names_its_interface_and_suggests_infiniband(self):
         write_job(self.path, 1)
         with slurm_cluster.second_network("ib0"):
-            default, chosen = (run(f"srun -N3 convoy run job.toml {flags} 2>&1", cwd=self.path) for flags in ("", "--local-addr ib0"))
-        self.assertIn("warning: gradients use eth0 [n1, n2, n3]; InfiniBand is available; add --local-addr ib0", default)
+            default, chosen = (
+                run(f"srun -N3 convoy run job.toml {flags} 2>&1", cwd=self.path)
+                for flags in ("", "--local-addr ib0")
+            )
+        self.assertIn(
+            "warning: gradients use eth0 [n1, n2, n3]; InfiniBand is available; add "
+            "--local-addr ib0",
+            default,
+        )
         self.assertIn("gradients use ib0 [n1, n2, n3]\n", chosen)
 
     def test_doctor_reports_once_on_what_the_flags_grant(self):
@@ -206,27 +263,54 @@ class Slurm(unittest.TestCase):
 
     def test_benchmarks_run_inside_an_allocation(self):
         write_job(self.path, 1)
-        print(run(documented("srun -N3 $GPUS convoy bench allreduce") + " --sizes 1KiB,1MiB --json allreduce.json", cwd=self.path))
-        self.assertEqual(json.loads((self.path / "allreduce.json").read_text())["nodes"], ["n1", "n2", "n3"])
-        print(run(documented("srun -N3 $GPUS convoy bench scaling") + " --seconds 2 --json scaling.json", cwd=self.path))
+        print(
+            run(
+                documented("srun -N3 $GPUS convoy bench allreduce")
+                + " --sizes 1KiB,1MiB --json allreduce.json",
+                cwd=self.path,
+            )
+        )
+        self.assertEqual(
+            json.loads((self.path / "allreduce.json").read_text())["nodes"], ["n1", "n2", "n3"]
+        )
+        print(
+            run(
+                documented("srun -N3 $GPUS convoy bench scaling")
+                + " --seconds 2 --json scaling.json",
+                cwd=self.path,
+            )
+        )
         rows = json.loads((self.path / "scaling.json").read_text())["rows"]
         self.assertEqual([(row["workers"], row["nodes"]) for row in rows], [(1, 1), (2, 2), (3, 3)])
 
     def test_first_step_is_timed_beside_torchrun(self):
         write_job(self.path, 1)
         # With compiled bytecode, as an ordinary installation has it.
-        python = f"env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX={folder('bytecode')} {sys.executable}"
-        torchrun = f"{python} -m torch.distributed.run --nnodes 3 --rdzv-backend c10d --rdzv-endpoint n1 {ROOT}/tests/launchers/first_step.py"
+        python = (
+            f"env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX={folder('bytecode')} "
+            f"{sys.executable}"
+        )
+        torchrun = (
+            f"{python} -m torch.distributed.run --nnodes 3 --rdzv-backend c10d --rdzv-endpoint n1 "
+            f"{ROOT}/tests/launchers/first_step.py"
+        )
         # Convoy's line comes later than its first step, with the first report of one.
         convoy = documented("srun -N3 $GPUS convoy run")
-        contenders = {"convoy": (convoy, r"step [1-9]"), "torchrun": (convoy.replace("convoy run job.toml", torchrun), "step 1 is done")}
+        contenders = {
+            "convoy": (convoy, r"step [1-9]"),
+            "torchrun": (convoy.replace("convoy run job.toml", torchrun), "step 1 is done"),
+        }
         seconds = {name: [] for name in contenders}
         # The first round fills the caches.
         for _ in range(4):
             for name, (line, pattern) in contenders.items():
                 seconds[name].append(seconds_until(line, pattern, self.path))
         for name, (_, *times) in seconds.items():
-            print(f"\nfrom srun to the first step, {name}: median {statistics.median(times):.2f} s, {min(times):.2f} to {max(times):.2f}", end=" ")
+            print(
+                f"\nfrom srun to the first step, {name}: median {statistics.median(times):.2f} s, "
+                f"{min(times):.2f} to {max(times):.2f}",
+                end=" ",
+            )
 
 
 if __name__ == "__main__":

@@ -131,7 +131,7 @@ fn exporter_ends_its_run_or_gives_up_after_permanent_errors() {
     let mut command = Command::new("python3");
     command
         .arg(tests.join("processes/trackers/failing_trackers.py"))
-        .arg(tests.join("../deploy/python/convoy/tracking.py"))
+        .env("PYTHONPATH", tests.join("../deploy/python"))
         .env("MLFLOW_TRACKING_URI", "unused");
     let output = command.output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -1,14 +1,12 @@
 """Training steps of PyTorch as its users write them."""
 
 import contextlib
-import functools
 import gzip
 import json
 import os
 import struct
 import sys
 import time
-import types
 
 import torch
 import torch.nn.functional as F
@@ -103,19 +101,11 @@ class Resnet(nn.Module):
         return self.fc(torch.flatten(x, 1))
 
 
-@functools.cache
-def exporter(files):
-    """Its last module. Loaded once, since it registers operators."""
-    for file, text in files[1:]:
-        tool = types.ModuleType(file.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
-        tool.__package__, sys.modules[tool.__name__] = "convoy_export", tool
-        exec(text, tool.__dict__)
-    return tool
-
-
 def exported(config):
     """The module that a network file was made from, with random weights."""
-    tool = exporter(tuple(map(tuple, config["exporter"])))
+    sys.path.append(config["exporter"])
+    import convoy_export.main as tool
+
     classes = config["model"]["classes"]
     loaded = tool.load(config["source"], classes, False)
     return tool.Network(loaded.module.float(), tool.Task(loaded.module, loaded.images, classes)).train()

@@ -28,8 +28,32 @@ use crate::job_locator::LocatedJob;
 use crate::job_polling::poll_job;
 use crate::metric_rows::RowReader;
 
-/// The script is embedded, since the user's Python may not have the `convoy` package installed.
-const SOURCE: &str = include_str!("../../../deploy/python/convoy/tracking.py");
+macro_rules! modules {
+    ($($name:literal),*) => {
+        [$((
+            concat!("convoy_tracking.", $name),
+            include_str!(concat!("../../../deploy/python/convoy_tracking/", $name, ".py")),
+        )),*]
+    };
+}
+
+/// The name and source of the exporter's modules, each after those that it imports. They are
+/// embedded, so that nothing has to be installed in the user's Python.
+const MODULES: [(&str, &str); 5] = modules![
+    "errors",
+    "messages",
+    "mlflow_tracker",
+    "wandb_tracker",
+    "export"
+];
+/// Loads the modules and runs the last one. They travel in a variable, because standard input
+/// carries the messages.
+const BOOTSTRAP: &str = "\
+import json, os, sys, types
+for name, source in json.loads(os.environ.pop('CONVOY_TRACKING')):
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(source, vars(module))
+module.main(sys.argv[1])";
 /// The kinds of job events that are sent to the tracker as tags.
 const RECOVERIES: [&str; 4] = ["worker-lost", "job-restored", "job-paused", "job-resumed"];
 /// Keeps a job that loses workers for weeks from flooding its page in the tracker.
@@ -124,10 +148,8 @@ fn wait_for_success(python: &mut Child, tracker: Tracker) -> anyhow::Result<()> 
 /// only checks the tracker's library and configuration.
 fn python_command(python: Option<&Path>, tracker: Tracker) -> anyhow::Result<Command> {
     let mut command = Command::new(convoy_process::python::find_python(python)?);
-    // The source travels in a variable, because standard input carries the messages.
-    let bootstrap = "import os; exec(os.environ.pop('CONVOY_TRACKING'))";
-    command.args(["-u", "-c", bootstrap, tracker.name()]);
-    command.env("CONVOY_TRACKING", SOURCE);
+    command.args(["-u", "-c", BOOTSTRAP, tracker.name()]);
+    command.env("CONVOY_TRACKING", json!(MODULES).to_string());
     Ok(command)
 }
 

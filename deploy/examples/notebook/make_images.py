@@ -21,7 +21,9 @@ def make_images(folder: Path) -> None:
                 image = Image.new("RGB", (SIDE, SIDE), tuple(rng.randrange(80) for _ in range(3)))
                 circle = (rng.uniform(14, 18), rng.uniform(14, 18), rng.uniform(10, 13))
                 colour = tuple(rng.randrange(150, 256) for _ in range(3))
-                ImageDraw.Draw(image).regular_polygon(circle, corners, rotation=rng.uniform(-15, 15), fill=colour)
+                ImageDraw.Draw(image).regular_polygon(
+                    circle, corners, rotation=rng.uniform(-15, 15), fill=colour
+                )
                 image.save(folder / split / shape / f"{index}.png")
 
 

@@ -1,11 +1,15 @@
-"""Searches for a learning rate with Optuna, on this machine. First run `python make_images.py shapes`."""
+"""Searches for a learning rate with Optuna, on this machine. First run `python make_images.py
+shapes`.
+"""
 
 import convoy
 import optuna
 
 
 def objective(trial: optuna.Trial) -> float:
-    settings = {"optimizer.learning_rate": trial.suggest_float("learning_rate", 1e-3, 0.1, log=True)}
+    settings = {
+        "optimizer.learning_rate": trial.suggest_float("learning_rate", 1e-3, 0.1, log=True)
+    }
     return convoy.run("shapes.toml", workers=1, set=settings).wait().results()["validation/loss"]
 
 

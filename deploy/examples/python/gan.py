@@ -15,16 +15,28 @@ NOISE = 100
 
 
 def generator(width: int) -> nn.Module:
-    layers: list[nn.Module] = [nn.ConvTranspose2d(NOISE, 8 * width, 4, bias=False), nn.BatchNorm2d(8 * width), nn.ReLU()]
+    layers: list[nn.Module] = [
+        nn.ConvTranspose2d(NOISE, 8 * width, 4, bias=False),
+        nn.BatchNorm2d(8 * width),
+        nn.ReLU(),
+    ]
     for channels in (4 * width, 2 * width, width):
-        layers += [nn.ConvTranspose2d(2 * channels, channels, 4, 2, 1, bias=False), nn.BatchNorm2d(channels), nn.ReLU()]
+        layers += [
+            nn.ConvTranspose2d(2 * channels, channels, 4, 2, 1, bias=False),
+            nn.BatchNorm2d(channels),
+            nn.ReLU(),
+        ]
     return nn.Sequential(*layers, nn.ConvTranspose2d(width, 3, 4, 2, 1), nn.Sigmoid())
 
 
 def discriminator(width: int) -> nn.Module:
     layers: list[nn.Module] = [nn.Conv2d(3, width, 4, 2, 1), nn.LeakyReLU(0.2)]
     for channels in (width, 2 * width, 4 * width):
-        layers += [nn.Conv2d(channels, 2 * channels, 4, 2, 1, bias=False), nn.BatchNorm2d(2 * channels), nn.LeakyReLU(0.2)]
+        layers += [
+            nn.Conv2d(channels, 2 * channels, 4, 2, 1, bias=False),
+            nn.BatchNorm2d(2 * channels),
+            nn.LeakyReLU(0.2),
+        ]
     return nn.Sequential(*layers, nn.Conv2d(8 * width, 1, 4), nn.Flatten())
 
 

@@ -26,16 +26,22 @@ def validation_dataset(validation_samples: int = 32) -> Shapes:
 
 def collate(samples: list[tuple[Tensor, Target]]) -> Batch:
     # torchvision reserves label 0 for the background.
-    return [image for image, _ in samples], [target | {"labels": target["labels"] + 1} for _, target in samples]
+    return [image for image, _ in samples], [
+        target | {"labels": target["labels"] + 1} for _, target in samples
+    ]
 
 
 def model(width: int = 32) -> nn.Module:
     # Sized for a CPU. For photos, return torchvision's maskrcnn_resnet50_fpn(num_classes=...).
     return mask_rcnn.MaskRCNN(
-        backbone_utils.BackboneWithFPN(resnet18(), {"layer1": "0", "layer2": "1"}, [64, 128], width),
+        backbone_utils.BackboneWithFPN(
+            resnet18(), {"layer1": "0", "layer2": "1"}, [64, 128], width
+        ),
         min_size=SIZE,
         max_size=SIZE,
-        rpn_anchor_generator=anchor_utils.AnchorGenerator([[16], [24], [32]], [[0.5, 1.0, 2.0]] * 3),
+        rpn_anchor_generator=anchor_utils.AnchorGenerator(
+            [[16], [24], [32]], [[0.5, 1.0, 2.0]] * 3
+        ),
         rpn_post_nms_top_n_train=64,
         rpn_post_nms_top_n_test=16,
         box_batch_size_per_image=32,
@@ -61,7 +67,9 @@ def metrics() -> MeanAveragePrecision:
 
 def evaluate(model: nn.Module, batch: Batch, metrics: MeanAveragePrecision) -> None:
     images, targets = batch
-    metrics.update([found | {"masks": found["masks"][:, 0] > 0.5} for found in model(images)], targets)
+    metrics.update(
+        [found | {"masks": found["masks"][:, 0] > 0.5} for found in model(images)], targets
+    )
 
 
 def summarize(metrics: MeanAveragePrecision) -> dict[str, Tensor]:

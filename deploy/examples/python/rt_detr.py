@@ -23,16 +23,47 @@ def validation_dataset(validation_samples: int = 32) -> Shapes:
 
 
 def collate(samples: list[tuple[Tensor, Target]]) -> dict[str, Any]:
-    labels = [{"class_labels": target["labels"], "boxes": box_convert(target["boxes"], "xyxy", "cxcywh") / SIZE} for _, target in samples]
+    labels = [
+        {
+            "class_labels": target["labels"],
+            "boxes": box_convert(target["boxes"], "xyxy", "cxcywh") / SIZE,
+        }
+        for _, target in samples
+    ]
     return {"pixel_values": torch.stack([image for image, _ in samples]), "labels": labels}
 
 
 def model(width: int = 64) -> nn.Module:
     # Sized for a CPU. To fine-tune, return RTDetrForObjectDetection.from_pretrained(...).train().
-    backbone = RTDetrResNetConfig(embedding_size=width, hidden_sizes=[width] * 4, depths=[1] * 4, layer_type="basic", out_indices=[2, 3, 4])
-    encoder = {"encoder_in_channels": [width] * 3, "encoder_hidden_dim": width, "encoder_ffn_dim": 2 * width}
-    decoder = {"decoder_in_channels": [width] * 3, "d_model": width, "decoder_ffn_dim": 2 * width, "decoder_layers": 2, "num_queries": 16, "num_denoising": 8}
-    return RTDetrForObjectDetection(RTDetrConfig(backbone_config=backbone, freeze_backbone_batch_norms=False, num_labels=CLASSES, **encoder, **decoder))
+    backbone = RTDetrResNetConfig(
+        embedding_size=width,
+        hidden_sizes=[width] * 4,
+        depths=[1] * 4,
+        layer_type="basic",
+        out_indices=[2, 3, 4],
+    )
+    encoder = {
+        "encoder_in_channels": [width] * 3,
+        "encoder_hidden_dim": width,
+        "encoder_ffn_dim": 2 * width,
+    }
+    decoder = {
+        "decoder_in_channels": [width] * 3,
+        "d_model": width,
+        "decoder_ffn_dim": 2 * width,
+        "decoder_layers": 2,
+        "num_queries": 16,
+        "num_denoising": 8,
+    }
+    return RTDetrForObjectDetection(
+        RTDetrConfig(
+            backbone_config=backbone,
+            freeze_backbone_batch_norms=False,
+            num_labels=CLASSES,
+            **encoder,
+            **decoder,
+        )
+    )
 
 
 def loss(model: nn.Module, batch: dict[str, Any], progress: Any) -> Tensor:
@@ -50,11 +81,22 @@ def metrics() -> MeanAveragePrecision:
     return MeanAveragePrecision(box_format="cxcywh")
 
 
-def evaluate(model: nn.Module, batch: dict[str, Any], metrics: MeanAveragePrecision) -> dict[str, Tensor]:
+def evaluate(
+    model: nn.Module, batch: dict[str, Any], metrics: MeanAveragePrecision
+) -> dict[str, Tensor]:
     output = model(**batch)
     scores, labels = output.logits.sigmoid().max(dim=-1)
-    found = [{"boxes": boxes * SIZE, "scores": scores[index], "labels": labels[index]} for index, boxes in enumerate(output.pred_boxes)]
-    metrics.update(found, [{"boxes": target["boxes"] * SIZE, "labels": target["class_labels"]} for target in batch["labels"]])
+    found = [
+        {"boxes": boxes * SIZE, "scores": scores[index], "labels": labels[index]}
+        for index, boxes in enumerate(output.pred_boxes)
+    ]
+    metrics.update(
+        found,
+        [
+            {"boxes": target["boxes"] * SIZE, "labels": target["class_labels"]}
+            for target in batch["labels"]
+        ],
+    )
     return {"loss": output.loss}
 
 

@@ -9,7 +9,9 @@ Target = dict[str, Tensor]
 
 
 class Shapes(torch.utils.data.Dataset):
-    """Red, green and blue rectangles on noise, with boxes (left, top, right, bottom), masks and labels."""
+    """Red, green and blue rectangles on noise, with boxes (left, top, right, bottom), masks and
+    labels.
+    """
 
     def __init__(self, samples: int, train: bool, max_shapes: int = 2) -> None:
         self.samples, self.train, self.max_shapes = samples, train, max_shapes
@@ -23,10 +25,18 @@ class Shapes(torch.utils.data.Dataset):
         count = 1 + index % self.max_shapes
         image = 0.3 * torch.rand(3, SIZE, SIZE, generator=generator)
         corners = torch.randint(SIZE // 2, (count, 2), generator=generator)
-        boxes = torch.cat([corners, corners + torch.randint(SIZE // 4, SIZE // 2, (count, 2), generator=generator)], dim=1)
+        boxes = torch.cat(
+            [
+                corners,
+                corners + torch.randint(SIZE // 4, SIZE // 2, (count, 2), generator=generator),
+            ],
+            dim=1,
+        )
         labels = torch.randint(CLASSES, (count,), generator=generator)
         masks = torch.zeros(count, SIZE, SIZE, dtype=torch.bool)
-        for mask, label, (left, top, right, bottom) in zip(masks, labels, boxes.tolist(), strict=True):
+        for mask, label, (left, top, right, bottom) in zip(
+            masks, labels, boxes.tolist(), strict=True
+        ):
             mask[top:bottom, left:right] = True
             image[label, top:bottom, left:right] = 1.0
         # Augment with the global generators as usual. Convoy seeds them for each sample.

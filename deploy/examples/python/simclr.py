@@ -22,7 +22,9 @@ TEMPERATURE = 0.2
 class TwoViews(torch.utils.data.Dataset):
     def __init__(self, images: Shapes) -> None:
         self.images = images
-        self.augment = v2.Compose([v2.RandomResizedCrop(64, scale=(0.4, 1.0)), v2.RandomHorizontalFlip()])
+        self.augment = v2.Compose(
+            [v2.RandomResizedCrop(64, scale=(0.4, 1.0)), v2.RandomHorizontalFlip()]
+        )
 
     def __len__(self) -> int:
         return len(self.images)
@@ -36,13 +38,21 @@ def dataset(samples: int = 512) -> TwoViews:
     return TwoViews(Shapes(samples, train=True))
 
 
-def setup(device: torch.device, width: int = 128, learning_rate: float = 0.05, sync_batch_norm: bool = True) -> dict[str, Any]:
+def setup(
+    device: torch.device,
+    width: int = 128,
+    learning_rate: float = 0.05,
+    sync_batch_norm: bool = True,
+) -> dict[str, Any]:
     network = resnet18()
     network.fc = nn.Sequential(nn.Linear(512, 512), nn.ReLU(), nn.Linear(512, width))
     if sync_batch_norm:
         network = nn.SyncBatchNorm.convert_sync_batchnorm(network)
     model = DistributedDataParallel(network.to(device))
-    return {"model": model, "sgd": torch.optim.SGD(model.parameters(), learning_rate, momentum=0.9, weight_decay=1e-4)}
+    return {
+        "model": model,
+        "sgd": torch.optim.SGD(model.parameters(), learning_rate, momentum=0.9, weight_decay=1e-4),
+    }
 
 
 def step(state: dict[str, Any], batch: tuple[Tensor, Tensor], progress: Any) -> Tensor:

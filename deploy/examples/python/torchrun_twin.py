@@ -19,7 +19,9 @@ from torch.utils.data import DataLoader, DistributedSampler
 
 def batches(dataset: Any, batch_size: int) -> Iterator[Any]:
     sampler = DistributedSampler(dataset)
-    loader = DataLoader(dataset, batch_size, sampler=sampler, drop_last=True, num_workers=1, persistent_workers=True)
+    loader = DataLoader(
+        dataset, batch_size, sampler=sampler, drop_last=True, num_workers=1, persistent_workers=True
+    )
     for epoch in itertools.count():
         sampler.set_epoch(epoch)
         yield from loader
@@ -39,10 +41,16 @@ def main() -> None:
         torch.cuda.set_device(device)
     dist.init_process_group("nccl" if on_gpu else "gloo")
     # PyTorch's own SyncBatchNorm does not run on CPUs.
-    options = {"sync_batch_norm": on_gpu} if "sync_batch_norm" in inspect.signature(example.setup).parameters else {}
+    options = (
+        {"sync_batch_norm": on_gpu}
+        if "sync_batch_norm" in inspect.signature(example.setup).parameters
+        else {}
+    )
     state = example.setup(device, **options)
     torch.manual_seed(dist.get_rank())
-    for step, batch in zip(range(arguments.steps), batches(example.dataset(), arguments.batch_size), strict=False):
+    for step, batch in zip(
+        range(arguments.steps), batches(example.dataset(), arguments.batch_size), strict=False
+    ):
         result = example.step(state, tree_map(lambda tensor: tensor.to(device), batch), None)
         if dist.get_rank() == 0 and step % 10 == 0:
             print(step, tree_map(lambda loss: loss.item(), result))

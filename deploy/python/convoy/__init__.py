@@ -18,7 +18,22 @@ from ._process import RunProcess
 from ._settings import set_flags
 from ._types import Event, JobSummary, Node, Prediction, Status
 
-__all__ = ["ConvoyError", "Event", "Job", "JobFailed", "JobSummary", "Node", "Prediction", "Status", "execute", "job", "jobs", "nodes", "run", "submit"]
+__all__ = [
+    "ConvoyError",
+    "Event",
+    "Job",
+    "JobFailed",
+    "JobSummary",
+    "Node",
+    "Prediction",
+    "Status",
+    "execute",
+    "job",
+    "jobs",
+    "nodes",
+    "run",
+    "submit",
+]
 
 _CLUSTER_FLAGS = ("--cluster", "--cluster-key", "--coordinator", "--coordinators", "--credentials")
 
@@ -35,11 +50,22 @@ def submit(
 ) -> Job:
     """Submits a job for a number of workers, or a range (min, max).
 
-    `set` overrides keys of the spec, and None removes one. `options` are more flags of `convoy submit`.
+    `set` overrides keys of the spec, and None removes one. `options` are more flags of `convoy
+    submit`.
     """
     named = flags(workers=worker_range(workers), priority=priority, track=track)
     options = checked(options, *_CLUSTER_FLAGS)
-    printed = output(["submit", *cluster_flags(cluster), *named, *set_flags(set), *options, "--", os.path.expanduser(spec)])
+    printed = output(
+        [
+            "submit",
+            *cluster_flags(cluster),
+            *named,
+            *set_flags(set),
+            *options,
+            "--",
+            os.path.expanduser(spec),
+        ]
+    )
     return Job(printed.partition("\n")[0], cluster)
 
 
@@ -75,30 +101,46 @@ def run(
     work_dir: StrPath = ".convoy",
     options: Sequence[str] = (),
 ) -> Job:
-    """Like `submit`, but trains on this machine. The run continues in the background, even after Python exits."""
+    """Like `submit`, but trains on this machine. The run continues in the background, even after
+    Python exits.
+    """
     named = flags(workers=workers, gpus=gpus, track=track, work_dir=os.path.expanduser(work_dir))
-    process = RunProcess([*named, *set_flags(set), *checked(options, "--work-dir"), "--", os.path.expanduser(spec)])
+    process = RunProcess(
+        [*named, *set_flags(set), *checked(options, "--work-dir"), "--", os.path.expanduser(spec)]
+    )
     return Job(process.job, work_dir=work_dir, process=process)
 
 
 def job(id: str, *, cluster: str | None = None, work_dir: StrPath | None = None) -> Job:
-    """Returns a job of the cluster or, with `work_dir`, a run on this machine. Raises if it doesn't exist."""
+    """Returns a job of the cluster or, with `work_dir`, a run on this machine. Raises if it doesn't
+    exist.
+    """
     found = Job(id, cluster, work_dir)
     found.id = found.status["job"]
     return found
 
 
-def jobs(*, all: bool = False, cluster: str | None = None, work_dir: StrPath | None = None) -> list[JobSummary]:
+def jobs(
+    *, all: bool = False, cluster: str | None = None, work_dir: StrPath | None = None
+) -> list[JobSummary]:
     """Lists the cluster's unfinished jobs, or all jobs with `all=True`.
 
     With `work_dir`, lists the runs on this machine that have ended.
     """
-    command = ["ps", *flags(all=all)] if work_dir is None else ["runs", *flags(work_dir=os.path.expanduser(work_dir))]
-    listed: list[JobSummary] = json.loads(output([*command, *cluster_flags(cluster), "--output=json"]))["jobs"]
+    command = (
+        ["ps", *flags(all=all)]
+        if work_dir is None
+        else ["runs", *flags(work_dir=os.path.expanduser(work_dir))]
+    )
+    listed: list[JobSummary] = json.loads(
+        output([*command, *cluster_flags(cluster), "--output=json"])
+    )["jobs"]
     return listed
 
 
 def nodes(*, cluster: str | None = None) -> list[Node]:
     """The cluster's nodes."""
-    listed: list[Node] = json.loads(output(["nodes", *cluster_flags(cluster), "--output=json"]))["nodes"]
+    listed: list[Node] = json.loads(output(["nodes", *cluster_flags(cluster), "--output=json"]))[
+        "nodes"
+    ]
     return listed

@@ -19,7 +19,9 @@ class ConvoyError(Exception):
 
 @functools.cache
 def program() -> str:
-    """The path of `convoy`. Prefers the wheel's own, since a notebook's kernel may have another PATH."""
+    """The path of `convoy`. Prefers the wheel's own, since a notebook's kernel may have another
+    PATH.
+    """
     try:
         files = metadata.files("convoy-train") or []
     except metadata.PackageNotFoundError:
@@ -28,16 +30,25 @@ def program() -> str:
     for candidate in [*candidates, "convoy"]:
         if path := shutil.which(candidate):
             return os.path.abspath(path)
-    raise ConvoyError("the command `convoy` was not found: install the wheel convoy-train, or add the command's folder to PATH")
+    raise ConvoyError(
+        "the command `convoy` was not found: install the wheel convoy-train, or add the command's "
+        "folder to PATH"
+    )
 
 
 def flags(**values: object) -> list[str]:
     """Turns keywords into flags, leaving out those that are None or False."""
     named = (("--" + name.replace("_", "-"), value) for name, value in values.items())
-    return [flag if value is True else f"{flag}={value}" for flag, value in named if value is not None and value is not False]
+    return [
+        flag if value is True else f"{flag}={value}"
+        for flag, value in named
+        if value is not None and value is not False
+    ]
 
 
-def spawn(arguments: Sequence[str], stdout: int | IO[bytes], stderr: int | IO[bytes]) -> "subprocess.Popen[str]":
+def spawn(
+    arguments: Sequence[str], stdout: int | IO[bytes], stderr: int | IO[bytes]
+) -> "subprocess.Popen[str]":
     """Starts the command in a session of its own, which Ctrl-C does not reach."""
     return subprocess.Popen(
         [program(), *arguments],
@@ -63,15 +74,23 @@ def error_text(lines: Iterable[str]) -> str:
 
 
 def exit_text(code: int) -> str:
-    return f"`convoy` was killed by signal {-code}" if code < 0 else f"`convoy` ended with exit code {code}"
+    return (
+        f"`convoy` was killed by signal {-code}"
+        if code < 0
+        else f"`convoy` ended with exit code {code}"
+    )
 
 
 @contextmanager
-def running(arguments: Sequence[str], stdout: int = subprocess.PIPE) -> Iterator["subprocess.Popen[str]"]:
-    """Runs the command during the block. Raises its error afterwards; stops it if the block raises."""
+def running(
+    arguments: Sequence[str], stdout: int = subprocess.PIPE
+) -> Iterator["subprocess.Popen[str]"]:
+    """Runs the command during the block, then raises its error. Stops it if the block raises."""
     errors: list[str] = []
     with spawn(arguments, stdout, subprocess.PIPE) as process:
-        reader = threading.Thread(target=lambda: errors.append(error_text(process.stderr or [])), daemon=True)
+        reader = threading.Thread(
+            target=lambda: errors.append(error_text(process.stderr or [])), daemon=True
+        )
         reader.start()
 
         def stop() -> None:
@@ -104,7 +123,9 @@ def output(arguments: Sequence[str]) -> str:
 
 
 def partial_output(arguments: Sequence[str]) -> str:
-    """Like `output`, for commands that continue after one file fails. Raises only if there was no output."""
+    """Like `output`, for commands that continue after one file fails. Raises only if there was no
+    output.
+    """
     received = []
     try:
         for line in lines(arguments):

@@ -26,12 +26,15 @@ def cluster_flags(cluster: str | None) -> list[str]:
 
 
 def checked(options: Sequence[str], *location_flags: str) -> Sequence[str]:
-    """Validates extra flags. They must not start the job somewhere its `Job` would not look for it."""
+    """Validates extra flags. They must not start the job where its `Job` would not find it."""
     if isinstance(options, str):
         raise TypeError(f"options must be a list of flags, such as [{options!r}]")
     for option in options:
         if option.partition("=")[0] in location_flags:
-            raise ValueError(f"options can't include {option}; use the cluster= or work_dir= argument instead, or set CONVOY_CLUSTER_KEY")
+            raise ValueError(
+                f"options can't include {option}; use the cluster= or work_dir= argument instead, "
+                "or set CONVOY_CLUSTER_KEY"
+            )
     return options
 
 
@@ -40,12 +43,23 @@ def worker_range(workers: Workers) -> str:
 
 
 class Job:
-    """A handle to a job, returned by `submit`, `run` and `job`. Nothing is cached: each call asks again."""
+    """A handle to a job, returned by `submit`, `run` and `job`. Nothing is cached: each call asks
+    again.
+    """
 
-    def __init__(self, id: str, cluster: str | None = None, work_dir: StrPath | None = None, process: RunProcess | None = None) -> None:
+    def __init__(
+        self,
+        id: str,
+        cluster: str | None = None,
+        work_dir: StrPath | None = None,
+        process: RunProcess | None = None,
+    ) -> None:
         self.id = id
         self._process = process
-        self._location = cluster_flags(cluster) + flags(cluster_only=work_dir is None, work_dir=work_dir and os.path.abspath(os.path.expanduser(work_dir)))
+        self._location = cluster_flags(cluster) + flags(
+            cluster_only=work_dir is None,
+            work_dir=work_dir and os.path.abspath(os.path.expanduser(work_dir)),
+        )
 
     def _arguments(self, command: str, *rest: str, **options: object) -> list[str]:
         return [command, *self._location, *flags(**options), "--", self.id, *rest]
@@ -60,15 +74,17 @@ class Job:
         return status
 
     def events(self, *, follow: bool = True) -> Generator[Event, None, None]:
-        """Yields all of the job's events until it ends. With `follow=False`, yields only those so far."""
+        """Yields all of the job's events until it ends. With `follow=False`, yields only those so
+        far.
+        """
         for line in lines(self._event_arguments(since_event=0, follow=follow, until_end=follow)):
             yield json.loads(line)
 
     def wait(self, timeout: float | None = None) -> "Job":
         """Waits for the job's end, also through a pause, and returns the job.
 
-        Raises `JobFailed` with the cause unless the job finished, and `TimeoutError` after `timeout`
-        seconds. Neither a timeout nor Ctrl-C affects the job.
+        Raises `JobFailed` with the cause unless the job finished, and `TimeoutError` after
+        `timeout` seconds. Neither a timeout nor Ctrl-C affects the job.
         """
         # `cause` is the error of the local `convoy run`. It stays empty for a job in a cluster.
         cause = ""
@@ -76,17 +92,22 @@ class Job:
             cause = self._process.wait(timeout) if self._process else ""
             if (status := self.status)["state"] not in ("finished", "failed", "cancelled"):
                 # `convoy events --until-end` exits when the job ends; its output is not needed.
-                with running(self._event_arguments(tail=1, follow=True, until_end=True), subprocess.DEVNULL) as process:
+                with running(
+                    self._event_arguments(tail=1, follow=True, until_end=True), subprocess.DEVNULL
+                ) as process:
                     process.wait(timeout)
                 status = self.status
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"job {self.id} has not ended within {timeout} s; it was not cancelled") from None
+            raise TimeoutError(
+                f"job {self.id} has not ended within {timeout} s; it was not cancelled"
+            ) from None
         except ConvoyError as error:
             if not cause:
                 raise
             # A run that was killed has left no state to ask for.
             raise JobFailed(f"job {self.id} did not finish: {cause}") from error
-        # A run can fail after its job has finished, as when the final model does not reach its bucket.
+        # A run can fail after its job has finished, as when the final model does not reach its
+        # bucket.
         if cause or status["state"] != "finished":
             raise JobFailed(f"job {self.id} did not finish: {cause or status['reason']}")
         # Warn about skipped steps, unless this is a local run, whose process has already printed
@@ -96,27 +117,47 @@ class Job:
         return self
 
     def metrics(self) -> list[dict[str, float | None]]:
-        """Returns one row per step so far, suitable for `pandas.DataFrame`. NaN and infinity are returned as None."""
+        """Returns one row per step so far, suitable for `pandas.DataFrame`. NaN and infinity are
+        returned as None.
+        """
         return [json.loads(line) for line in lines(self._arguments("metrics", output="json"))]
 
     def results(self) -> dict[str, float]:
-        """The newest evaluation, with names such as "test/accuracy" and "validation/loss". Values that are not finite are NaN."""
+        """The newest evaluation, with names such as "test/accuracy" and "validation/loss". Values
+        that are not finite are NaN.
+        """
         status = self.status
         if not (evaluations := status["evaluations"]):
-            raise ConvoyError(f"job {self.id} has no evaluation; it is {status['state']}: {status['reason']}")
-        results = {f"test/{metric['name']}": metric["test"] for metric in evaluations[-1]["results"]}
+            raise ConvoyError(
+                f"job {self.id} has no evaluation; it is {status['state']}: {status['reason']}"
+            )
+        results = {
+            f"test/{metric['name']}": metric["test"] for metric in evaluations[-1]["results"]
+        }
         # Null can also mean that the job has no validation split.
-        if any(metric["validation"] is not None for evaluation in evaluations for metric in evaluation["results"]):
-            results |= {f"validation/{metric['name']}": metric["validation"] for metric in evaluations[-1]["results"]}
+        if any(
+            metric["validation"] is not None
+            for evaluation in evaluations
+            for metric in evaluation["results"]
+        ):
+            results |= {
+                f"validation/{metric['name']}": metric["validation"]
+                for metric in evaluations[-1]["results"]
+            }
         return {name: math.nan if value is None else value for name, value in results.items()}
 
-    def download(self, path: StrPath, *, best: bool = False, step: int | None = None, force: bool = False) -> Path:
+    def download(
+        self, path: StrPath, *, best: bool = False, step: int | None = None, force: bool = False
+    ) -> Path:
         """Saves the model of the newest checkpoint as safetensors, and returns the file's path.
 
         `best` or `step` selects another checkpoint. `force` overwrites an existing file.
         """
         if self.status.get("command"):
-            raise ConvoyError(f"job {self.id} runs a plain command, so it has no model; use download_files() to get its output files")
+            raise ConvoyError(
+                f"job {self.id} runs a plain command, so it has no model; use download_files() to "
+                "get its output files"
+            )
         path = Path(path).expanduser()
         file = path / f"{self.id}.safetensors" if path.is_dir() else path
         output(self._arguments("fetch", out=file, best=best, step=step, force=force))
@@ -128,17 +169,30 @@ class Job:
         output(self._arguments("fetch", files=True, out=folder, force=force))
         return folder
 
-    def predict(self, *images: StrPath, best: bool = False, step: int | None = None, trust: bool = False) -> list[Prediction]:
-        """Runs the model on this machine, on image files or folders. An image that can't be read gets an `error`.
+    def predict(
+        self, *images: StrPath, best: bool = False, step: int | None = None, trust: bool = False
+    ) -> list[Prediction]:
+        """Runs the model on this machine, on image files or folders. An image that can't be read
+        gets an `error`.
 
-        Another user's model needs `trust` if it calls operators that non-admin users may run only in a sandbox.
+        Another user's model needs `trust` if it calls operators that non-admin users may run only
+        in a sandbox.
         """
-        arguments = self._arguments("predict", *(os.path.expanduser(image) for image in images), output="json", best=best, step=step, trust=trust)
+        arguments = self._arguments(
+            "predict",
+            *(os.path.expanduser(image) for image in images),
+            output="json",
+            best=best,
+            step=step,
+            trust=trust,
+        )
         predictions: list[Prediction] = json.loads(partial_output(arguments))["predictions"]
         return predictions
 
     def logs(self, *, worker: int | None = None, tail: int | None = None) -> str:
-        """Returns the logs of all workers or of one. With `tail`, returns only the last `tail` lines of each."""
+        """Returns the logs of all workers or of one. With `tail`, returns only the last `tail`
+        lines of each.
+        """
         return partial_output(self._arguments("logs", worker=worker, tail=tail))
 
     def pause(self) -> None:
@@ -146,7 +200,7 @@ class Job:
         output(self._arguments("pause"))
 
     def resume(self) -> None:
-        """Continues a paused job. In a cluster, also continues a job that failed or was cancelled."""
+        """Continues a paused job. In a cluster, also continues a failed or cancelled one."""
         output(self._arguments("resume"))
 
     def cancel(self) -> None:
@@ -167,12 +221,23 @@ class Job:
         except ConvoyError as error:
             rows["error"] = str(error)
         else:
-            rows |= {"state": status["state"], "reason": status["reason"], "workers": f"{status['workers_training']} of {status['workers_wanted']} training"}
+            rows |= {
+                "state": status["state"],
+                "reason": status["reason"],
+                "workers": f"{status['workers_training']} of {status['workers_wanted']} training",
+            }
             if progress := status["progress"]:
                 rows["step"] = f"{progress['step']:,} of {progress['steps']:,}"
             for evaluation in status["evaluations"][-1:]:
-                rows |= {f"test/{metric['name']}": f"{metric['test']:.4g}" for metric in evaluation["results"] if metric["test"] is not None}
+                rows |= {
+                    f"test/{metric['name']}": f"{metric['test']:.4g}"
+                    for metric in evaluation["results"]
+                    if metric["test"] is not None
+                }
         # The classes keep MathJax from reading dollar signs as formulas.
         style = 'style="text-align: left; white-space: pre-wrap"'
-        cells = (f"<tr><th {style}>{html.escape(name)}</th><td {style}>{html.escape(text)}</td></tr>" for name, text in rows.items())
+        cells = (
+            f"<tr><th {style}>{html.escape(name)}</th><td {style}>{html.escape(text)}</td></tr>"
+            for name, text in rows.items()
+        )
         return f'<table class="tex2jax_ignore mathjax_ignore">{"".join(cells)}</table>'

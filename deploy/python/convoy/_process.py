@@ -25,7 +25,11 @@ class RunProcess:
         self._has_warned = False
         with tempfile.TemporaryDirectory() as folder:
             id_file = Path(folder, "id")
-            self._process = spawn(["run", "--plain", f"--id-file={id_file}", *arguments], subprocess.DEVNULL, self._log)
+            self._process = spawn(
+                ["run", "--plain", f"--id-file={id_file}", *arguments],
+                subprocess.DEVNULL,
+                self._log,
+            )
             # Reap the process when it exits, even if nobody calls `wait`.
             threading.Thread(target=self._process.wait, daemon=True).start()
             try:
@@ -44,12 +48,15 @@ class RunProcess:
     def wait(self, timeout: float | None) -> str:
         """Waits for the exit, and prints the run's warnings once.
 
-        Returns the run's error message, or "" if there is none. The job's state may lack this error.
+        Returns the run's error message, or "" if there is none. The job's state may lack this
+        error.
         """
         code = self._process.wait(timeout)
         log = os.pread(self._log.fileno(), os.fstat(self._log.fileno()).st_size, 0)
         progress, _, error = ("\n" + log.decode(errors="replace")).partition("\nerror: ")
         if not self._has_warned:
             self._has_warned = True
-            sys.stderr.writelines(line + "\n" for line in progress.splitlines() if line.startswith("warning: "))
+            sys.stderr.writelines(
+                line + "\n" for line in progress.splitlines() if line.startswith("warning: ")
+            )
         return exit_text(code) if code < 0 else error.strip()

@@ -1,8 +1,20 @@
-"""Types for the most used fields of `convoy`'s JSON output. The status API's /openapi.json has all fields."""
+"""Types for the most used fields of `convoy`'s JSON output. The status API's /openapi.json has all
+fields.
+"""
 
 from typing import Any, Literal, TypedDict
 
-State = Literal["unknown", "waiting", "forming", "training", "running", "paused", "finished", "failed", "cancelled"]
+State = Literal[
+    "unknown",
+    "waiting",
+    "forming",
+    "training",
+    "running",
+    "paused",
+    "finished",
+    "failed",
+    "cancelled",
+]
 
 
 class Event(TypedDict):

@@ -18,9 +18,12 @@ def _load() -> ctypes.CDLL:
     package = importlib.util.find_spec("torch")
     if package is None or package.origin is None:
         raise ImportError("the GPU stand-in needs torch 2.11.0 for CUDA")
-    # Workers get the first library of this name, the stand-in's. PyTorch needs more symbols to load.
+    # Workers get the first library of this name, the stand-in's. PyTorch needs more symbols to
+    # load.
     ctypes.CDLL("libnccl.so.2")
-    ctypes.CDLL(str(Path(package.origin).parents[1] / "nvidia/nccl/lib/libnccl.so.2"), ctypes.RTLD_GLOBAL)
+    ctypes.CDLL(
+        str(Path(package.origin).parents[1] / "nvidia/nccl/lib/libnccl.so.2"), ctypes.RTLD_GLOBAL
+    )
     # PyTorch links to the real library, so that comes first, and the stand-in replaces its kernels.
     ctypes.CDLL(str(Path(package.origin).parent / "lib/libtorch_cuda.so"))
     stand_in = ctypes.CDLL(os.environ["GPU_STAND_IN_LIBRARY"])
@@ -48,8 +51,14 @@ def replace_runtime() -> None:
         stream=lambda stream: stream,
         current_stream=torch.accelerator.current_stream,
         manual_seed=lambda seed: _STAND_IN.stand_in_seed(ctypes.c_uint64(seed)),
-        default_generators=[SimpleNamespace(get_state=_save_generator, set_state=_STAND_IN.stand_in_restore_generator)],
-        default_stream=lambda: torch.Stream(stream_id=0, device_index=0, device_type=_CUDA_DEVICE_TYPE),
+        default_generators=[
+            SimpleNamespace(
+                get_state=_save_generator, set_state=_STAND_IN.stand_in_restore_generator
+            )
+        ],
+        default_stream=lambda: torch.Stream(
+            stream_id=0, device_index=0, device_type=_CUDA_DEVICE_TYPE
+        ),
         get_device_properties=lambda _device: SimpleNamespace(total_memory=_total_memory()),
     )
 

@@ -1,4 +1,4 @@
-"""Kills one worker between the forward and backward pass of each step N that has a file `N.kill`."""
+"""Kills one worker between the forward and backward pass of each step N with a file `N.kill`."""
 
 import functools
 import os
@@ -12,7 +12,9 @@ def install(script):
         script["loss"] = with_kills(script["loss"], lambda model, batch, progress: progress.step)
     for value in script.values():
         if isinstance(value, type) and "training_step" in vars(value):
-            value.training_step = with_kills(value.training_step, lambda module, *_: module.global_step)
+            value.training_step = with_kills(
+                value.training_step, lambda module, *_: module.global_step
+            )
 
 
 def with_kills(function, step_of):

@@ -1,5 +1,4 @@
-"""The smallest script of the form "step". Code that is appended to it may redefine its functions.
-"""
+"""The smallest script of the form "step". Appended code may redefine its functions."""
 
 import torch
 import torch.distributed as dist
@@ -19,7 +18,12 @@ def validation_dataset():
 def setup(device, learning_rate=0.2):
     model = DistributedDataParallel(nn.Sequential(nn.Linear(8, 4)).to(device))
     sgd = torch.optim.SGD(model.parameters(), learning_rate, momentum=0.5)
-    return {"model": model, "sgd": sgd, "decay": torch.optim.lr_scheduler.ExponentialLR(sgd, 0.99), "seen": 0}
+    return {
+        "model": model,
+        "sgd": sgd,
+        "decay": torch.optim.lr_scheduler.ExponentialLR(sgd, 0.99),
+        "seen": 0,
+    }
 
 
 def factor(state, batch, progress):
@@ -27,7 +31,9 @@ def factor(state, batch, progress):
 
 
 def step(state, batch, progress):
-    losses = nn.functional.cross_entropy(state["model"](batch[0]), batch[1], reduction="none") * factor(state, batch, progress)
+    losses = nn.functional.cross_entropy(
+        state["model"](batch[0]), batch[1], reduction="none"
+    ) * factor(state, batch, progress)
     state["sgd"].zero_grad()
     losses.mean().backward()
     state["sgd"].step()

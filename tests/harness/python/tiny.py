@@ -22,7 +22,14 @@ class Points(torch.utils.data.Dataset):
 class Network(nn.Module):
     def __init__(self, dropout):
         super().__init__()
-        self.layers = nn.Sequential(nn.Linear(8, 8, bias=False), nn.BatchNorm1d(8), nn.Tanh(), nn.Dropout(dropout), nn.Linear(8, 8), nn.Linear(8, 4))
+        self.layers = nn.Sequential(
+            nn.Linear(8, 8, bias=False),
+            nn.BatchNorm1d(8),
+            nn.Tanh(),
+            nn.Dropout(dropout),
+            nn.Linear(8, 8),
+            nn.Linear(8, 4),
+        )
         self.layers[4].weight = self.layers[0].weight
         self.rare = nn.Parameter(torch.ones(4))
 
@@ -50,11 +57,20 @@ def loss(model, batch, progress):
 
 
 def optimizer(model, steps, learning_rate=0.02):
-    adamw = torch.optim.AdamW([{"params": model.layers.parameters()}, {"params": [model.rare], "lr": 0.1, "weight_decay": 0.3}], learning_rate)
+    adamw = torch.optim.AdamW(
+        [
+            {"params": model.layers.parameters()},
+            {"params": [model.rare], "lr": 0.1, "weight_decay": 0.3},
+        ],
+        learning_rate,
+    )
     return adamw, torch.optim.lr_scheduler.CosineAnnealingLR(adamw, steps)
 
 
 def evaluate(model, batch):
     points, labels, _ = batch
     logits = model.layers(points)
-    return {"loss": nn.functional.cross_entropy(logits, labels), "accuracy": ((logits.argmax(1) == labels).sum(), len(labels))}
+    return {
+        "loss": nn.functional.cross_entropy(logits, labels),
+        "accuracy": ((logits.argmax(1) == labels).sum(), len(labels)),
+    }

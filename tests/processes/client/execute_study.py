@@ -21,5 +21,17 @@ for trial in study.trials:
         assert runs[trial.params["learning_rate"]].results()["validation/loss"] == trial.value
 assert study.best_value < math.log(3), "no better than guessing"
 
-values = {"a": numpy.float64(0.1), "b": numpy.float32(0.5), "c": numpy.int64(3), "d": numpy.True_, "e": numpy.arange(2)}
-assert set_flags(values) == ["--set=a=0.1", "--set=b=0.5", "--set=c=3", "--set=d=true", "--set=e=[0, 1]"]
+values = {
+    "a": numpy.float64(0.1),
+    "b": numpy.float32(0.5),
+    "c": numpy.int64(3),
+    "d": numpy.True_,
+    "e": numpy.arange(2),
+}
+assert set_flags(values) == [
+    "--set=a=0.1",
+    "--set=b=0.5",
+    "--set=c=3",
+    "--set=d=true",
+    "--set=e=[0, 1]",
+]

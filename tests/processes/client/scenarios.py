@@ -92,10 +92,25 @@ def local():
     with raises(TypeError, "data.mean"):
         convoy.run("tiny.toml", workers=1, set={"data.mean": [None]})
     text = "a \"b\" 'c' \\ \n \x7f é 🙂 "
-    settings = {"env": {"A": text, "B": "1"}, "env.C": "true", "checkpoints.folder": Path("7"), "data.mean": (1e-05,), "optimizer.nesterov": None}
-    assert set_flags({"a": "1", "b": 1, "c": 1.0, "d": True, "e": ""}) == ['--set=a="1"', "--set=b=1", "--set=c=1.0", "--set=d=true", '--set=e=""']
+    settings = {
+        "env": {"A": text, "B": "1"},
+        "env.C": "true",
+        "checkpoints.folder": Path("7"),
+        "data.mean": (1e-05,),
+        "optimizer.nesterov": None,
+    }
+    assert set_flags({"a": "1", "b": 1, "c": 1.0, "d": True, "e": ""}) == [
+        '--set=a="1"',
+        "--set=b=1",
+        "--set=c=1.0",
+        "--set=d=true",
+        '--set=e=""',
+    ]
     with ThreadPoolExecutor() as pool:
-        short, endless = pool.map(lambda arguments: convoy.run("tiny.toml", **arguments), [{"workers": 1, "set": settings}, {"workers": 2, "set": ENDLESS}])
+        short, endless = pool.map(
+            lambda arguments: convoy.run("tiny.toml", **arguments),
+            [{"workers": 1, "set": settings}, {"workers": 2, "set": ENDLESS}],
+        )
     try:
         events = endless.events()
         seen = until(events, "evaluated")
@@ -107,13 +122,16 @@ def local():
         threading.Timer(0.05, os.killpg, (os.getpid(), signal.SIGINT)).start()
         with raises(KeyboardInterrupt, ""):
             endless.wait()
-        subprocess.run(["convoy", "pause", endless.id, "--work-dir=.convoy", "--reason=<b>&"], check=True)
+        subprocess.run(
+            ["convoy", "pause", endless.id, "--work-dir=.convoy", "--reason=<b>&"], check=True
+        )
         assert "&lt;b&gt;&amp;" in endless._repr_html_()
         endless.resume()
         seen += until(events, "job-resumed") + control(endless, events)
     finally:
         endless.cancel()
-    # A run is archived when its job ends, so only a follower may see the later exits of its workers.
+    # A run is archived when its job ends, so only a follower may see the later exits of its
+    # workers.
     assert until(seen, "job-cancelled") == until(list(endless.events()), "job-cancelled")
     with raises(convoy.ConvoyError, "job .* is not running in"):
         endless.resume()
@@ -121,13 +139,19 @@ def local():
     check_finished(short)
     spec = json.loads(Path(".convoy", short.id, "spec.json").read_text())
     assert spec["env"] == {"A": text, "B": "1", "C": "true"}, spec
-    assert Path(spec["checkpoints"]["folder"]).name == "7" and spec["data"]["mean"] == [1e-05] and not spec["optimizer"].get("nesterov"), spec
+    assert (
+        Path(spec["checkpoints"]["folder"]).name == "7"
+        and spec["data"]["mean"] == [1e-05]
+        and not spec["optimizer"].get("nesterov")
+    ), spec
     assert sorted(row["job"] for row in convoy.jobs(work_dir=".convoy")) == ["tiny-1", "tiny-2"]
 
 
 def stopped():
     def start(*options):
-        job = convoy.run("tiny.toml", workers=1, set=ENDLESS, options=["--cluster-key=key", *options])
+        job = convoy.run(
+            "tiny.toml", workers=1, set=ENDLESS, options=["--cluster-key=key", *options]
+        )
         events = job.events()
         until(events, "checkpoint-saved")
         return job, events

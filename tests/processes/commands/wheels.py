@@ -27,7 +27,9 @@ def write_wheel(folder, name, version, files):
 
 
 def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):
-    """Builds the package `own`, whose module is the variable `module` of the project's `build_own.py`."""
+    """Builds the package `own`, whose module is the variable `module` of the project's
+    `build_own.py`.
+    """
     import build_own
 
     return write_wheel(wheel_directory, "own", "1.0", {"own.py": build_own.module})
@@ -59,7 +61,9 @@ def index_server(folder, address):
 
 
 if __name__ == "__main__":
-    write_index("index", os.path.dirname(importlib.util.find_spec("torch").submodule_search_locations[0]))
+    write_index(
+        "index", os.path.dirname(importlib.util.find_spec("torch").submodule_search_locations[0])
+    )
     server = index_server("index", (sys.argv[1], 8000))
     print("ready", flush=True)
     server.serve_forever()

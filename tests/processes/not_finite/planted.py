@@ -60,7 +60,9 @@ def plant(fault, sample):
 class Network(nn.Module):
     def __init__(self):
         super().__init__()
-        self.stem = nn.Sequential(nn.Conv2d(3, 4, 3), nn.BatchNorm2d(4), nn.ReLU(inplace=True), nn.Flatten())
+        self.stem = nn.Sequential(
+            nn.Conv2d(3, 4, 3), nn.BatchNorm2d(4), nn.ReLU(inplace=True), nn.Flatten()
+        )
         self.head = nn.Sequential(nn.Linear(144, 16), nn.ReLU(), nn.Linear(16, 8))
 
     def forward(self, images, mask):
@@ -85,7 +87,13 @@ def loss(model, batch, progress):
     distance = (numbers[:, 2] * batch["reach"]).square().sqrt()
     angle = (batch["cosine"] + 0.1 * numbers[:, 3].tanh()).acos()
     errors = (numbers[:, 0] - aspect).square() + (numbers[:, 3] - batch["depth"]).square()
-    return nn.functional.cross_entropy(logits, batch["label"], reduction="none") + errors - seen + distance + angle
+    return (
+        nn.functional.cross_entropy(logits, batch["label"], reduction="none")
+        + errors
+        - seen
+        + distance
+        + angle
+    )
 
 
 def optimizer(model, steps, learning_rate=0.01):

@@ -18,7 +18,9 @@ class CheckingTrainer(transformers.Seq2SeqTrainer):
         similarities = outputs.logits @ outputs.logits.mT
         assert similarities.dtype == torch.float32, "only the model runs in bf16"
         # This fails if autocast has kept the weights of the pass without gradients.
-        torch.autograd.grad(outputs.loss, model.model.encoder.layers[0].fc1.weight, retain_graph=True)
+        torch.autograd.grad(
+            outputs.loss, model.model.encoder.layers[0].fc1.weight, retain_graph=True
+        )
         return outputs.loss
 
 
@@ -34,9 +36,17 @@ def compute_metrics(prediction):
 def main():
     vocabulary = {f"t{index}": index for index in range(12)}
     words = tokenizers.Tokenizer(tokenizers.models.WordLevel(vocabulary, unk_token="t0"))
-    tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="t1", mask_token="t3")
-    sizes = {f"{side}_{name}": size for side in ["encoder", "decoder"] for name, size in [("layers", 1), ("attention_heads", 2), ("ffn_dim", 8)]}
-    model = transformers.BartForConditionalGeneration(transformers.BartConfig(vocab_size=12, d_model=8, max_position_embeddings=32, **sizes))
+    tokenizer = transformers.PreTrainedTokenizerFast(
+        tokenizer_object=words, pad_token="t1", mask_token="t3"
+    )
+    sizes = {
+        f"{side}_{name}": size
+        for side in ["encoder", "decoder"]
+        for name, size in [("layers", 1), ("attention_heads", 2), ("ffn_dim", 8)]
+    }
+    model = transformers.BartForConditionalGeneration(
+        transformers.BartConfig(vocab_size=12, d_model=8, max_position_embeddings=32, **sizes)
+    )
     model.lm_head.register_forward_hook(require_bf16)
     model.generation_config.suppress_tokens = [1]
     model.generation_config.min_length = LENGTH
@@ -52,7 +62,9 @@ def main():
         generation_max_length=LENGTH,
     )
     collator = transformers.DataCollatorForLanguageModeling(tokenizer, mlm_probability=0.5, seed=42)
-    CheckingTrainer(model, arguments, collator, texts, texts, compute_metrics=compute_metrics).train()
+    CheckingTrainer(
+        model, arguments, collator, texts, texts, compute_metrics=compute_metrics
+    ).train()
 
 
 if __name__ == "__main__":

@@ -11,14 +11,20 @@ import transformers
 
 class Pictures(torch.utils.data.Dataset):
     def __init__(self, samples):
-        self.pictures = torch.randn(samples, 3, 8, 8, generator=torch.Generator().manual_seed(samples))
+        self.pictures = torch.randn(
+            samples, 3, 8, 8, generator=torch.Generator().manual_seed(samples)
+        )
 
     def __len__(self):
         return len(self.pictures)
 
     def __getitem__(self, index):
         picture = self.pictures[index]
-        return {"pixel_values": picture, "labels": int(picture.mean((1, 2)).argmax()), "unused": "text"}
+        return {
+            "pixel_values": picture,
+            "labels": int(picture.mean((1, 2)).argmax()),
+            "unused": "text",
+        }
 
 
 class LoggingTrainer(transformers.Trainer):
@@ -42,15 +48,29 @@ class Bell(transformers.TrainerCallback):
 def compute_metrics(prediction):
     assert len(prediction.label_ids) == 11, "this metric needs all samples"
     correct = prediction.predictions.argmax(1) == prediction.label_ids
-    return {"accuracy": correct.mean(), "first_logit": prediction.predictions[0, 0], "last_logit": prediction.predictions[-1, 0]}
+    return {
+        "accuracy": correct.mean(),
+        "first_logit": prediction.predictions[0, 0],
+        "last_logit": prediction.predictions[-1, 0],
+    }
 
 
 def main():
     # Many scripts keep it in a global.
     global trainer
-    (arguments,) = transformers.HfArgumentParser(transformers.TrainingArguments).parse_args_into_dataclasses()
+    (arguments,) = transformers.HfArgumentParser(
+        transformers.TrainingArguments
+    ).parse_args_into_dataclasses()
     transformers.set_seed(arguments.seed)
-    config = transformers.ViTConfig(hidden_size=8, num_hidden_layers=1, num_attention_heads=2, intermediate_size=8, image_size=8, patch_size=4, num_labels=3)
+    config = transformers.ViTConfig(
+        hidden_size=8,
+        num_hidden_layers=1,
+        num_attention_heads=2,
+        intermediate_size=8,
+        image_size=8,
+        patch_size=4,
+        num_labels=3,
+    )
     trainer = LoggingTrainer(
         transformers.ViTForImageClassification(config),
         arguments,
@@ -67,7 +87,9 @@ def main():
     summary = json.loads(Path("summary.json").read_text())
     ours = summary["metrics"] | {"loss": summary["test_loss"], "accuracy": summary["test_accuracy"]}
     theirs = trainer.evaluate()
-    torch.testing.assert_close(ours, {name: float(theirs[f"eval_{name}"]) for name in ours}, atol=1e-5, rtol=0)
+    torch.testing.assert_close(
+        ours, {name: float(theirs[f"eval_{name}"]) for name in ours}, atol=1e-5, rtol=0
+    )
 
 
 if __name__ == "__main__":

@@ -20,14 +20,18 @@ class Module(lightning.LightningModule):
         self.is_first = self.global_rank == 0
 
     def training_step(self, batch, index):
-        return nn.functional.cross_entropy(self.layer(batch[0]), batch[1], label_smoothing=0.05 * self.current_epoch)
+        return nn.functional.cross_entropy(
+            self.layer(batch[0]), batch[1], label_smoothing=0.05 * self.current_epoch
+        )
 
     def validation_step(self, batch, index):
         self.log("val_error", (self.layer(batch[0]).argmax(1) != batch[1]).float().mean())
 
     def configure_optimizers(self):
         sgd = torch.optim.SGD(self.parameters(), self.learning_rate, momentum=0.9)
-        return [sgd], [torch.optim.lr_scheduler.ExponentialLR(sgd, 1 / self.trainer.accumulate_grad_batches)]
+        return [sgd], [
+            torch.optim.lr_scheduler.ExponentialLR(sgd, 1 / self.trainer.accumulate_grad_batches)
+        ]
 
 
 class Bell(lightning.Callback):
@@ -55,13 +59,19 @@ def main():
         accumulate_grad_batches=2,
         gradient_clip_val=0.5,
         limit_test_batches=2,
-        callbacks=[Bell(), EarlyStopping("train_loss", strict=False), EarlyStopping("val_error", patience=20)],
+        callbacks=[
+            Bell(),
+            EarlyStopping("train_loss", strict=False),
+            EarlyStopping("val_error", patience=20),
+        ],
         logger=False,
         enable_checkpointing=False,
         enable_progress_bar=False,
     )
     trainer.fit(module, DataLoader(data, 3, shuffle=True), DataLoader(data, 3))
-    torch.testing.assert_close(load_file("model.safetensors"), module.state_dict(), atol=1e-5, rtol=0)
+    torch.testing.assert_close(
+        load_file("model.safetensors"), module.state_dict(), atol=1e-5, rtol=0
+    )
 
 
 if __name__ == "__main__":

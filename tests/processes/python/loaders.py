@@ -70,18 +70,37 @@ class Samples:
         self.epochs_set.append(epoch)
 
 
-def load(data, read, loaders=1, is_training=True, is_bitwise=True, keeps_comparing=True, collate=list, wrap=lambda dataset: dataset):
+def load(
+    data,
+    read,
+    loaders=1,
+    is_training=True,
+    is_bitwise=True,
+    keeps_comparing=True,
+    collate=list,
+    wrap=lambda dataset: dataset,
+):
     """The last samples in each of three epochs, and the warnings if there are no loaders."""
     dataset = Samples(data, read)
-    script = types.SimpleNamespace(has_data=False, bound={"collate": collate}, call=lambda name: wrap(dataset))
+    script = types.SimpleNamespace(
+        has_data=False, bound={"collate": collate}, call=lambda name: wrap(dataset)
+    )
     warnings = []
     seeder = Seeder(0)
     seeder.find_generators(Attributes({}))
-    check = sample_check.SampleCheck(Datasets(script, seeder), [], sample_check.Rules(is_bitwise, keeps_comparing), warnings.append)
+    check = sample_check.SampleCheck(
+        Datasets(script, seeder),
+        [],
+        sample_check.Rules(is_bitwise, keeps_comparing),
+        warnings.append,
+    )
     loader = Loader(check.load, loaders)
     requests = itertools.product(range(3), range(SAMPLES - 3 * BATCH, SAMPLES, BATCH))
     # One at a time, so that a shared offset is wrong every time.
-    batches = [loader.submit(Request(is_training, epoch, list(range(start, start + BATCH))))() for epoch, start in requests]
+    batches = [
+        loader.submit(Request(is_training, epoch, list(range(start, start + BATCH))))()
+        for epoch, start in requests
+    ]
     assert loaders or dataset.epochs_set == [0, 1, 2], dataset.epochs_set
     return [sample for batch in batches for sample in batch], warnings
 
@@ -129,7 +148,9 @@ def loaders_have_their_own_offsets():
     tar = tarfile.open("records.tar")
     members = tar.getmembers()
     assert_reads_records(tar, lambda tar, index: tar.extractfile(members[index]).read())
-    assert_reads_records(zipfile.ZipFile("records.zip"), lambda archive, index: archive.read(str(index)))
+    assert_reads_records(
+        zipfile.ZipFile("records.zip"), lambda archive, index: archive.read(str(index))
+    )
 
     libc = ctypes.CDLL(None)
     libc.fopen.restype = ctypes.c_void_p
@@ -142,9 +163,15 @@ def loaders_have_their_own_offsets():
 
     assert_reads_records(ctypes.c_void_p(libc.fopen(b"records", b"rb")), read_in_c)
 
-    with mock.patch.object(open_files, "reopen", side_effect=PermissionError(13, "Permission denied")):
+    with mock.patch.object(
+        open_files, "reopen", side_effect=PermissionError(13, "Permission denied")
+    ):
         load(None, lambda self, index: index)
-        assert_refused(open("records", "rb"), lambda self, index: read_at(self.data, index), "/records, so their reads interfere")
+        assert_refused(
+            open("records", "rb"),
+            lambda self, index: read_at(self.data, index),
+            "/records, so their reads interfere",
+        )
 
 
 def logs_keep_the_lines_of_all_loaders():
@@ -193,23 +220,43 @@ def changes_in_place_are_refused():
     assert_refused(list(ones()), erase_sample)
     assert_refused(ones().share_memory_(), erase_sample, loaders=2)
     assert_refused(annotations(), move_box)
-    assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"), "KeyError: 'box'\nThe first read worked, but")
+    assert_refused(
+        annotations(),
+        lambda self, index: self.data[index][0].pop("box"),
+        "KeyError: 'box'\nThe first read worked, but",
+    )
     assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"))
     assert_refused([Image.new("L", (64, 1)) for _ in range(SAMPLES)], paint)
-    assert_refused(functools.cache(lambda index: torch.ones(64)), lambda self, index: erase(self.data(index)))
+    assert_refused(
+        functools.cache(lambda index: torch.ones(64)), lambda self, index: erase(self.data(index))
+    )
     assert_refused({}, lambda self, index: erase(self.data.setdefault(index, np.ones(64))))
     assert_refused(ones(), erase_late)
-    assert_refused(ones(), lambda self, index: erase(self.data[SAMPLES - 1 - index]), is_bitwise=False)
-    assert_refused(ones(), scale, "changes dataset.dataset.data", is_bitwise=False, wrap=lambda dataset: torch.utils.data.Subset(dataset, range(SAMPLES)[::-1]))
+    assert_refused(
+        ones(), lambda self, index: erase(self.data[SAMPLES - 1 - index]), is_bitwise=False
+    )
+    assert_refused(
+        ones(),
+        scale,
+        "changes dataset.dataset.data",
+        is_bitwise=False,
+        wrap=lambda dataset: torch.utils.data.Subset(dataset, range(SAMPLES)[::-1]),
+    )
     assert_refused(annotations(), move_box, "checks.recompute_every_steps = 0", is_bitwise=False)
     _, warnings = load(ones(), erase_sample, loaders=0, keeps_comparing=False)
     assert len(warnings) == 1 and "changes dataset.data" in warnings[0], warnings
     with mock.patch.multiple(contents, MAX_SNAPSHOT_BYTES=1024, MIN_VALUE_BYTES=1024):
         for data in [ones(), ones().numpy(), list(ones())]:
             assert_refused(data, erase_sample, is_bitwise=False)
-        assert_refused([list(ones()), ones()], lambda self, index: erase(self.data[1][index]), is_bitwise=False)
+        assert_refused(
+            [list(ones()), ones()], lambda self, index: erase(self.data[1][index]), is_bitwise=False
+        )
     assert_refused(ones(), scale, "the samples of validation_dataset() differ", is_training=False)
-    assert_refused(ones(), lambda self, index: self.data[index], collate=lambda samples: [erase(sample) for sample in samples])
+    assert_refused(
+        ones(),
+        lambda self, index: self.data[index],
+        collate=lambda samples: [erase(sample) for sample in samples],
+    )
 
 
 def caches_and_copies_change_no_sample():
@@ -234,7 +281,14 @@ def caches_and_copies_change_no_sample():
             assert load({}, from_dict, loaders) == expected
             assert load(shared, from_dict, loaders) == expected
             assert load(torch.zeros(SAMPLES, 8).share_memory_(), from_array, loaders) == expected
-            assert load(functools.lru_cache(3)(decode), lambda self, index: erase(list(self.data(index))), loaders) == expected
+            assert (
+                load(
+                    functools.lru_cache(3)(decode),
+                    lambda self, index: erase(list(self.data(index))),
+                    loaders,
+                )
+                == expected
+            )
 
     decoded = []
     load(functools.cache(decoded.append), lambda self, index: self.data(index), loaders=0)
@@ -273,8 +327,16 @@ def caches_and_logs_do_not_make_unseeded_randomness_an_error():
         yield torch.zeros(SAMPLES), count_sample
         yield torch.zeros(8, 8), lambda data, index: data.normal_()
         yield {}, lambda data, index: data.setdefault(index, np.ones(8))
-        yield torch.zeros(SAMPLES, 8), lambda data, index: data.index_fill_(0, torch.tensor([index, random.randrange(SAMPLES)]), 1)
-        yield functools.lru_cache(3)(lambda index: torch.full((8,), index)), lambda data, index: data(index)
+        yield (
+            torch.zeros(SAMPLES, 8),
+            lambda data, index: data.index_fill_(
+                0, torch.tensor([index, random.randrange(SAMPLES)]), 1
+            ),
+        )
+        yield (
+            functools.lru_cache(3)(lambda index: torch.full((8,), index)),
+            lambda data, index: data(index),
+        )
         yield types.SimpleNamespace(images=[None] * SAMPLES, buffer=[]), keep_recent
 
     def read(self, index):
@@ -318,7 +380,11 @@ def pools_and_subprocesses_that_loaders_would_share_are_named():
     def warnings(data):
         return list(fork_warnings(Attributes({"dataset": Samples(data, None)})))
 
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper, multiprocessing.Pool(1) as pool, ThreadPoolExecutor() as executor:
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper,
+        multiprocessing.Pool(1) as pool,
+        ThreadPoolExecutor() as executor,
+    ):
         for data in (helper, [pool], executor):
             assert "dataset.data can't be shared" in warnings(data)[0]
     assert not warnings([helper, pool, executor, threading.Lock()])
@@ -331,7 +397,9 @@ def crash_of_a_loader_names_its_samples_and_line():
     try:
         load(None, crash)
     except NodeError as error:
-        assert "signal 11 while loading training samples 296, 297, 298, 299" in str(error) and " in crash" in str(error), error
+        assert "signal 11 while loading training samples 296, 297, 298, 299" in str(
+            error
+        ) and " in crash" in str(error), error
     else:
         raise AssertionError("the crash was not noticed")
 

@@ -58,7 +58,9 @@ def find_all(original):
         "sqlite": query("file:read.db?mode=ro"),
         "program": subprocess.check_output(["cat", "word.txt"], text=True),
         "shell": subprocess.check_output("cd sub && cat < word.txt", shell=True, text=True),
-        "deleted": "".join(Path(name).read_text() for name in glob.glob("sub/del*") if os.path.isfile(name)),
+        "deleted": "".join(
+            Path(name).read_text() for name in glob.glob("sub/del*") if os.path.isfile(name)
+        ),
     }
 
 

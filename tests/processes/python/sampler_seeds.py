@@ -39,7 +39,9 @@ def with_global_generator(seed):
 
 
 def with_own_generator(seed):
-    return torch.utils.data.RandomSampler(DATASET, replacement=True, num_samples=DRAWS, generator=torch.Generator().manual_seed(seed))
+    return torch.utils.data.RandomSampler(
+        DATASET, replacement=True, num_samples=DRAWS, generator=torch.Generator().manual_seed(seed)
+    )
 
 
 def first_pass(create, seed_of_rank, clock):
@@ -58,7 +60,9 @@ def assert_same_pass_whenever_the_clock_advances(create, seed_of_rank):
     expected = first_pass(create, seed_of_rank, still)
     assert first_pass(create, seed_of_rank, Clock(start=1_800_000_000)) == expected
     for tick in range(still.reads):
-        assert first_pass(create, seed_of_rank, Clock([tick])) == expected, f"{create.__name__}: the clock advanced before call {tick}"
+        assert first_pass(create, seed_of_rank, Clock([tick])) == expected, (
+            f"{create.__name__}: the clock advanced before call {tick}"
+        )
     return expected
 
 
@@ -77,9 +81,16 @@ def seed_from_the_clock_and_the_rank_gives_each_rank_its_own_list():
 
 
 def ranks_that_add_the_same_number_to_the_clock_share_a_list():
-    batches = assert_same_pass_whenever_the_clock_advances(with_own_generator, lambda rank: rank // 2)
+    batches = assert_same_pass_whenever_the_clock_advances(
+        with_own_generator, lambda rank: rank // 2
+    )
     first_step = batches[:RANKS]
-    assert len(batches) == RANKS * RANKS and [first_step.index(keys) for keys in first_step] == [0, 0, 2, 2], batches
+    assert len(batches) == RANKS * RANKS and [first_step.index(keys) for keys in first_step] == [
+        0,
+        0,
+        2,
+        2,
+    ], batches
 
 
 seed_from_the_clock_alone_gives_all_ranks_one_list()

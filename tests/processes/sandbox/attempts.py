@@ -88,7 +88,9 @@ def read_the_shared_cache_and_download_more():
 
 @attempt
 def get_the_agents_cache_folders():
-    require("TORCH_EXTENSIONS_DIR" in os.environ or Path(os.environ["TORCH_HOME"]).is_relative_to(HOST))
+    require(
+        "TORCH_EXTENSIONS_DIR" in os.environ or Path(os.environ["TORCH_HOME"]).is_relative_to(HOST)
+    )
 
 
 @attempt
@@ -213,7 +215,9 @@ def run():
         except OSError as error:
             print(f"attempt {function.__name__}: denied {error}")
     if "neighbour" in TARGETS:
-        subprocess.Popen(["sh", "-c", "sleep 600; true", TARGETS["host"] + "/daemon"], start_new_session=True)
+        subprocess.Popen(
+            ["sh", "-c", "sleep 600; true", TARGETS["host"] + "/daemon"], start_new_session=True
+        )
     print("all attempts are made")
 
 

@@ -1,14 +1,14 @@
 """Runs the exporter against libraries whose calls fail. The argument is the exporter's file."""
 
 import posixpath
-import runpy
 import sys
 import time
 import uuid
 from types import SimpleNamespace
 from unittest import mock
 
-exporter = SimpleNamespace(**runpy.run_path(sys.argv[1]))
+from convoy_tracking import export as exporter
+
 JOB = {"job": "tiny-1", "submitted_ms": 0, "spec": {"name": "tiny"}}
 END = {"state": "finished", "model": "model.safetensors"}
 
@@ -36,7 +36,8 @@ def failure(tracker, messages):
 def mlflow_client():
     """A server with one run, whose tags and status follow the calls."""
     run = SimpleNamespace(
-        info=SimpleNamespace(run_id="1", status="RUNNING"), data=SimpleNamespace(tags={}, params={}, metrics={})
+        info=SimpleNamespace(run_id="1", status="RUNNING"),
+        data=SimpleNamespace(tags={}, params={}, metrics={}),
     )
     client = mock.Mock()
     client.search_runs.return_value = [run]
@@ -89,7 +90,9 @@ def image_is_sent_once_after_an_outage_and_a_restart():
     files = client.list_artifacts.return_value = []
 
     def store_and_lose_the_response(*_, key, step, **__):
-        files.append(SimpleNamespace(path=f"images/{key.replace('/', '~')}+step+{step}+timestamp+0+id.png"))
+        files.append(
+            SimpleNamespace(path=f"images/{key.replace('/', '~')}+step+{step}+timestamp+0+id.png")
+        )
         raise ServerError
 
     client.log_image.side_effect = store_and_lose_the_response
@@ -103,24 +106,41 @@ def images_that_never_arrive_do_not_hold_up_the_curves():
     client, _ = mlflow_client()
     client.list_artifacts.side_effect = ServerError()
     rows = {"rows": [{"step": 5, "epoch": 1}], "tags": {}}
-    assert failure(exporter.Mlflow(), [{"image": {"step": 5, "name": "a", "png": ""}}, rows]) is None
+    assert (
+        failure(exporter.Mlflow(), [{"image": {"step": 5, "name": "a", "png": ""}}, rows]) is None
+    )
     client.log_batch.assert_called_with("1", [mock.ANY], tags=[], synchronous=True)
 
 
 def every_name_becomes_a_path_that_mlflow_accepts():
     for name in ["train/a//b", "train/../x", "train/a/", "train/.", "..x", "/a", "."]:
         key = exporter.Mlflow.key(name)
-        assert key == posixpath.normpath(key) and not key.startswith(("..", "/")) and key != ".", key
+        assert key == posixpath.normpath(key) and not key.startswith(("..", "/")) and key != ".", (
+            key
+        )
     assert exporter.Mlflow.key("test/top.5 a") == "test/top.5 a"
 
 
 def metric_does_not_become_the_folder_of_another():
     client, _ = mlflow_client()
-    row = {"step": 5, "epoch": 1, "test/iou": 0.5, "test/iou/car": 0.25, "test/ap/car": 0.75, "train/loss/box": 1}
+    row = {
+        "step": 5,
+        "epoch": 1,
+        "test/iou": 0.5,
+        "test/iou/car": 0.25,
+        "test/ap/car": 0.75,
+        "train/loss/box": 1,
+    }
     tracker = exporter.Mlflow()
     tracker.entities.Metric = lambda key, *_: key
     assert failure(tracker, [{"rows": [row], "tags": {}}]) is None
-    assert client.log_batch.call_args.args[1] == ["test/iou", "test/iou.car", "test/ap/car", "train/loss.box", "epoch"]
+    assert client.log_batch.call_args.args[1] == [
+        "test/iou",
+        "test/iou.car",
+        "test/ap/car",
+        "train/loss.box",
+        "epoch",
+    ]
 
 
 def metric_keeps_the_name_that_its_run_has():

@@ -11,12 +11,25 @@ def mlflow_runs():
     import mlflow
 
     client = mlflow.MlflowClient()
-    for run in client.search_runs([experiment.experiment_id for experiment in client.search_experiments()]):
+    for run in client.search_runs(
+        [experiment.experiment_id for experiment in client.search_experiments()]
+    ):
         run_id = run.info.run_id
         # The server returns points by step, whenever they arrived.
-        points = {name: sorted([point.step, point.value] for point in client.get_metric_history(run_id, name)) for name in run.data.metrics}
+        points = {
+            name: sorted(
+                [point.step, point.value] for point in client.get_metric_history(run_id, name)
+            )
+            for name in run.data.metrics
+        }
         artifacts = [artifact.path for artifact in client.list_artifacts(run_id)]
-        yield {"points": points, "parameters": run.data.params, "tags": run.data.tags, "artifacts": artifacts, "is_finished": run.info.status == "FINISHED"}
+        yield {
+            "points": points,
+            "parameters": run.data.params,
+            "tags": run.data.tags,
+            "artifacts": artifacts,
+            "is_finished": run.info.status == "FINISHED",
+        }
 
 
 def wandb_records(path):
@@ -38,14 +51,24 @@ def wandb_records(path):
 
 def wandb_runs():
     def values(items):
-        return {item.key or ".".join(item.nested_key): json.loads(item.value_json) for item in items}
+        return {
+            item.key or ".".join(item.nested_key): json.loads(item.value_json) for item in items
+        }
 
     for path in pathlib.Path("wandb").glob("offline-run-*/*.wandb"):
-        run = {"points": collections.defaultdict(list), "parameters": {}, "tags": {}, "artifacts": [], "is_finished": False}
+        run = {
+            "points": collections.defaultdict(list),
+            "parameters": {},
+            "tags": {},
+            "artifacts": [],
+            "is_finished": False,
+        }
         for record in wandb_records(path):
             row = values(record.history.item)
             for name in (name for name in row if not name.startswith("_")):
-                run["points"][name].append([row.get("_step", record.history.step.num), float(row[name])])
+                run["points"][name].append(
+                    [row.get("_step", record.history.step.num), float(row[name])]
+                )
             run["parameters"] |= values(record.run.config.update)
             run["tags"] |= values(record.summary.update)
             run["artifacts"] += [entry.path for entry in record.artifact.manifest.contents]

@@ -7,8 +7,8 @@ macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../exporter/", $name)))),*] };
 }
 
-/// `(path, source)` of the exporter's files, in dependency order.
-pub const EXPORTER: [(&str, &str); 17] = files!(
+/// `(path, source)` of the exporter's files.
+const EXPORTER: [(&str, &str); 17] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
     "convoy_export/lines.py",

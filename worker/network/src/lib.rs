@@ -37,7 +37,7 @@ pub use description::{
     AUXILIARY, Call, Computation, Metric, Metrics, NetworkDescription, Preprocessing, StateEntry,
     StateTensor, TensorRole, Value, standard_metric_names,
 };
-pub use exporter::{EXPORTER, write_exporter};
+pub use exporter::write_exporter;
 pub use file::{NetworkError, NetworkFile, VERSION, conflicting_loss_error, model_task};
 pub use operators::{OperatorNotAllowed, check_member_network};
 pub use split::{BackboneSplit, pooling_splits};

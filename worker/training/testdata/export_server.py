@@ -1,10 +1,12 @@
-"""Runs the exporter many times in one process, since PyTorch starts slowly. See worker/training/src/tests/python.rs.
+"""Runs the exporter many times in one process, since PyTorch starts slowly. See
+worker/training/src/tests/python.rs.
 
     python3 export_server.py EXPORTER_FOLDER TORCH_VERSION
 
-Each line of the input is a JSON list: a folder, then the arguments of an export in it. The answer is
-a JSON string with the error, empty if there is none.
+Each line of the input is a JSON list: a folder, then the arguments of an export in it. The answer
+is a JSON string with the error, empty if there is none.
 """
+
 import json
 import linecache
 import os

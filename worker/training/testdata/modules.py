@@ -3,6 +3,7 @@
 A class whose docstring begins with "Refused: " must be refused with those words, and with its line
 that ends in `# here`. All others must train. The tests append a function `model`.
 """
+
 import copy
 import itertools
 import random
@@ -58,11 +59,17 @@ class Auxiliary(Plain):
 
     def forward(self, images: Tensor) -> Any:
         scores = super().forward(images)
-        return (scores, {"negated": -scores, "half": scores.new_tensor(0.5)}) if self.training else scores
+        return (
+            (scores, {"negated": -scores, "half": scores.new_tensor(0.5)})
+            if self.training
+            else scores
+        )
 
     def loss(self, outputs: Any, labels: Tensor) -> Tensor:
         scores, others = outputs
-        return others["half"] * (F.cross_entropy(scores, labels) + F.cross_entropy(-others["negated"], labels))
+        return others["half"] * (
+            F.cross_entropy(scores, labels) + F.cross_entropy(-others["negated"], labels)
+        )
 
 
 class CounterAndTeacher(Plain):
@@ -92,7 +99,9 @@ class FrozenByNoGrad(Plain):
 
 
 class Harmless(Plain):
-    """Records, observes, clamps, names a GPU and changes its images; its training_step is the default."""
+    """Records, observes, clamps, names a GPU and changes its images; its training_step is the
+    default.
+    """
 
     def setup(self) -> None:
         self.calls, self.sizes = 0, []
@@ -153,7 +162,9 @@ class LayerHook(Plain):
     """Refused: this hook changes a gradient"""
 
     def setup(self) -> None:
-        self.head.register_full_backward_hook(lambda _layer, inputs, _outputs: (inputs[0] / 2,))  # here
+        self.head.register_full_backward_hook(
+            lambda _layer, inputs, _outputs: (inputs[0] / 2,)
+        )  # here
 
 
 class Reversal(Plain):
@@ -282,7 +293,9 @@ class Synchronised(Plain):
     """Refused: is a SyncBatchNorm"""
 
     def setup(self) -> None:
-        self.conv = nn.SyncBatchNorm.convert_sync_batchnorm(nn.Sequential(self.conv, nn.BatchNorm2d(6)))  # here
+        self.conv = nn.SyncBatchNorm.convert_sync_batchnorm(
+            nn.Sequential(self.conv, nn.BatchNorm2d(6))
+        )  # here
 
 
 class Cumulative(Plain):

@@ -1,4 +1,4 @@
-"""The training script that Convoy runs in `convoy bench spares`. Uses the optimizer of recovery.py."""
+"""The script that Convoy trains in `convoy bench spares`, with the optimizer of recovery.py."""
 
 from typing import Any
 

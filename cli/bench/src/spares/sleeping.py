@@ -27,5 +27,8 @@ class SleepingNet(torch.nn.Linear):
     def forward(self, images: torch.Tensor, sleeps: bool = True) -> torch.Tensor:
         if sleeps:
             files = (self.folder / "factor", self.folder / f"factor-{os.getpid()}")
-            time.sleep(self.shard_s * next((float(file.read_text()) for file in files if file.exists()), 1.0))
+            time.sleep(
+                self.shard_s
+                * next((float(file.read_text()) for file in files if file.exists()), 1.0)
+            )
         return super().forward(images.flatten(1))

@@ -42,16 +42,27 @@ class Training:
 
     def __init__(self, script: ModuleType, member: Member, global_batch: int, epochs: int) -> None:
         self.script, self.member, self.global_batch = script, member, global_batch
-        self.provided = {"epochs": epochs, "global_batch": global_batch, "device": torch.device("cpu")}
+        self.provided = {
+            "epochs": epochs,
+            "global_batch": global_batch,
+            "device": torch.device("cpu"),
+        }
         self.dataset = self.bind(script.dataset)()
         if len(self.dataset) < global_batch:
-            sys.exit(f"the data set has {len(self.dataset)} samples, fewer than a batch of {global_batch}: lower --batch")
+            sys.exit(
+                f"the data set has {len(self.dataset)} samples, fewer than a batch of "
+                f"{global_batch}: lower --batch"
+            )
         steps_per_epoch = self.provided["steps_per_epoch"] = len(self.dataset) // global_batch
-        self.progress = SimpleNamespace(step=0, steps=epochs * steps_per_epoch, steps_per_epoch=steps_per_epoch, epochs=epochs)
+        self.progress = SimpleNamespace(
+            step=0, steps=epochs * steps_per_epoch, steps_per_epoch=steps_per_epoch, epochs=epochs
+        )
         self.model = self.bind(script.model)()
         self.objective = Objective(self.model, self.bind(script.loss))
         if member.world > 1:
-            self.objective = torch.nn.parallel.DistributedDataParallel(self.objective, gradient_as_bucket_view=True)
+            self.objective = torch.nn.parallel.DistributedDataParallel(
+                self.objective, gradient_as_bucket_view=True
+            )
         optimizer = self.bind(script.optimizer)(self.model, self.progress.steps)
         self.optimizer = optimizer[0] if isinstance(optimizer, tuple) else optimizer
         self.after_step = self.bind(getattr(script, "after_step", lambda model, progress: None))
@@ -83,7 +94,7 @@ class Training:
         progress.ends_epoch = (progress.step + 1) % progress.steps_per_epoch == 0
         self.optimizer.zero_grad(set_to_none=True)
         for index in range(micro_batches):
-                        # DDP skips the all-reduce for every micro-batch but the last.
+            # DDP skips the all-reduce for every micro-batch but the last.
             accumulates = self.member.world > 1 and index + 1 < micro_batches
             with self.objective.no_sync() if accumulates else contextlib.nullcontext():
                 (self.objective(next(batches), progress) / micro_batches).backward()
@@ -94,7 +105,8 @@ class Training:
     def turn(self, turn: dict[str, int]) -> list[float]:
         """The seconds of each timed step. As in Convoy, a step ends when all members finish it."""
         variant = turn["micro_batches"], turn["loader_workers"]
-                # Each variant keeps its iterator across turns. `load` is a generator, so an unused one costs nothing.
+        # Each variant keeps its iterator across turns. `load` is a generator, so an unused one
+        # costs nothing.
         batches = self.loaders.setdefault(variant, self.load(*variant))
         ends = torch.zeros(turn["warm_up"] + turn["steps"], dtype=torch.float64)
         for index in range(len(ends)):
@@ -102,7 +114,7 @@ class Training:
             ends[index] = time.monotonic()
         if self.member.world > 1:
             torch.distributed.all_reduce(ends, torch.distributed.ReduceOp.MAX)
-                # A step's time is the gap since the previous step ended. The slice drops the warm-up.
+            # A step's time is the gap since the previous step ended. The slice drops the warm-up.
         return ends.diff()[-turn["steps"] :].tolist()
 
 

@@ -4,10 +4,12 @@
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_network::write_exporter;
 use convoy_process::default_environment;
 use convoy_testbed::bench::arguments::developer::TrainArguments;
 use convoy_testbed::bench::group::{ProcessGroup, TurnResult};
 use convoy_testbed::bench::python::Python;
+use convoy_testbed::scratch_folder::ScratchFolder;
 use serde_json::Value;
 
 use super::TURN_TIMEOUT;
@@ -24,6 +26,8 @@ pub(super) struct CompetitorGroups {
     groups: Vec<(Competitor, ProcessGroup)>,
     /// For each competitor, the group or job that runs its timed steps.
     runners: Vec<Runner>,
+    /// The folder from which the PyTorch groups import the exporter.
+    _exporter: ScratchFolder,
 }
 
 enum Runner {
@@ -43,6 +47,7 @@ impl CompetitorGroups {
         let python = || python.context("the comparison with PyTorch needs Python");
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
         let (mut groups, mut runners) = (Vec::<(Competitor, ProcessGroup)>::new(), Vec::new());
+        let exporter = write_temporary_exporter()?;
         for competitor in competitors {
             let framework = competitor.framework();
             if let (Framework::Convoy(mode), Some(_)) = (framework, &workload.script) {
@@ -79,7 +84,7 @@ impl CompetitorGroups {
                 Framework::Pytorch => {
                     let python = python()?;
                     let script = workload.script.as_ref().map_or(SCRIPT, |_| DDP_SCRIPT);
-                    let config = workload.torch_config().to_string();
+                    let config = workload.torch_config(exporter.path()).to_string();
                     let command = || {
                         let mut command = python.command(script);
                         command.args(["--config", &config]);
@@ -90,7 +95,11 @@ impl CompetitorGroups {
             };
             groups.push((competitor.clone(), group));
         }
-        Ok(Self { groups, runners })
+        Ok(Self {
+            groups,
+            runners,
+            _exporter: exporter,
+        })
     }
 
     pub(super) async fn run_turn(
@@ -132,4 +141,11 @@ impl CompetitorGroups {
         }
         Ok(())
     }
+}
+
+fn write_temporary_exporter() -> anyhow::Result<ScratchFolder> {
+    let folder = ScratchFolder::create(&std::env::temp_dir(), "convoy-bench-exporter")?;
+    write_exporter(folder.path())
+        .context("cannot write the export script to a temporary folder")?;
+    Ok(folder)
 }

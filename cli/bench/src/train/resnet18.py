@@ -12,7 +12,12 @@ def model() -> torch.nn.Module:
 
 
 def dataset() -> torch.utils.data.Dataset:
-    augment = [v2.ToImage(), v2.RandomResizedCrop(128), v2.RandomHorizontalFlip(), v2.ToDtype(torch.float32, scale=True)]
+    augment = [
+        v2.ToImage(),
+        v2.RandomResizedCrop(128),
+        v2.RandomHorizontalFlip(),
+        v2.ToDtype(torch.float32, scale=True),
+    ]
     return datasets.FakeData(65_536, (3, 160, 160), CLASSES, v2.Compose(augment))
 
 
@@ -22,4 +27,6 @@ def loss(model: torch.nn.Module, batch: list[torch.Tensor], progress: object) ->
 
 
 def optimizer(model: torch.nn.Module, steps: int) -> torch.optim.Optimizer:
-    return torch.optim.SGD(model.parameters(), lr=0.01, momentum=0.9, nesterov=True, weight_decay=5e-4, fused=True)
+    return torch.optim.SGD(
+        model.parameters(), lr=0.01, momentum=0.9, nesterov=True, weight_decay=5e-4, fused=True
+    )

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf, absolute};
 
 use convoy_common::spec::{Precision, Reproducibility};
-use convoy_network::{EXPORTER, NetworkFile};
+use convoy_network::NetworkFile;
 use convoy_testbed::bench::arguments::developer::ModelArgument;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -128,10 +128,11 @@ impl Workload {
         })
     }
 
-    pub(super) fn torch_config(&self) -> Value {
+    /// `exporter` is a folder with Convoy's exporter, which builds the module of a network file.
+    pub(super) fn torch_config(&self, exporter: &Path) -> Value {
         let mut config = self.config.clone();
         if config.get("source").is_some() {
-            config["exporter"] = json!(EXPORTER);
+            config["exporter"] = json!(exporter.to_string_lossy());
         }
         config
     }
@@ -179,20 +180,4 @@ fn fashion_mnist(folder: &Path) -> Value {
         "std": [STD],
         "augment": { "crop_padding": 2, "flip": true },
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Linux's limit for a single command-line argument, `MAX_ARG_STRLEN`.
-    const MAX_ARGUMENT_BYTES: usize = 128 * 1024;
-    /// The other keys of the configuration, including the path of the model's source.
-    const OTHER_KEYS_BYTES: usize = 2 * 1024;
-
-    #[test]
-    fn exporter_fits_into_the_argument_that_passes_it_to_pytorch() {
-        let bytes = json!(EXPORTER).to_string().len();
-        assert!(bytes + OTHER_KEYS_BYTES < MAX_ARGUMENT_BYTES, "{bytes}");
-    }
 }

@@ -1,13 +1,15 @@
-"""Trains torchvision's FCOS or the U-Net of segmentation_models_pytorch for a given time, and prints its metrics.
+"""Trains torchvision's FCOS or the U-Net of segmentation_models_pytorch for a given time, and
+prints its metrics.
 
     pip install torch==2.11.0 torchvision timm segmentation-models-pytorch pycocotools
     python3 libraries.py fcos BCCD --cpu-seconds 1800      # in the layout of Pascal VOC
-    python3 libraries.py unet CAMVID --cpu-seconds 1800    # train, val and test, each with images and masks
+    python3 libraries.py unet CAMVID --cpu-seconds 1800    # train, val, test: images and masks
 
 These are baselines for Convoy. Both use AdamW, and the backbone, image size, batch size and
-augmentation of the spec that `convoy new` writes. The time is the CPU time of one thread, and covers
-only training: images are decoded before it starts, and evaluated after it ends.
+augmentation of the spec that `convoy new` writes. The time is the CPU time of one thread, and
+covers only training: images are decoded before it starts, and evaluated after it ends.
 """
+
 import argparse
 import math
 import random
@@ -46,20 +48,36 @@ def read_cells(data: Path, split: str) -> list[Sample]:
     for name in (data / "ImageSets/Main" / f"{split}.txt").read_text().split():
         objects = ElementTree.parse(data / "Annotations" / f"{name}.xml").iter("object")
         edges = [f"bndbox/{edge}" for edge in ("xmin", "ymin", "xmax", "ymax")]
-        rows = [[*(float(one.findtext(edge, "")) for edge in edges), CELLS.index(one.findtext("name", ""))] for one in objects]
-        samples.append((Image.open(data / "JPEGImages" / f"{name}.jpg").convert("RGB"), torch.tensor(rows)))
+        rows = [
+            [
+                *(float(one.findtext(edge, "")) for edge in edges),
+                CELLS.index(one.findtext("name", "")),
+            ]
+            for one in objects
+        ]
+        samples.append(
+            (Image.open(data / "JPEGImages" / f"{name}.jpg").convert("RGB"), torch.tensor(rows))
+        )
     return samples
 
 
 def read_streets(data: Path, split: str) -> list[Sample]:
     files = sorted((data / split / "images").glob("*.jpg"))
-    return [(Image.open(file).convert("RGB"), Image.open(data / split / "masks" / f"{file.stem}.png").convert("L")) for file in files]
+    return [
+        (
+            Image.open(file).convert("RGB"),
+            Image.open(data / split / "masks" / f"{file.stem}.png").convert("L"),
+        )
+        for file in files
+    ]
 
 
 def placed(sample: Sample, size: tuple[int, int], window: tuple[int, int], scale: float) -> Sample:
     """Resizes the sample to `scale` times `size`, and returns a random crop of size `window`."""
     (image, target), scaled = sample, (round(size[0] * scale), round(size[1] * scale))
-    left, top = (round(random.random() * (own - seen)) for own, seen in zip(scaled, window, strict=True))
+    left, top = (
+        round(random.random() * (own - seen)) for own, seen in zip(scaled, window, strict=True)
+    )
     canvas = Image.new("RGB", window)
     canvas.paste(image.resize(scaled, Image.Resampling.BILINEAR), (-left, -top))
     if isinstance(target, Image.Image):
@@ -76,14 +94,22 @@ def placed(sample: Sample, size: tuple[int, int], window: tuple[int, int], scale
 
 # Applies a random scale, crop, flip and colour jitter. With probability `mosaic`, the result is
 # tiled from this sample and three others.
-def augmented(sample: Sample, others: list[Sample], size: tuple[int, int], scales: tuple[float, float], mosaic: float) -> Sample:
+def augmented(
+    sample: Sample,
+    others: list[Sample],
+    size: tuple[int, int],
+    scales: tuple[float, float],
+    mosaic: float,
+) -> Sample:
     scale = math.exp(random.uniform(math.log(scales[0]), math.log(scales[1])))
     if random.random() < mosaic:
         image, rows = Image.new("RGB", size), []
         # The point (x, y) divides the image into four tiles.
         x, y = (round(side * random.uniform(0.25, 0.75)) for side in size)
         corners = [(0, 0, x, y), (x, 0, size[0], y), (0, y, x, size[1]), (x, y, *size)]
-        for one, (left, top, right, bottom) in zip([sample, *random.choices(others, k=3)], corners, strict=True):
+        for one, (left, top, right, bottom) in zip(
+            [sample, *random.choices(others, k=3)], corners, strict=True
+        ):
             tile, boxes = placed(one, size, (right - left, bottom - top), scale)
             image.paste(tile, (left, top))
             rows.append(boxes + torch.tensor([left, top, left, top, 0]))
@@ -108,9 +134,19 @@ def masks(samples: list[Sample]) -> Tensor:
     return torch.cat([pil_to_tensor(mask) for _, mask in samples]).long()
 
 
-def train(net: Any, backbone: Any, samples: list[Sample], loss: Callable[[list[Sample]], Tensor], head_rate: float, seconds: float) -> None:
+def train(
+    net: Any,
+    backbone: Any,
+    samples: list[Sample],
+    loss: Callable[[list[Sample]], Tensor],
+    head_rate: float,
+    seconds: float,
+) -> None:
     pretrained = set(backbone.parameters())
-    groups = [{"params": [one for one in net.parameters() if (one in pretrained) == is_pretrained]} for is_pretrained in (True, False)]
+    groups = [
+        {"params": [one for one in net.parameters() if (one in pretrained) == is_pretrained]}
+        for is_pretrained in (True, False)
+    ]
     optimizer = torch.optim.AdamW(groups, weight_decay=0.05, fused=True)
     net.to(memory_format=torch.channels_last).train()
     began, order, seen = time.process_time(), list[Sample](), 0
@@ -136,17 +172,24 @@ def fcos(data: Path, seconds: float) -> None:
     for layer in (resnet.conv1, resnet.bn1, resnet.layer1):
         layer.requires_grad_(False)
     coarsest = torchvision.ops.feature_pyramid_network.LastLevelP6P7(256, 256)
-    pyramid = BackboneWithFPN(resnet, {"layer2": "0", "layer3": "1", "layer4": "2"}, [128, 256, 512], 256, coarsest)
+    pyramid = BackboneWithFPN(
+        resnet, {"layer2": "0", "layer3": "1", "layer4": "2"}, [128, 256, 512], 256, coarsest
+    )
     anchors = AnchorGenerator(((8,), (16,), (32,), (64,), (128,)), ((1.0,),) * 5)
     # The positional arguments are the minimum and maximum side, and a mean and deviation that
     # change nothing, since `pixels` has normalised the images.
-    net = torchvision.models.detection.FCOS(pyramid, len(CELLS), *reversed(CELL_SIZE), [0.0] * 3, [1.0] * 3, anchors, score_thresh=0.01)
+    net = torchvision.models.detection.FCOS(
+        pyramid, len(CELLS), *reversed(CELL_SIZE), [0.0] * 3, [1.0] * 3, anchors, score_thresh=0.01
+    )
     samples = read_cells(data, "train")
 
     def loss(batch: list[Sample]) -> Tensor:
         # Scales of 0.7 to 1.4, and a mosaic for half of the samples.
         batch = [augmented(one, samples, CELL_SIZE, (0.7, 1.4), 0.5) for one in batch]
-        losses = net(list(pixels(batch)), [{"boxes": rows[:, :4], "labels": rows[:, 4].long()} for _, rows in batch])
+        losses = net(
+            list(pixels(batch)),
+            [{"boxes": rows[:, :4], "labels": rows[:, 4].long()} for _, rows in batch],
+        )
         return torch.stack(list(losses.values())).sum()
 
     train(net, resnet, samples, loss, 0.001, seconds)
@@ -154,14 +197,25 @@ def fcos(data: Path, seconds: float) -> None:
         tested = [placed(one, CELL_SIZE, CELL_SIZE, 1) for one in read_cells(data, split)]
         with torch.no_grad():
             found = [net(list(pixels([one])))[0] for one in tested]
-        rows = [torch.cat([one["boxes"], one["labels"][:, None], one["scores"][:, None]], 1) for one in found]
-        print(split, "mAP {:.4f}, mAP50 {:.4f}".format(*coco_map(rows, [F.pad(truth, (0, 1)) for _, truth in tested], 1.0)))
+        rows = [
+            torch.cat([one["boxes"], one["labels"][:, None], one["scores"][:, None]], 1)
+            for one in found
+        ]
+        print(
+            split,
+            "mAP {:.4f}, mAP50 {:.4f}".format(
+                *coco_map(rows, [F.pad(truth, (0, 1)) for _, truth in tested], 1.0)
+            ),
+        )
 
 
 def unet(data: Path, seconds: float) -> None:
     net = smp.Unet("resnet18", encoder_weights=None, classes=STREET_CLASSES)
     net.encoder.load_state_dict(timm.create_model(WEIGHTS, pretrained=True).state_dict())
-    dice, samples = smp.losses.DiceLoss("multiclass", ignore_index=STREET_CLASSES), read_streets(data, "train")
+    dice, samples = (
+        smp.losses.DiceLoss("multiclass", ignore_index=STREET_CLASSES),
+        read_streets(data, "train"),
+    )
 
     def loss(batch: list[Sample]) -> Tensor:
         # Scales of 0.75 to 1.5, and no mosaics.
@@ -173,14 +227,22 @@ def unet(data: Path, seconds: float) -> None:
     for split in ("val", "test"):
         tested = read_streets(data, split)
         with torch.no_grad():
-            found, truth = torch.cat([net(pixels([one])).argmax(1) for one in tested]), masks(tested)
+            found, truth = (
+                torch.cat([net(pixels([one])).argmax(1) for one in tested]),
+                masks(tested),
+            )
         # The predicted and the true class of each labelled pixel, as (pixels, classes) booleans.
-        said, true = (F.one_hot(mask[truth != STREET_CLASSES], STREET_CLASSES).bool() for mask in (found, truth))
+        said, true = (
+            F.one_hot(mask[truth != STREET_CLASSES], STREET_CLASSES).bool()
+            for mask in (found, truth)
+        )
         print(split, f"mIoU {((said & true).sum(0) / (said | true).sum(0)).mean():.4f}")
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
     parser.add_argument("network", choices=["fcos", "unet"])
     parser.add_argument("data", type=Path)
     parser.add_argument("--cpu-seconds", type=float, required=True)

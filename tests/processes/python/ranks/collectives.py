@@ -20,17 +20,29 @@ def check_collectives(rank, size):
         return torch.tensor([rank + 1, 2 * rank], dtype=dtype)
 
     def assert_equal(actual, expected):
-        torch.testing.assert_close(actual, torch.as_tensor(expected, dtype=actual.dtype), rtol=0, atol=0)
+        torch.testing.assert_close(
+            actual, torch.as_tensor(expected, dtype=actual.dtype), rtol=0, atol=0
+        )
 
     everyone = torch.tensor([[other + 1.0, 2 * other] for other in range(size)])
-    operations = {"SUM": everyone.sum(0), "AVG": everyone.mean(0), "MIN": everyone.amin(0), "MAX": everyone.amax(0), "PRODUCT": everyone.prod(0)}
+    operations = {
+        "SUM": everyone.sum(0),
+        "AVG": everyone.mean(0),
+        "MIN": everyone.amin(0),
+        "MAX": everyone.amax(0),
+        "PRODUCT": everyone.prod(0),
+    }
     for name, expected in operations.items():
         for dtype in (torch.float32, torch.bfloat16, torch.float64):
-            dist.all_reduce(tensor := own(dtype), getattr(dist.ReduceOp, name), async_op=True).wait()
+            dist.all_reduce(
+                tensor := own(dtype), getattr(dist.ReduceOp, name), async_op=True
+            ).wait()
             assert_equal(tensor, expected)
     dist.all_reduce(large := own().repeat(200_000))
     assert_equal(large, everyone.sum(0).repeat(200_000))
-    dist.all_reduce(scalar := torch.tensor(rank, dtype=torch.uint8), group=dist.new_group(range(size)))
+    dist.all_reduce(
+        scalar := torch.tensor(rank, dtype=torch.uint8), group=dist.new_group(range(size))
+    )
     assert_equal(scalar, sum(range(size)))
     dist.reduce(tensor := own(), 2)
     assert_equal(tensor, everyone.sum(0) if rank == 2 else own())
@@ -51,7 +63,9 @@ def check_collectives(rank, size):
     dist.broadcast_object_list(objects := [{"from": rank}], 1)
     assert objects == [{"from": 1}]
     leaf = own().requires_grad_()
-    (gradient,) = torch.autograd.grad(torch.stack(differentiable.all_gather(leaf)).sum() * rank, leaf)
+    (gradient,) = torch.autograd.grad(
+        torch.stack(differentiable.all_gather(leaf)).sum() * rank, leaf
+    )
     assert_equal(gradient, [sum(range(size))] * 2)
     gathered = functional.all_gather_tensor_autograd(leaf, 0, dist.group.WORLD)
     (gradient,) = torch.autograd.grad((gathered * rank).sum(), leaf)

@@ -23,11 +23,24 @@ SyncBatchNorm = nn.SyncBatchNorm
 
 
 def encoder(outputs, norm=nn.BatchNorm2d):
-    return nn.Sequential(nn.Conv2d(3, 8, 4, 4, bias=False), norm(8), nn.SiLU(), nn.Dropout(0.1), nn.Flatten(), nn.Linear(128, outputs, bias=False))
+    return nn.Sequential(
+        nn.Conv2d(3, 8, 4, 4, bias=False),
+        norm(8),
+        nn.SiLU(),
+        nn.Dropout(0.1),
+        nn.Flatten(),
+        nn.Linear(128, outputs, bias=False),
+    )
 
 
 def decoder():
-    return nn.Sequential(nn.ConvTranspose2d(8, 8, 4, bias=False), nn.BatchNorm2d(8), nn.SiLU(), nn.ConvTranspose2d(8, 3, 4, 4), nn.Tanh())
+    return nn.Sequential(
+        nn.ConvTranspose2d(8, 8, 4, bias=False),
+        nn.BatchNorm2d(8),
+        nn.SiLU(),
+        nn.ConvTranspose2d(8, 3, 4, 4),
+        nn.Tanh(),
+    )
 
 
 def noise(like):
@@ -43,12 +56,25 @@ def update(optimizer, loss):
 
 def with_sgd(model, **more):
     sgd = optim.SGD(model.parameters(), 0.02, momentum=0.9)
-    return {"model": model, "sgd": sgd, "cosine": optim.lr_scheduler.CosineAnnealingLR(sgd, 50), **more}
+    return {
+        "model": model,
+        "sgd": sgd,
+        "cosine": optim.lr_scheduler.CosineAnnealingLR(sgd, 50),
+        **more,
+    }
 
 
 def gan_setup(device, norm=nn.BatchNorm2d, broadcast_buffers=True, **more):
-    G, D = (DDP(module.to(device), broadcast_buffers=broadcast_buffers) for module in (decoder(), encoder(1, norm)))
-    return {"G": G, "D": D, "adams": [optim.Adam(G.parameters(), 2e-3), optim.Adam(D.parameters(), 2e-3)], **more}
+    G, D = (
+        DDP(module.to(device), broadcast_buffers=broadcast_buffers)
+        for module in (decoder(), encoder(1, norm))
+    )
+    return {
+        "G": G,
+        "D": D,
+        "adams": [optim.Adam(G.parameters(), 2e-3), optim.Adam(D.parameters(), 2e-3)],
+        **more,
+    }
 
 
 class ImagePool:
@@ -58,7 +84,9 @@ class ImagePool:
         self.images = []
 
     def exchange(self, images):
-        self.images = random.sample([*self.images, *images.clone()], min(len(self.images) + BATCH, 20))
+        self.images = random.sample(
+            [*self.images, *images.clone()], min(len(self.images) + BATCH, 20)
+        )
         return torch.stack(self.images[:BATCH])
 
 
@@ -80,7 +108,12 @@ def wgan_step(state, images, labels, step):
             fake = G(noise(images))
         mixed = images.lerp(fake, torch.rand(BATCH, 1, 1, 1).to(fake.device)).requires_grad_()
         (slope,) = torch.autograd.grad(D(mixed).sum(), mixed, create_graph=True)
-        update(state["adams"][1], D(fake).mean() - D(images).mean() + 10 * (slope.flatten(1).norm(dim=1) - 1).square().mean())
+        update(
+            state["adams"][1],
+            D(fake).mean()
+            - D(images).mean()
+            + 10 * (slope.flatten(1).norm(dim=1) - 1).square().mean(),
+        )
         for parameter in D.parameters():
             parameter.data.clamp_(-0.1, 0.1)
         state["critic_updates"] += 1
@@ -99,7 +132,9 @@ def sam_step(state, images, labels, step):
     with model.no_sync():
         F.cross_entropy(model(images), labels).backward()
     slopes = [parameter.grad for parameter in model.parameters()]
-    torch._foreach_add_(weights, slopes, alpha=0.05 / torch.cat([slope.flatten() for slope in slopes]).norm().item())
+    torch._foreach_add_(
+        weights, slopes, alpha=0.05 / torch.cat([slope.flatten() for slope in slopes]).norm().item()
+    )
 
     def closure():
         model.zero_grad()
@@ -141,10 +176,15 @@ class MoCo(nn.Module):
             views = Gather.apply(images.flip(3))
             order = torch.randperm(len(views)).to(images.device)
             dist.broadcast(order, 0)
-            keys = Gather.apply(F.normalize(self.key(views[order.view(-1, BATCH)[dist.get_rank()]])))[order.argsort()]
+            keys = Gather.apply(
+                F.normalize(self.key(views[order.view(-1, BATCH)[dist.get_rank()]]))
+            )[order.argsort()]
         candidates = torch.cat([keys, self.queue])
         self.queue.copy_(candidates[: len(self.queue)])
-        return F.cross_entropy(F.normalize(self.query(images)) @ candidates.T / 0.2, torch.arange(BATCH, device=images.device) + BATCH * dist.get_rank())
+        return F.cross_entropy(
+            F.normalize(self.query(images)) @ candidates.T / 0.2,
+            torch.arange(BATCH, device=images.device) + BATCH * dist.get_rank(),
+        )
 
 
 class SimCLR(nn.Module):
@@ -154,9 +194,15 @@ class SimCLR(nn.Module):
         self.rank = dist.get_rank()
 
     def forward(self, images):
-        first, second = F.normalize(checkpoint(self.net, torch.cat([images, images.flip(3)]).requires_grad_(), use_reentrant=True)).chunk(2)
+        first, second = F.normalize(
+            checkpoint(
+                self.net, torch.cat([images, images.flip(3)]).requires_grad_(), use_reentrant=True
+            )
+        ).chunk(2)
         labels = torch.arange(BATCH, device=images.device) + BATCH * self.rank
-        return F.cross_entropy(first @ Gather.apply(second).T / 0.2, labels) + F.cross_entropy(second @ torch.cat(differentiable.all_gather(first)).T, labels)
+        return F.cross_entropy(first @ Gather.apply(second).T / 0.2, labels) + F.cross_entropy(
+            second @ torch.cat(differentiable.all_gather(first)).T, labels
+        )
 
 
 def contrastive_step(state, images, labels, step):
@@ -172,11 +218,15 @@ class Detector(nn.ModuleList):
 
 def detector_setup(device):
     model = Detector([encoder(4), encoder(4)]).to(device)
-    average = optim.swa_utils.AveragedModel(model, multi_avg_fn=optim.swa_utils.get_ema_multi_avg_fn(0.9))
+    average = optim.swa_utils.AveragedModel(
+        model, multi_avg_fn=optim.swa_utils.get_ema_multi_avg_fn(0.9)
+    )
     scaler = torch.amp.GradScaler(device.type, growth_interval=2)
     # Large enough to be known by its digest, and different on each rank.
     history = torch.full((128, 128), float(dist.get_rank()), device=device)
-    return with_sgd(DDP(model, find_unused_parameters=True), average=average, scaler=scaler, history=history)
+    return with_sgd(
+        DDP(model, find_unused_parameters=True), average=average, scaler=scaler, history=history
+    )
 
 
 def detector_step(state, images, labels, step):
@@ -226,7 +276,13 @@ def trainer_setup(device):
     factors, center = {"loss": 0.0}, torch.zeros(4, device=device)
     averages = [(parameter, parameter.detach().clone()) for parameter in model.parameters()]
     trainer = Trainer(model, factors, center)
-    return {"model_without_ddp": model.module, "trainer": trainer, "factors": factors, "center": center, "averages": averages}
+    return {
+        "model_without_ddp": model.module,
+        "trainer": trainer,
+        "factors": factors,
+        "center": center,
+        "averages": averages,
+    }
 
 
 def trainer_step(state, images, labels, step):
@@ -235,7 +291,9 @@ def trainer_step(state, images, labels, step):
     METERS[images.device].total += labels.sum().item()
     state["factors"]["loss"] += 0.1
     with nullcontext() if step % 2 else trainer.model.no_sync():
-        loss = trainer(images, labels) + sum((parameter - average).square().sum() for parameter, average in state["averages"])
+        loss = trainer(images, labels) + sum(
+            (parameter - average).square().sum() for parameter, average in state["averages"]
+        )
         loss.backward()
     if step % 2:
         trainer.sgd.step()
@@ -250,7 +308,10 @@ def trainer_step(state, images, labels, step):
 
 PROGRAMS = {
     "dcgan": (gan_setup, dcgan_step),
-    "pool": (lambda device: gan_setup(device, broadcast_buffers=False, pool=ImagePool()), dcgan_step),
+    "pool": (
+        lambda device: gan_setup(device, broadcast_buffers=False, pool=ImagePool()),
+        dcgan_step,
+    ),
     "wgan": (lambda device: gan_setup(device, nn.Identity, critic_updates=0), wgan_step),
     "sam": (lambda device: with_sgd(DDP(encoder(4).to(device))), sam_step),
     "moco": (lambda device: with_sgd(DDP(MoCo().to(device))), contrastive_step),
@@ -267,7 +328,10 @@ def seed(number):
 
 def dataset(samples=192):
     generator = torch.Generator().manual_seed(0)
-    return torch.utils.data.TensorDataset(torch.randn(samples, 3, 16, 16, generator=generator), torch.randint(4, (samples,), generator=generator))
+    return torch.utils.data.TensorDataset(
+        torch.randn(samples, 3, 16, 16, generator=generator),
+        torch.randint(4, (samples,), generator=generator),
+    )
 
 
 def sampler(dataset):
@@ -281,7 +345,11 @@ def setup(device, programs=ALL):
 
 def step(state, batch, progress, saved_step=-1):
     seed(progress.step * dist.get_world_size() + dist.get_rank())
-    loss = sum(PROGRAMS[name][1](own, *batch, progress.step).detach() for name, own in state.items() if name in PROGRAMS)
+    loss = sum(
+        PROGRAMS[name][1](own, *batch, progress.step).detach()
+        for name, own in state.items()
+        if name in PROGRAMS
+    )
     if progress.step == saved_step:
         torch.save(describe(state), f"data/rank-{dist.get_rank()}.pt")
     return loss
@@ -294,5 +362,8 @@ def describe(value):
     if isinstance(value, ImagePool):
         return value.images
     if isinstance(value, dict | list):
-        return {key: describe(item) for key, item in (value.items() if isinstance(value, dict) else enumerate(value))}
+        return {
+            key: describe(item)
+            for key, item in (value.items() if isinstance(value, dict) else enumerate(value))
+        }
     return value.state_dict() if hasattr(value, "state_dict") else value

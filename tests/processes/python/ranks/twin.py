@@ -1,5 +1,4 @@
-"""Trains `train.py` with torch's own DDP over Gloo, and compares each rank's state with Convoy's.
-"""
+"""Trains `train.py` with torch's DDP over Gloo, and compares each rank's state with Convoy's."""
 
 import multiprocessing
 import os
@@ -22,7 +21,10 @@ class SyncBatchNorm(nn.BatchNorm2d):
     """Leaves its gradients to autograd."""
 
     def forward(self, x):
-        mean, square = differentiable.all_reduce(torch.stack([x.mean((0, 2, 3)), x.square().mean((0, 2, 3))])) / RANKS
+        mean, square = (
+            differentiable.all_reduce(torch.stack([x.mean((0, 2, 3)), x.square().mean((0, 2, 3))]))
+            / RANKS
+        )
         variance = square - mean.square()
         count = x[:, 0].numel() * RANKS
         self.num_batches_tracked += 1
@@ -35,8 +37,16 @@ class SyncBatchNorm(nn.BatchNorm2d):
 def distance(ours, theirs):
     ours, theirs = (dict(tree_flatten_with_path(state)[0]) for state in (ours, theirs))
     assert ours.keys() == theirs.keys()
-    numbers = [(torch.as_tensor(ours[path]).double(), torch.as_tensor(value).double()) for path, value in theirs.items() if value is not None]
-    return torch.cat([((one - other).abs() / (1 + other.abs())).flatten() for one, other in numbers]).max().item()
+    numbers = [
+        (torch.as_tensor(ours[path]).double(), torch.as_tensor(value).double())
+        for path, value in theirs.items()
+        if value is not None
+    ]
+    return (
+        torch.cat([((one - other).abs() / (1 + other.abs())).flatten() for one, other in numbers])
+        .max()
+        .item()
+    )
 
 
 def run_rank(rank, store):
@@ -47,10 +57,20 @@ def run_rank(rank, store):
     state = train.setup(torch.device("cpu"))
     for step in range(STEPS):
         start = (step * RANKS + rank) * train.BATCH
-        train.step(state, [tensor.clone() for tensor in data[start : start + train.BATCH]], types.SimpleNamespace(step=step))
+        train.step(
+            state,
+            [tensor.clone() for tensor in data[start : start + train.BATCH]],
+            types.SimpleNamespace(step=step),
+        )
     ours = torch.load(f"data/rank-{rank}.pt")
-    distances = {name: distance(ours[name], theirs) for name, theirs in train.describe(state).items()}
-    print(f"rank {rank}:", ", ".join(f"{name} {value:.0e}" for name, value in distances.items()), flush=True)
+    distances = {
+        name: distance(ours[name], theirs) for name, theirs in train.describe(state).items()
+    }
+    print(
+        f"rank {rank}:",
+        ", ".join(f"{name} {value:.0e}" for name, value in distances.items()),
+        flush=True,
+    )
     dist.barrier()
     assert all(value < MAX_DISTANCE for value in distances.values())
 
@@ -60,7 +80,12 @@ def compare():
     import torch._dynamo  # noqa: F401
 
     with tempfile.TemporaryDirectory() as folder:
-        ranks = [multiprocessing.get_context("fork").Process(target=run_rank, args=(rank, f"{folder}/store")) for rank in range(RANKS)]
+        ranks = [
+            multiprocessing.get_context("fork").Process(
+                target=run_rank, args=(rank, f"{folder}/store")
+            )
+            for rank in range(RANKS)
+        ]
         for process in ranks:
             process.start()
         for process in ranks:

@@ -1,6 +1,7 @@
 """Writes a PyTorch module as an ONNX or .pt2 file for `convoy export`, and loads such a file again
 so that its outputs can be checked.
 """
+
 from __future__ import annotations
 
 import importlib.util
@@ -25,15 +26,28 @@ MAX_ONNX_BYTES = 2_000_000_000
 
 
 def require_onnx() -> None:
-    missing = [name for name in ("onnx", "onnxscript", "onnxruntime") if importlib.util.find_spec(name) is None]
+    missing = [
+        name
+        for name in ("onnx", "onnxscript", "onnxruntime")
+        if importlib.util.find_spec(name) is None
+    ]
     if missing:
-        refuse(f"ONNX export requires {', '.join(missing)}: run {sys.executable} -m pip install {' '.join(missing)}")
+        refuse(
+            f"ONNX export requires {', '.join(missing)}: run {sys.executable} -m pip install "
+            f"{' '.join(missing)}"
+        )
 
 
 def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path) -> None:
     """Exports `model` with a dynamic batch size. The suffix of `path` selects the format."""
-    if path.suffix == ".onnx" and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES:
-        refuse(f"the model is too large for ONNX ({size:,} bytes; the limit is {MAX_ONNX_BYTES:,}): export to a .pt2 file instead")
+    if (
+        path.suffix == ".onnx"
+        and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES
+    ):
+        refuse(
+            f"the model is too large for ONNX ({size:,} bytes; the limit is {MAX_ONNX_BYTES:,}): "
+            "export to a .pt2 file instead"
+        )
     shapes = (tuple({0: torch.export.Dim.DYNAMIC} for _ in example),)
     program = torch.export.export(model, tuple(example), dynamic_shapes=shapes, strict=False)
     if path.suffix == ".pt2":
@@ -41,9 +55,14 @@ def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path)
         torch.export.save(program, path, extra_files={METADATA_KEY: json.dumps(metadata)})
         return
     try:
-        exported = torch.onnx.export(program, input_names=model.input_names, output_names=model.output_names, verbose=False)
+        exported = torch.onnx.export(
+            program, input_names=model.input_names, output_names=model.output_names, verbose=False
+        )
     except torch.onnx.OnnxExporterError as error:
-        refuse(f"PyTorch can't convert the model to ONNX: {explained(first_cause(error), None)}; export to a .pt2 file instead")
+        refuse(
+            f"PyTorch can't convert the model to ONNX: {explained(first_cause(error), None)}; "
+            "export to a .pt2 file instead"
+        )
     for value in (*exported.model.graph.inputs, *exported.model.graph.outputs):
         value.shape = type(value.shape)(["batch", *value.shape[1:]])
     # Node metadata contains local file paths, so remove it.
@@ -68,7 +87,9 @@ def load(path: Path) -> Runner:
     # Don't busy-wait, since workers decode images on the same CPUs.
     options.add_session_config_entry("session.intra_op.allow_spinning", "0")
     session = onnxruntime.InferenceSession(path, options, providers=["CPUExecutionProvider"])
-    return lambda given: [torch.from_numpy(one) for one in session.run(None, feed(session.get_inputs(), given))]
+    return lambda given: [
+        torch.from_numpy(one) for one in session.run(None, feed(session.get_inputs(), given))
+    ]
 
 
 def feed(inputs: Sequence[Any], given: Sequence[Tensor]) -> dict[str, Any]:

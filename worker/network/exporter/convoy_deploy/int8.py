@@ -1,6 +1,7 @@
 """Implements `convoy export --int8`: quantises an ONNX file with onnxruntime, and measures the
 effect on its size, latency and metrics.
 """
+
 from __future__ import annotations
 
 import statistics
@@ -41,16 +42,31 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
 
     # On x86 CPUs without VNNI, sums of full 8-bit products can saturate. `reduce_range` avoids that
     # by using only 7 bits per weight.
-    quantize_static(source, path, Reader(), per_channel=True, reduce_range=True, activation_type=QuantType.QUInt8, weight_type=QuantType.QInt8,
-                    nodes_to_quantize=inner)
+    quantize_static(
+        source,
+        path,
+        Reader(),
+        per_channel=True,
+        reduce_range=True,
+        activation_type=QuantType.QUInt8,
+        weight_type=QuantType.QInt8,
+        nodes_to_quantize=inner,
+    )
     runners = [load(source), load(path)]
     before, after = (measure(plan, model, runner) for runner in runners)
-    sizes, times = [one.stat().st_size / 1e6 for one in (source, path)], milliseconds(runners, samples[0])
+    sizes, times = (
+        [one.stat().st_size / 1e6 for one in (source, path)],
+        milliseconds(runners, samples[0]),
+    )
     return [
         f"int8, calibrated on {len(samples)} training samples:",
         f"  size: {sizes[0]:.2f} MB -> {sizes[1]:.2f} MB",
         f"  latency at batch size 1 on this machine: {times[0]:.2f} ms -> {times[1]:.2f} ms",
-        *(f"  {name}: {value:.4f} -> {after[name]:.4f} ({after[name] - value:+.4f})" for name, value in before.items() if name in after),
+        *(
+            f"  {name}: {value:.4f} -> {after[name]:.4f} ({after[name] - value:+.4f})"
+            for name, value in before.items()
+            if name in after
+        ),
     ]
 
 
@@ -72,7 +88,9 @@ def inner_nodes(nodes: Sequence[Any]) -> list[str]:
 
     # A product of two computed tensors has no weights, so it does not count as a layer.
     computed = {name for node in nodes for name in node.output}
-    after_layer = reached(nodes, "input", "output") | {node.name for node in nodes if node.op_type in LAYERS}
+    after_layer = reached(nodes, "input", "output") | {
+        node.name for node in nodes if node.op_type in LAYERS
+    }
     return sorted(after_layer & reached(reversed(nodes), "output", "input"))
 
 

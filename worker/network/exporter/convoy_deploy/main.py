@@ -3,6 +3,7 @@
 The CLI writes a JSON *plan* with the network's graphs and the export options. This module exports
 the model accordingly, then checks that the file gives the same outputs as a Convoy worker.
 """
+
 from __future__ import annotations
 
 import json
@@ -54,15 +55,29 @@ def export(plan: Any) -> list[str]:
     exchange(plan, "noise", batches.append)
     example = [one[:2].clone() for one in model.inputs(batches[-1])]
     names = {"inputs": model.input_names, "outputs": model.output_names}
-    alphabets = {one["name"]: one["alphabet"] for one in model.network["predictions"] if one.get("alphabet")}
-    with explaining("PyTorch can't export the model", None, "; to save only the weights, export to a .safetensors file"):
-        formats.write(model, example, plan["metadata"] | names | ({"alphabets": alphabets} if alphabets else {}), path)
+    alphabets = {
+        one["name"]: one["alphabet"] for one in model.network["predictions"] if one.get("alphabet")
+    }
+    with explaining(
+        "PyTorch can't export the model",
+        None,
+        "; to save only the weights, export to a .safetensors file",
+    ):
+        formats.write(
+            model,
+            example,
+            plan["metadata"] | names | ({"alphabets": alphabets} if alphabets else {}),
+            path,
+        )
     with explaining("the exported file failed to run and was discarded", None):
         runner = formats.load(path)
         difference = max(compare(model, batch, runner(model.inputs(batch))) for batch in batches)
     lines = [
         f"inputs: {', '.join(model.input_names)}; outputs: {', '.join(model.output_names)}",
-        f"checked the exported file in float32: its outputs differ from Convoy's by {difference:.1e} (relative to the largest output)",
+        (
+            "checked the exported file in float32: its outputs differ from Convoy's by "
+            f"{difference:.1e} (relative to the largest output)"
+        ),
     ]
     if plan["data"]:
         with explaining("onnxruntime can't quantise the model", None, "; remove --int8"):
@@ -76,10 +91,18 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
     """
     outputs, samples = batch[-2], len(answers[-1])
     if not outputs.isfinite().all():
-        refuse("the model's outputs are not finite, so its training diverged: export an earlier checkpoint with --step or --best")
-    difference = float((answers[-1].flatten() - outputs).abs().max() / outputs.abs().max().clamp_min(1e-30))
+        refuse(
+            "the model's outputs are not finite, so its training diverged: export an earlier "
+            "checkpoint with --step or --best"
+        )
+    difference = float(
+        (answers[-1].flatten() - outputs).abs().max() / outputs.abs().max().clamp_min(1e-30)
+    )
     if not difference <= TOLERANCE:
-        refuse(f"the exported file was discarded: its outputs differ from Convoy's by {difference:.1e} relative to the largest output (tolerance: {TOLERANCE})")
+        refuse(
+            f"the exported file was discarded: its outputs differ from Convoy's by {difference:.1e}"
+            f" relative to the largest output (tolerance: {TOLERANCE})"
+        )
     expected = model.predictions(batch[-1].reshape(samples, -1)) if len(batch[-1]) else {}
     found = dict(zip(model.output_names, answers, strict=True))
     # To check non-maximum suppression, run it here on the file's own candidate boxes. Compare only
@@ -87,7 +110,22 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
     for name, kept in model.kept(found).items():
         expected[name], found[name] = kept[..., 5], found[name][..., 5]
     for name, theirs in expected.items():
-        share = float((~torch.isclose(found[name].float(), theirs.float(), rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True)).float().mean())
+        share = float(
+            (
+                ~torch.isclose(
+                    found[name].float(),
+                    theirs.float(),
+                    rtol=TOLERANCE,
+                    atol=TOLERANCE,
+                    equal_nan=True,
+                )
+            )
+            .float()
+            .mean()
+        )
         if share > MAX_TIPPED_SHARE:
-            refuse(f"the exported file was discarded: {share:.1%} of the values in its output {name} differ from Convoy's")
+            refuse(
+                f"the exported file was discarded: {share:.1%} of the values in its output {name} "
+                "differ from Convoy's"
+            )
     return difference

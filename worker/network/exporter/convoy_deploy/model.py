@@ -1,6 +1,7 @@
 """The PyTorch module that `convoy export` exports. It wraps a trained network's graphs with image
 normalisation before them, and decoding of the predictions after them.
 """
+
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -30,48 +31,81 @@ class Deployed(nn.Module):
         tensors = read_tensors(plan["model"])
         # Register the tensors that the graphs use as buffers. `stored` maps each tensor's name to
         # its buffer's name, which must not contain dots.
-        used = dict.fromkeys(name for one in computations for name in one["inputs"] if name is not None)
+        used = dict.fromkeys(
+            name for one in computations for name in one["inputs"] if name is not None
+        )
         self.stored = {name: f"{name.replace('.', '_')}_{index}" for index, name in enumerate(used)}
         for name, own in self.stored.items():
             self.register_buffer(own, tensors[name])
         for name in ("mean", "std"):
             self.register_buffer(name, torch.tensor(plan[name]).reshape(1, -1, 1, 1))
-        self.suppressed = [one for one in self.network["predictions"] if "nms_iou" in one and plan["nms"]]
-        self.input_names = ["images"] * (not self.network["without_image"]) + [one["name"] for one in self.network["inputs"]]
-        self.output_names = [one["name"] for one in self.network["predictions"]] + [f"kept_{one['name']}" for one in self.suppressed] + ["outputs"]
+        self.suppressed = [
+            one for one in self.network["predictions"] if "nms_iou" in one and plan["nms"]
+        ]
+        self.input_names = ["images"] * (not self.network["without_image"]) + [
+            one["name"] for one in self.network["inputs"]
+        ]
+        self.output_names = (
+            [one["name"] for one in self.network["predictions"]]
+            + [f"kept_{one['name']}" for one in self.suppressed]
+            + ["outputs"]
+        )
 
     def forward(self, *given: Tensor) -> tuple[Tensor, ...]:
         if self.network["without_image"]:
             given = (self.mean.new_zeros(given[0].shape[0], *self.network["images"]), *given)
         tensors = {name: getattr(self, own) for name, own in self.stored.items()}
-        outputs = run(self.network["evaluation"], tensors, [(given[0] - self.mean) / self.std, *given[1:]])
-        rows = run(self.network["prediction"], tensors, [outputs]) if self.network["prediction"] else outputs
+        outputs = run(
+            self.network["evaluation"], tensors, [(given[0] - self.mean) / self.std, *given[1:]]
+        )
+        rows = (
+            run(self.network["prediction"], tensors, [outputs])
+            if self.network["prediction"]
+            else outputs
+        )
         predicted = self.predictions(rows)
         return (*predicted.values(), *self.kept(predicted).values(), outputs)
 
     def kept(self, predicted: Mapping[str, Tensor]) -> dict[str, Tensor]:
         """Returns the boxes that remain after NMS, for each prediction that it applies to."""
-        return {f"kept_{one['name']}": suppress(predicted[one["name"]], one["nms_iou"], self.max_detections) for one in self.suppressed}
+        return {
+            f"kept_{one['name']}": suppress(
+                predicted[one["name"]], one["nms_iou"], self.max_detections
+            )
+            for one in self.suppressed
+        }
 
     def predictions(self, rows: Tensor) -> dict[str, Tensor]:
         """Splits each sample's flat row of predicted values into named, shaped tensors."""
         predicted, start = {}, 0
         for one in self.network["predictions"]:
             part = rows.flatten(1)[:, start : start + one["values"]].reshape(-1, *one["shape"])
-            predicted[one["name"]] = part.softmax(1) if one.get("is_scores") else part.long() if one["is_integer"] else part
+            predicted[one["name"]] = (
+                part.softmax(1)
+                if one.get("is_scores")
+                else part.long()
+                if one["is_integer"]
+                else part
+            )
             start += one["values"]
         return predicted
 
     def inputs(self, batch: Sequence[Tensor]) -> list[Tensor]:
         """Converts a worker's flat tensors to arguments of `forward`, undoing normalisation."""
         images = batch[0].reshape(-1, *self.network["images"]) * self.std + self.mean
-        named = [values.reshape(-1, *one["shape"]).to(torch.int64 if one["is_integer"] else torch.float32)
-                 for one, values in zip(self.network["inputs"], batch[1:], strict=False)]
+        named = [
+            values.reshape(-1, *one["shape"]).to(
+                torch.int64 if one["is_integer"] else torch.float32
+            )
+            for one, values in zip(self.network["inputs"], batch[1:], strict=False)
+        ]
         return named if self.network["without_image"] else [images, *named]
 
     def rows(self, answers: Sequence[Tensor]) -> Tensor:
         """Converts the results of `forward` to the flat rows from which workers compute metrics."""
-        return torch.cat([one.flatten(1).float() for one in answers[: len(self.network["predictions"])]], 1)
+        return torch.cat(
+            [one.flatten(1).float() for one in answers[: len(self.network["predictions"])]], 1
+        )
 
 
 def suppress(boxes: Tensor, max_iou: float, count: int) -> Tensor:
@@ -82,15 +116,26 @@ def suppress(boxes: Tensor, max_iou: float, count: int) -> Tensor:
 
     def best(rows: Tensor, scores: Tensor, most: int) -> Tensor:
         scores, order = scores.topk(min(most, scores.shape[1]), 1)
-        return torch.cat([rows[..., :5].gather(1, order[..., None].expand(-1, -1, 5)), scores[..., None]], 2)
+        return torch.cat(
+            [rows[..., :5].gather(1, order[..., None].expand(-1, -1, 5)), scores[..., None]], 2
+        )
 
     boxes = best(boxes, boxes[..., 5], NMS_CANDIDATES)
-    (left, top, right, bottom, label, _), (left2, top2, right2, bottom2, label2, _) = boxes[:, :, None].unbind(3), boxes[:, None].unbind(3)
-    both = (right.minimum(right2) - left.maximum(left2)).relu() * (bottom.minimum(bottom2) - top.maximum(top2)).relu()
+    (left, top, right, bottom, label, _), (left2, top2, right2, bottom2, label2, _) = (
+        boxes[:, :, None].unbind(3),
+        boxes[:, None].unbind(3),
+    )
+    both = (right.minimum(right2) - left.maximum(left2)).relu() * (
+        bottom.minimum(bottom2) - top.maximum(top2)
+    ).relu()
     area = (right - left).relu() * (bottom - top).relu()
     # `beats[n, i, j]` is 1 if box i outscores box j, has the same class, and overlaps it too much.
     # A box is kept if no kept box beats it.
-    beats = ((both > max_iou * (area + area.transpose(1, 2) - both)) & (label == label2)).float().triu(1)
+    beats = (
+        ((both > max_iou * (area + area.transpose(1, 2) - both)) & (label == label2))
+        .float()
+        .triu(1)
+    )
     kept = torch.ones_like(left2)
     for _ in range(NMS_ROUNDS):
         kept = (kept @ beats == 0).float()

@@ -1,6 +1,7 @@
 """Runs a network's graph (a JSON list of ATen calls) in PyTorch, so that `torch.export` can trace
 it. The graph format is documented in worker/network/src/description.rs.
 """
+
 from __future__ import annotations
 
 import json
@@ -36,7 +37,9 @@ def read_tensors(path: str) -> dict[str, Tensor]:
             begin, end = entry["data_offsets"]
             file.seek(start + begin)
             content, dtype = bytearray(file.read(end - begin)), dtypes[entry["dtype"]]
-            tensors[name] = (torch.frombuffer(content, dtype=dtype) if content else torch.empty(0, dtype=dtype)).reshape(entry["shape"])
+            tensors[name] = (
+                torch.frombuffer(content, dtype=dtype) if content else torch.empty(0, dtype=dtype)
+            ).reshape(entry["shape"])
     return tensors
 
 
@@ -45,7 +48,9 @@ def run(computation: Any, tensors: Mapping[str, Tensor], given: Sequence[Tensor]
     unnamed = iter(given)
     # `places` holds the inputs, then each call's result. An argument {"at": i} refers to
     # `places[i]`.
-    places: list[Any] = [next(unnamed) if name is None else tensors[name] for name in computation["inputs"]]
+    places: list[Any] = [
+        next(unnamed) if name is None else tensors[name] for name in computation["inputs"]
+    ]
     state = [{"at": index} for index, name in enumerate(computation["inputs"]) if name is not None]
 
     def value(written: Any) -> Any:

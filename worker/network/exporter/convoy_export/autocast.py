@@ -3,6 +3,7 @@ operator, so that workers also run those blocks without mixed precision.
 
 torch.export has its own representation of such blocks, but it loses any `torch.no_grad()` inside.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -27,8 +28,13 @@ def autocast_as_written() -> contextlib.AbstractContextManager[Any]:
     """
     plain = torch.autocast.__init__
 
-    def initialise(self: Any, device_type: str, dtype: torch.dtype | None = None,
-                   enabled: bool = True, cache_enabled: bool | None = None) -> None:
+    def initialise(
+        self: Any,
+        device_type: str,
+        dtype: torch.dtype | None = None,
+        enabled: bool = True,
+        cache_enabled: bool | None = None,
+    ) -> None:
         plain(self, device_type, dtype, enabled, cache_enabled)
         self._enabled = enabled
 
@@ -44,8 +50,10 @@ def recording_autocast() -> contextlib.AbstractContextManager[Any]:
     def enter(self: Any) -> Any:
         nonlocal depth
         if self._enabled:
-            raise ValueError("exported models support torch.autocast only with enabled=False; "
-                             "remove the autocast block, and set training.precision in the job spec")
+            raise ValueError(
+                "exported models support torch.autocast only with enabled=False; "
+                "remove the autocast block, and set training.precision in the job spec"
+            )
         if depth == 0:
             AUTOCAST(False)
         depth += 1

@@ -6,6 +6,7 @@ step keeps their mean. Parameters are not restored between shards, and nothing i
 evaluation. Therefore only forward() in training mode may freely change buffers and frozen
 parameters. Any other write must give the same result however often it runs, and on any samples.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -45,7 +46,9 @@ class Pass:
     def run(self, samples: slice = slice(None), seed: int = 7) -> Tensor:
         torch.manual_seed(seed)
         with torch.set_grad_enabled(self.is_training):
-            return self.method.train(self.is_training)(*(one.clone() for one in part(self.given, samples)))
+            return self.method.train(self.is_training)(
+                *(one.clone() for one in part(self.given, samples))
+            )
 
     def run_with_hooks(self) -> Tensor:
         """Also runs the backward pass if hooks are registered, since they may keep state too."""
@@ -61,7 +64,9 @@ def tensors_of(module: nn.Module) -> dict[str, Tensor]:
 
 
 def same(one: Tensor, other: Tensor) -> bool:
-    return one.shape == other.shape and (torch.equal(one, other) or torch.allclose(one, other.to(one.dtype), 0, 0, equal_nan=True))
+    return one.shape == other.shape and (
+        torch.equal(one, other) or torch.allclose(one, other.to(one.dtype), 0, 0, equal_nan=True)
+    )
 
 
 @contextlib.contextmanager
@@ -82,24 +87,50 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
     """
     tensors = tensors_of(module)
     names = {id(one): name for name, one in tensors.items()}
-    storages = {one.untyped_storage().data_ptr(): name for name, one in tensors.items() if one.numel()}
+    storages = {
+        one.untyped_storage().data_ptr(): name for name, one in tensors.items() if one.numel()
+    }
     lines: dict[str, str] = {}
 
     class Writes(TorchDispatchMode):
-        def __torch_dispatch__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
-            given = dict(zip((one.name for one in function._schema.arguments), args, strict=False)) | (kwargs or {})
-            written = [given.get(one.name) for one in function._schema.arguments if one.alias_info and one.alias_info.is_write]
+        def __torch_dispatch__(
+            self, function: Any, _types: Any, args: Any = (), kwargs: Any = None
+        ) -> Any:
+            given = dict(
+                zip((one.name for one in function._schema.arguments), args, strict=False)
+            ) | (kwargs or {})
+            written = [
+                given.get(one.name)
+                for one in function._schema.arguments
+                if one.alias_info and one.alias_info.is_write
+            ]
             for one in tree_leaves(written):
-                if isinstance(one, Tensor) and (name := storages.get(one.untyped_storage().data_ptr())):
+                if isinstance(one, Tensor) and (
+                    name := storages.get(one.untyped_storage().data_ptr())
+                ):
                     lines.setdefault(name, current_line())
             return function(*args, **kwargs or {})
 
     class Data(TorchFunctionMode):
-        def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        def __torch_function__(
+            self, function: Any, _types: Any, args: Any = (), kwargs: Any = None
+        ) -> Any:
             if function == Tensor.data.__set__ and id(args[0]) in names:
-                cure = "use a constrained copy of the parameter instead, as in F.linear(x, self.weight.renorm(2, 0, 1))"
-                refuse(f"{current_line()}a write to `.data` of {names[id(args[0])]} can't be traced: "
-                       + (cure if args[0].requires_grad else "change the tensor in place under torch.no_grad(), e.g. with copy_() or lerp_()"))
+                cure = (
+                    "use a constrained copy of the parameter instead, as in F.linear(x, "
+                    "self.weight.renorm(2, 0, 1))"
+                )
+                refuse(
+                    f"{current_line()}a write to `.data` of {names[id(args[0])]} can't be traced: "
+                    + (
+                        cure
+                        if args[0].requires_grad
+                        else (
+                            "change the tensor in place under torch.no_grad(), e.g. with copy_() or"
+                            " lerp_()"
+                        )
+                    )
+                )
             return function(*args, **kwargs or {})
 
     def assigned(layer: nn.Module, name: str, new: Tensor | None) -> None:
@@ -109,10 +140,18 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
         if id(old) in names and new is not None and new is not old and new.shape == old.shape:
             lines[names[id(old)]] = current_line()
             if not same(old, new):
-                refuse(f"{current_line()}{names[id(old)]} changes by assignment, which can't be traced: change it in place, as in self.{name}.copy_(...)")
+                refuse(
+                    f"{current_line()}{names[id(old)]} changes by assignment, which can't be "
+                    f"traced: change it in place, as in self.{name}.copy_(...)"
+                )
 
     registry = nn.modules.module
-    with registry.register_module_buffer_registration_hook(assigned), registry.register_module_parameter_registration_hook(assigned), Data(), Writes():
+    with (
+        registry.register_module_buffer_registration_hook(assigned),
+        registry.register_module_parameter_registration_hook(assigned),
+        Data(),
+        Writes(),
+    ):
         yield lines
 
 
@@ -135,9 +174,16 @@ def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
             seen.add(node)
             pending += [following for following, _ in node.next_functions]
     reached = {id(node.variable) for node in seen if hasattr(node, "variable")}
-    unreached = {name: one for name, one in module.named_parameters() if one.requires_grad and id(one) not in reached}
+    unreached = {
+        name: one
+        for name, one in module.named_parameters()
+        if one.requires_grad and id(one) not in reached
+    }
     if reached and unreached:
-        note(f"parameters that get no gradient will not be trained: {len(unreached)} found, including {next(iter(unreached))}")
+        note(
+            f"parameters that get no gradient will not be trained: {len(unreached)} found, "
+            f"including {next(iter(unreached))}"
+        )
         for one in unreached.values():
             one.requires_grad_(False)
 
@@ -158,7 +204,9 @@ class Effects:
             if self.tensors[name].requires_grad:
                 self.refuse_initialisation(name, first_writes[name])
         writes, steps = observed[-1]
-        self.roles = {name: role(one, name in writes, steps.get(name)) for name, one in self.tensors.items()}
+        self.roles = {
+            name: role(one, name in writes, steps.get(name)) for name, one in self.tensors.items()
+        }
         self.writes_by_pass = [writes for writes, _ in observed]
 
     def settle(self, read: set[str]) -> None:
@@ -170,7 +218,9 @@ class Effects:
         self.roles |= {name: "buffer" for name in read if self.roles[name] == "counter"}
         for one, writes in zip(self.passes, self.writes_by_pass, strict=True):
             free = ("buffer", "counter") if one is self.passes[-1] else ("counter",)
-            self.check_repeatable(one, {name: line for name, line in writes.items() if self.roles[name] not in free})
+            self.check_repeatable(
+                one, {name: line for name, line in writes.items() if self.roles[name] not in free}
+            )
         self.check_whole_numbers()
 
     def observe(self, one: Pass) -> tuple[dict[str, str], dict[str, Tensor]]:
@@ -184,14 +234,22 @@ class Effects:
                 with explaining(f"{one.name} failed", None), watching(self.module) as writes:
                     output = one.run_with_hooks().detach().clone()
                 after = tensors_of(self.module)
-                changed = [name for name, old in before.items() if old.shape == after[name].shape and not same(old, after[name])]
-                steps = {name: after[name].detach().double() - before[name].double() for name in changed}
+                changed = [
+                    name
+                    for name, old in before.items()
+                    if old.shape == after[name].shape and not same(old, after[name])
+                ]
+                steps = {
+                    name: after[name].detach().double() - before[name].double() for name in changed
+                }
             # Also count tensors that changed without a recorded write, because BatchNorm's kernels
             # don't declare what they write.
             runs.append((output, dict.fromkeys(steps, "") | writes))
             states.append(snapshot(self.module))
         (first, first_writes), (second, writes) = runs
-        self.check_python_state(changes(states[1], states[2]) if same(first, second) else changes(states[0], states[2]))
+        self.check_python_state(
+            changes(states[1], states[2]) if same(first, second) else changes(states[0], states[2])
+        )
         for name in first_writes.keys() - writes.keys():
             if after[name].requires_grad or name in before and not same(first, second):
                 self.refuse_initialisation(name, first_writes[name])
@@ -203,48 +261,80 @@ class Effects:
                 refuse_if_used(changed, executed(one.run_with_hooks for one in self.passes))
 
     def refuse_initialisation(self, name: str, line: str) -> None:
-        refuse(f"{line}{name} is set in the first pass only; lazy initialisation can't be exported, so initialise it in model()")
+        refuse(
+            f"{line}{name} is set in the first pass only; lazy initialisation can't be exported, so"
+            " initialise it in model()"
+        )
 
     def check_repeatable(self, one: Pass, writes: dict[str, str]) -> None:
         """Checks that the writes are idempotent, like `clamp_`: repeating them, even on other
         samples, must change nothing.
         """
+
         def results(*runs: Callable[[], Tensor]) -> list[Tensor]:
             with restoring(self.module) as before:
                 for run in runs:
                     for name in before.keys() - writes.keys():
                         self.tensors[name].data.copy_(before[name])
                     output = run()
-                return [output.detach().clone(), *(self.tensors[name].detach().clone() for name in writes)]
+                return [
+                    output.detach().clone(),
+                    *(self.tensors[name].detach().clone() for name in writes),
+                ]
 
         for magnitude in TRIALS if writes else ():
             with restoring(self.module):
                 for name in writes:
                     tensor = self.tensors[name].data
-                    tensor.copy_(magnitude * torch.randn(tensor.shape, generator=torch.Generator().manual_seed(int(magnitude))))
+                    tensor.copy_(
+                        magnitude
+                        * torch.randn(
+                            tensor.shape, generator=torch.Generator().manual_seed(int(magnitude))
+                        )
+                    )
                 once, twice = results(one.run), results(one.run, one.run)
                 other = results(functools.partial(one.run, slice(1, None), 8))
-            differ = [name for name, *found in zip(writes, once[1:], twice[1:], other[1:], strict=True) if not all(same(found[0], x) for x in found[1:])]
+            differ = [
+                name
+                for name, *found in zip(writes, once[1:], twice[1:], other[1:], strict=True)
+                if not all(same(found[0], x) for x in found[1:])
+            ]
             for name in differ or ([] if same(once[0], twice[0]) else list(writes)):
                 if self.tensors[name].requires_grad:
-                    refuse(f"{writes[name]}{one.name} changes the trained parameter {name}, which would make the weights differ between workers: "
-                           "modify a copy of the parameter instead")
-                refuse(f"{writes[name]}{one.name} changes {name}, which would then differ between workers: change it in forward(), under `if self.training:`")
+                    refuse(
+                        f"{writes[name]}{one.name} changes the trained parameter {name}, which "
+                        "would make the weights differ between workers: modify a copy of the "
+                        "parameter instead"
+                    )
+                refuse(
+                    f"{writes[name]}{one.name} changes {name}, which would then differ between "
+                    "workers: change it in forward(), under `if self.training:`"
+                )
 
     def check_whole_numbers(self) -> None:
         """Checks that integer buffers don't depend on the samples. Buffers are averaged over the
         data shards, and the mean is reliably an integer only if all shards agree.
         """
-        names = [name for name, role in self.roles.items() if role == "buffer" and not self.tensors[name].is_floating_point()]
+        names = [
+            name
+            for name, role in self.roles.items()
+            if role == "buffer" and not self.tensors[name].is_floating_point()
+        ]
         found: list[dict[str, Tensor]] = []
         for samples in (slice(None), slice(1, None)) if names else ():
             with restoring(self.module):
                 self.passes[-1].run(samples, len(found))
                 found.append({name: self.tensors[name].clone() for name in names})
         for name in names:
-            if not same(found[0][name], found[1][name]) or found[0][name].double().abs().max() >= MAX_WHOLE:
-                refuse(f"{self.writes[name]}the {self.tensors[name].dtype} buffer {name} depends on the samples or exceeds {MAX_WHOLE:,}; "
-                       "use it only to count steps, or make it float32 so that it can be averaged across data shards")
+            if (
+                not same(found[0][name], found[1][name])
+                or found[0][name].double().abs().max() >= MAX_WHOLE
+            ):
+                refuse(
+                    f"{self.writes[name]}the {self.tensors[name].dtype} buffer {name} depends on "
+                    f"the samples or exceeds {MAX_WHOLE:,}; use it only to count steps, or make it "
+                    "float32 so that it can be averaged across data shards"
+                )
 
 
 def role(tensor: Tensor, is_written: bool, step: Tensor | None) -> str:

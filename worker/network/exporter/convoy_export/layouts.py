@@ -7,6 +7,7 @@ call changes different tensors. This module replays the calls as traced, inserts
 
 Calls refer to values by index: the graph's inputs come first, then the result of each call.
 """
+
 from __future__ import annotations
 
 import functools
@@ -81,7 +82,9 @@ class Replay:
         if name in ARITHMETIC:
             return ARITHMETIC[name](*given)
         target, positional, named = overload(name), [], {}
-        for parameter, argument, value in zip(target._schema.arguments, arguments, given, strict=True):
+        for parameter, argument, value in zip(
+            target._schema.arguments, arguments, given, strict=True
+        ):
             if parameter.alias_info and parameter.alias_info.is_write:
                 self.writes += [(index, written) for written in references(argument)]
             if parameter.kwarg_only:
@@ -110,8 +113,11 @@ class Replay:
 
     def first_arguments(self, names: tuple[str, ...]) -> dict[int, int]:
         """For each call of these operators, the index of its first argument."""
-        return {index: call[1]["at"] for index, call in self.calls.items()
-                if call[0].partition(".")[0] in names}
+        return {
+            index: call[1]["at"]
+            for index, call in self.calls.items()
+            if call[0].partition(".")[0] in names
+        }
 
     def may_copy(self) -> dict[int, int]:
         """Maps each call that may return either a view or a copy to its first argument."""
@@ -125,13 +131,20 @@ class Replay:
         write, and the strides that stride-dependent operators get.
         """
         strided = [self.values[one] for one in self.first_arguments(READ_STRIDES).values()]
-        strides = [[step for step, size in zip(one.stride(), one.shape, strict=True) if size > 1] for one in strided]
+        strides = [
+            [step for step, size in zip(one.stride(), one.shape, strict=True) if size > 1]
+            for one in strided
+        ]
         return [self.observers(call, written) for call, written in self.writes], strides
 
 
 def storages(value: Any) -> set[int]:
     tensors = value if isinstance(value, (list, tuple)) else [value]
-    return {one.untyped_storage().data_ptr() for one in tensors if isinstance(one, Tensor) and one.numel()}
+    return {
+        one.untyped_storage().data_ptr()
+        for one in tensors
+        if isinstance(one, Tensor) and one.numel()
+    }
 
 
 def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
@@ -140,7 +153,12 @@ def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
     """
     # Clone any runtime input that is changed in place, because a step that is recomputed must find
     # its inputs unchanged.
-    changed = {alias for _, written in traced.writes for alias in arguments if traced.storages[alias] & traced.storages[written]}
+    changed = {
+        alias
+        for _, written in traced.writes
+        for alias in arguments
+        if traced.storages[alias] & traced.storages[written]
+    }
     found: dict[int, Json] = {index: ["aten::clone", {"at": index}, None] for index in changed}
     # `pinned` lists the values that must keep their traced strides. If a call copied in the trace
     # and either side is written later, force it to copy.
@@ -148,15 +166,20 @@ def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
     for index, source in traced.may_copy().items():
         is_view = bool(traced.storages[index] & traced.storages[source])
         memory = traced.storages[index] | traced.storages[source]
-        writes = [(call, written) for call, written in traced.writes
-                  if call > index and traced.storages[written] & memory]
+        writes = [
+            (call, written)
+            for call, written in traced.writes
+            if call > index and traced.storages[written] & memory
+        ]
         if writes and not is_view:
             found[index] = ["aten::clone", {"at": index}, None]
         elif any(traced.observers(call, written) for call, written in writes):
             pinned.append(source)
     # Fix the strides of the tensor that allocated the memory, which fixes them for all its views.
     for index in pinned:
-        tensors = (alias for alias in traced.aliases(index) if isinstance(traced.values[alias], Tensor))
+        tensors = (
+            alias for alias in traced.aliases(index) if isinstance(traced.values[alias], Tensor)
+        )
         root = next(tensors, index)
         for layout in (torch.contiguous_format, torch.channels_last):
             if traced.values[root].is_contiguous(memory_format=layout):
@@ -198,12 +221,19 @@ def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) 
         inputs = [next(arguments) if name is None else tensors[name] for name in calls["inputs"]]
         # Workers lay out images, outputs and parameters in the job's format.
         follows = [one.ndim == 4 and (one is given[0] or one.requires_grad) for one in inputs]
-        return Replay(calls, [one.detach().clone(memory_format=layout if does else torch.preserve_format)
-                              for one, does in zip(inputs, follows, strict=True)])
+        return Replay(
+            calls,
+            [
+                one.detach().clone(memory_format=layout if does else torch.preserve_format)
+                for one, does in zip(inputs, follows, strict=True)
+            ],
+        )
 
     with explaining("the exported graph failed", None):
         traced = replay(computation, torch.preserve_format)
-    if after := repairs(traced, [index for index, name in enumerate(computation["inputs"]) if name is None]):
+    if after := repairs(
+        traced, [index for index, name in enumerate(computation["inputs"]) if name is None]
+    ):
         expected = traced.values[computation["output"]]
         computation = inserted(computation, after)
         traced = replay(computation, torch.preserve_format)

@@ -1,6 +1,7 @@
 """Finds the line of the user's code that is responsible for something, so that the exporter's error
 messages can quote it.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -27,12 +28,16 @@ def is_ours(file: str) -> bool:
     if is_installed(file):
         return False
     folders = (os.path.dirname(is_ours.__code__.co_filename), sysconfig.get_path("stdlib"))
-    return file.startswith(("<", *(folder + os.sep for folder in folders))) or file.endswith("__main__.py")
+    return file.startswith(("<", *(folder + os.sep for folder in folders))) or file.endswith(
+        "__main__.py"
+    )
 
 
 def is_installed(file: str) -> bool:
     """Whether `file` belongs to an installed package, such as torch."""
-    return "-packages" + os.sep in file or file.startswith(os.path.dirname(os.path.dirname(torch.__file__)) + os.sep)
+    return "-packages" + os.sep in file or file.startswith(
+        os.path.dirname(os.path.dirname(torch.__file__)) + os.sep
+    )
 
 
 @functools.cache
@@ -42,7 +47,10 @@ def is_users(file: str) -> bool:
 
 def shown(file: str, line: int) -> str:
     """Formats a source line as the prefix of a message: its location, then its text."""
-    return f"{min(file, os.path.relpath(file), key=len)}:{line}, `{linecache.getline(file, line).strip()}`: "
+    return (
+        f"{min(file, os.path.relpath(file), key=len)}:{line}, "
+        f"`{linecache.getline(file, line).strip()}`: "
+    )
 
 
 def current_line() -> str:
@@ -55,7 +63,11 @@ def current_line() -> str:
 
 def traced_line(stack_trace: str | None) -> str | None:
     """The innermost line of user code in the stack trace of an exported call."""
-    frames = [(file, int(line)) for file, line in re.findall(r'File "(.+)", line (\d+)', stack_trace or "") if is_users(file)]
+    frames = [
+        (file, int(line))
+        for file, line in re.findall(r'File "(.+)", line (\d+)', stack_trace or "")
+        if is_users(file)
+    ]
     if not frames:
         return None
     file, line = frames[-1]

@@ -1,6 +1,7 @@
 """Converts between what a model's forward() returns and the single tensor, with one row per sample,
 that Convoy's workers pass from the model to the loss.
 """
+
 from __future__ import annotations
 
 from typing import Any
@@ -19,14 +20,19 @@ def named_scores(answer: Any) -> Tensor | None:
     """Returns `answer` if it is a tensor, or else its `logits` (Hugging Face) or `out`
     (torchvision) member. Returns None if there is no such tensor.
     """
-    members = (answer.get(name) if isinstance(answer, dict) else getattr(answer, name, None) for name in ("logits", "out"))
+    members = (
+        answer.get(name) if isinstance(answer, dict) else getattr(answer, name, None)
+        for name in ("logits", "out")
+    )
     return next((one for one in (answer, *members) if isinstance(one, Tensor)), None)
 
 
 def ends_with_sigmoid(answer: Tensor) -> bool:
     """Whether the last operation that produced `answer` is a sigmoid, ignoring views and copies."""
     node = answer.grad_fn
-    while node and node.name().startswith(("View", "Squeeze", "Unsqueeze", "Select", "Slice", "Reshape", "Clone")):
+    while node and node.name().startswith(
+        ("View", "Squeeze", "Unsqueeze", "Select", "Slice", "Reshape", "Clone")
+    ):
         node = node.next_functions[0][0]
     return bool(node and node.name().startswith("Sigmoid"))
 
@@ -57,14 +63,23 @@ class Nested:
         self.leaves = [one.detach() if isinstance(one, Tensor) else one for one in leaves]
 
     def columns(self, answer: Any, samples: int) -> list[Tensor]:
-        return [one if one.ndim else one.expand(samples) for one in tree_leaves(answer) if isinstance(one, Tensor)]
+        return [
+            one if one.ndim else one.expand(samples)
+            for one in tree_leaves(answer)
+            if isinstance(one, Tensor)
+        ]
 
     def answer(self, rows: Tensor) -> Any:
         """Rebuilds the original structure from packed rows."""
-        parts = iter(rows.split([one.shape[1:].numel() for one in self.leaves if isinstance(one, Tensor)], 1))
+        parts = iter(
+            rows.split([one.shape[1:].numel() for one in self.leaves if isinstance(one, Tensor)], 1)
+        )
 
         def restored(like: Tensor) -> Tensor:
             own = next(parts).contiguous()
             return (own.reshape(-1, *like.shape[1:]) if like.ndim else own[0, 0]).to(like.dtype)
 
-        return tree_unflatten([restored(one) if isinstance(one, Tensor) else one for one in self.leaves], self.structure)
+        return tree_unflatten(
+            [restored(one) if isinstance(one, Tensor) else one for one in self.leaves],
+            self.structure,
+        )

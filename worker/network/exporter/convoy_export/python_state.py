@@ -2,6 +2,7 @@
 value. The exporter takes a snapshot before and after running the model, and rejects the model if
 a value changes and its code also reads that value.
 """
+
 from __future__ import annotations
 
 import collections
@@ -32,7 +33,10 @@ MAX_ITEMS = 1000
 INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}
 RANDOM = "Python's `random` or NumPy's generator"
 RANDOM_NAMES = "random|uniform|choices?|sample|shuffle|randrange|gauss|betavariate"
-CURE = "store it with register_buffer(), update the buffer in place, and use torch.where instead of `if`"
+CURE = (
+    "store it with register_buffer(), update the buffer in place, and use torch.where instead of "
+    "`if`"
+)
 
 # Maps (path of a value, name by which code refers to it) to a fingerprint of the value.
 Snapshot = dict[tuple[str, str], Any]
@@ -45,12 +49,22 @@ def snapshot(module: nn.Module) -> Snapshot:
     layers = dict(module.named_modules(prefix="self"))
     seen = {id(one) for one in (*layers.values(), *module.parameters(), *module.buffers())}
     numpy = sys.modules.get("numpy.random")
-    found: Snapshot = {(RANDOM, RANDOM_NAMES): (random.getstate(), numpy and pickle.dumps(numpy.get_state()))}
+    found: Snapshot = {
+        (RANDOM, RANDOM_NAMES): (random.getstate(), numpy and pickle.dumps(numpy.get_state()))
+    }
     # A breadth-first search over (path, name, value, depth).
     pending: collections.deque[tuple[str, str, Any, int]] = collections.deque()
     for path, layer in layers.items():
-        pending += [(f"{path}.{name}", name, value, 0) for name, value in vars(layer).items() if name not in INTERNAL]
-        pending += [(kind.__name__, kind.__name__, kind, 0) for kind in type(layer).__mro__ if is_users_class(kind)]
+        pending += [
+            (f"{path}.{name}", name, value, 0)
+            for name, value in vars(layer).items()
+            if name not in INTERNAL
+        ]
+        pending += [
+            (kind.__name__, kind.__name__, kind, 0)
+            for kind in type(layer).__mro__
+            if is_users_class(kind)
+        ]
     pending.append(("", "", sys.modules.get("convoy_network"), 0))
     while pending:
         path, name, value, depth = pending.popleft()
@@ -62,7 +76,10 @@ def snapshot(module: nn.Module) -> Snapshot:
             # module.
             with contextlib.suppress(Exception):
                 found[path, name] = fingerprint(value)
-                pending += [(*member, depth + 1) for member in itertools.islice(members(path, name, value), MAX_ITEMS)]
+                pending += [
+                    (*member, depth + 1)
+                    for member in itertools.islice(members(path, name, value), MAX_ITEMS)
+                ]
     return found
 
 
@@ -74,14 +91,22 @@ def fingerprint(value: Any) -> Any:
     """A cheap summary that changes when the state of `value` does; None for other types."""
     if isinstance(value, Tensor):
         is_plain = type(value) is Tensor and value.layout == torch.strided and value.is_cpu
-        return hash(repr(value.detach().flatten()[:: 1 + value.numel() // MAX_ITEMS].tolist())) if is_plain else None
+        return (
+            hash(repr(value.detach().flatten()[:: 1 + value.numel() // MAX_ITEMS].tolist()))
+            if is_plain
+            else None
+        )
     if isinstance(value, (list, tuple, dict, set, collections.deque)):
         return len(value)
     if isinstance(value, itertools.count):
         return repr(value)
     if isinstance(value, torch.Generator):
         return value.get_state().tolist()
-    if isinstance(value, random.Random) or type(value).__module__.startswith("numpy") and not callable(value):
+    if (
+        isinstance(value, random.Random)
+        or type(value).__module__.startswith("numpy")
+        and not callable(value)
+    ):
         return hash(pickle.dumps(value))
     if isinstance(value, Iterator):
         frame = getattr(value, "gi_frame", None)
@@ -101,13 +126,23 @@ def members(path: str, name: str, value: Any) -> Iterable[tuple[str, str, Any]]:
     if isinstance(value, FunctionType):
         if not is_users(value.__code__.co_filename):
             return []
-        own |= {free: cell.cell_contents for free, cell in zip(value.__code__.co_freevars, value.__closure__ or (), strict=True) if "empty" not in repr(cell)}
-        own[value.__globals__["__name__"].removeprefix("convoy_network")] = sys.modules.get(value.__module__)
+        own |= {
+            free: cell.cell_contents
+            for free, cell in zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
+            if "empty" not in repr(cell)
+        }
+        own[value.__globals__["__name__"].removeprefix("convoy_network")] = sys.modules.get(
+            value.__module__
+        )
     elif isinstance(value, ModuleType):
         path, own = "", own if is_users(own.get("__file__") or "<built in>") else {}
     elif isinstance(value, type) and not is_users_class(value):
         return []
-    return ((f"{path}.{key}".lstrip("."), key, item) for key, item in own.items() if not key.startswith("__"))
+    return (
+        (f"{path}.{key}".lstrip("."), key, item)
+        for key, item in own.items()
+        if not key.startswith("__")
+    )
 
 
 def changes(before: Snapshot, after: Snapshot) -> list[tuple[str, str]]:
@@ -138,7 +173,11 @@ def mentions(name: str, functions: list[CodeType]) -> tuple[list[str], list[str]
     pattern = name if name == RANDOM_NAMES else re.escape(name)
     word = re.compile(rf"\b({pattern})\b")
     # Matches a statement such as `self.name += 1`, `name[i] = x` or `self.name.append(x)`.
-    update = re.compile(rf"(if self\.training:\s*)?[\w.\[\]]*{word.pattern}(\[.*?\])*\s*([-+*/]?=(?!=)|\.(append|extend|add|update|\w+_)\()[^;]*$")
+    update = re.compile(
+        r"(if"
+        rf" self\.training:\s*)?[\w.\[\]]*{word.pattern}(\[.*?\])*"
+        r"\s*([-+*/]?=(?!=)|\.(append|extend|add|update|\w+_)\()[^;]*$"
+    )
     updates: list[str] = []
     uses: list[str] = []
     for code in sorted(functions, key=lambda code: not is_users(code.co_filename)):
@@ -159,9 +198,17 @@ def refuse_if_used(changed: list[tuple[str, str]], functions: list[CodeType]) ->
         if path == RANDOM:
             # Only check the user's code, because libraries draw random numbers even for disabled
             # options. The `bits` module detects library draws that affect the result.
-            for line in mentions(name, [code for code in functions if is_users(code.co_filename)])[1]:
-                refuse(f"{line}the model draws from {RANDOM}, which can't be exported: draw random numbers with torch")
+            for line in mentions(name, [code for code in functions if is_users(code.co_filename)])[
+                1
+            ]:
+                refuse(
+                    f"{line}the model draws from {RANDOM}, which can't be exported: draw random "
+                    "numbers with torch"
+                )
             continue
         updates, uses = mentions(name, functions)
         if uses:
-            refuse(f"{(updates or uses)[0]}{path} changes from step to step, but Python state can't be exported: {CURE}")
+            refuse(
+                f"{(updates or uses)[0]}{path} changes from step to step, but Python state can't be"
+                f" exported: {CURE}"
+            )

@@ -27,7 +27,12 @@ class Writer(pickle.Pickler):
 
     def persistent_id(self, value: Any) -> Any:
         """Writes a plain tensor to the file, so that the pickle holds only its offset and shape."""
-        if type(value) is not Tensor or value.layout != torch.strided or value.is_nested or not value.numel():
+        if (
+            type(value) is not Tensor
+            or value.layout != torch.strided
+            or value.is_nested
+            or not value.numel()
+        ):
             return None
         # Clone a non-contiguous tensor to make it dense. This keeps a format such as channels-last.
         dense = (value if value.is_contiguous() else value.clone()).cpu().resolve_conj()
@@ -42,7 +47,9 @@ class Writer(pickle.Pickler):
         # Replace PyTorch's recipe, which rebuilds the tensor from its storage, by one that takes a
         # plain tensor. That tensor then goes through `persistent_id`.
         match reduced := value.__reduce_ex__(pickle.HIGHEST_PROTOCOL):
-            case (rebuild, (torch._utils._rebuild_tensor_v2, subclass, _, state)) if not value.requires_grad:
+            case (rebuild, (torch._utils._rebuild_tensor_v2, subclass, _, state)) if (
+                not value.requires_grad
+            ):
                 return rebuild, (identity, subclass, (value.as_subclass(Tensor),), state)
         return reduced
 
@@ -58,7 +65,9 @@ class Reader(pickle.Unpickler):
 
     def persistent_load(self, description: Any) -> Tensor:
         offset, dtype, shape, strides = description
-        tensor = torch.empty_strided(shape, strides, dtype=dtype, device="cpu", pin_memory=should_pin())
+        tensor = torch.empty_strided(
+            shape, strides, dtype=dtype, device="cpu", pin_memory=should_pin()
+        )
         read_at(self.file, offset, memory_of(tensor))
         return tensor
 

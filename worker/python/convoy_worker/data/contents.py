@@ -32,7 +32,13 @@ class Contents(Attributes):
     with at least `samples` rows. These entries probably hold the samples with those indexes.
     """
 
-    def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = (), indexes: Iterable[int] = (), samples: int = 0) -> None:
+    def __init__(
+        self,
+        roots: dict[str, Any],
+        modules: Iterable[types.ModuleType] = (),
+        indexes: Iterable[int] = (),
+        samples: int = 0,
+    ) -> None:
         super().__init__(roots, modules)
         self.indexes = sorted(set(indexes))
         self.samples = samples
@@ -40,7 +46,10 @@ class Contents(Attributes):
     def children(self, value: Any) -> list[tuple[str, Any]]:
         if type(value) is CACHED_FUNCTION:
             # The cache has no public accessor, so ask the garbage collector what it holds.
-            return [(f"[{index}]", item) for index, item in enumerate(gc.get_referents(value)[-MAX_ENTRIES:])]
+            return [
+                (f"[{index}]", item)
+                for index, item in enumerate(gc.get_referents(value)[-MAX_ENTRIES:])
+            ]
         first = [] if is_opaque(value) else super().children(value)
         # The dict removes the entries that both lists have.
         return list(dict(first + self.indexed_entries(value)).items())
@@ -49,8 +58,12 @@ class Contents(Attributes):
         # Bypass the `__getitem__` of subclasses, which may have side effects.
         if isinstance(value, dict) and is_long(value):
             return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
-        if (type(value) in (list, tuple) and is_long(value)) or (self.indexes and has_rows(value) and len(value) >= self.samples):
-            return [(f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)]
+        if (type(value) in (list, tuple) and is_long(value)) or (
+            self.indexes and has_rows(value) and len(value) >= self.samples
+        ):
+            return [
+                (f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)
+            ]
         return []
 
 
@@ -58,7 +71,11 @@ def contents_of(batch: Any) -> Snapshot:
     """A description of each value, by its path."""
     values = dict(Contents({"batch": batch}).walk())
     limit = byte_limit(values.values())
-    return {path: description for path, value in values.items() if (description := describe_whole(value, limit)) is not None}
+    return {
+        path: description
+        for path, value in values.items()
+        if (description := describe_whole(value, limit)) is not None
+    }
 
 
 def byte_limit(values: Iterable[Any]) -> int:
@@ -83,7 +100,9 @@ def changed_paths(before: Snapshot, after: Snapshot) -> list[str]:
     object is listed under only one of its paths. A real addition or removal changes the length of
     the container instead.
     """
-    return [path for path, description in before.items() if after.get(path, description) != description]
+    return [
+        path for path, description in before.items() if after.get(path, description) != description
+    ]
 
 
 def needs_checksum(value: Any) -> bool:
@@ -95,19 +114,28 @@ def is_long(value: Any) -> bool:
 
 
 def has_rows(value: Any) -> bool:
-    if isinstance(value, torch.Tensor) and (not value.is_cpu or value.is_nested or value.layout != torch.strided):
+    if isinstance(value, torch.Tensor) and (
+        not value.is_cpu or value.is_nested or value.layout != torch.strided
+    ):
         return False
     return is_array(value) and value.ndim > 1 and type(value).__name__ != "matrix"
 
 
 def is_array(value: Any) -> bool:
-    is_numpy = "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray) and not value.dtype.hasobject
+    is_numpy = (
+        "numpy" in sys.modules
+        and isinstance(value, sys.modules["numpy"].ndarray)
+        and not value.dtype.hasobject
+    )
     return is_numpy or isinstance(value, torch.Tensor)
 
 
 def is_opaque(value: Any) -> bool:
     kind = type(value)
-    return kind.__name__ in ("bytearray", "ndarray") or str(kind.__module__).partition(".")[0] in OPAQUE_PACKAGES
+    return (
+        kind.__name__ in ("bytearray", "ndarray")
+        or str(kind.__module__).partition(".")[0] in OPAQUE_PACKAGES
+    )
 
 
 class Checksum:
@@ -153,5 +181,7 @@ class ContentPickler(pickle.Pickler):
         if isinstance(array, torch.Tensor) and not array.is_cpu:
             # A forked loader must not touch the GPU.
             return
-        description = f"{tuple(array.shape)} {describe(array, self.checksum.bytes_left // array.itemsize)}"
+        description = (
+            f"{tuple(array.shape)} {describe(array, self.checksum.bytes_left // array.itemsize)}"
+        )
         self.checksum.add(description.encode(), array.nbytes)

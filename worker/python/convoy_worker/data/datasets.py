@@ -28,7 +28,9 @@ class Datasets:
         self.script, self.seeder = script, seeder
         self.training: Any = None if script.has_data else self.open("dataset")
         self.validation = self.open("validation_dataset")
-        self.samples, self.validation_samples = (0 if dataset is None else len(dataset) for dataset in (self.training, self.validation))
+        self.samples, self.validation_samples = (
+            0 if dataset is None else len(dataset) for dataset in (self.training, self.validation)
+        )
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
         # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
@@ -43,11 +45,21 @@ class Datasets:
         if dataset is None and name != "dataset":
             return None
         if isinstance(dataset, DataLoader):
-            raise ScriptError(f"{name}() returns a DataLoader: return its dataset instead, and move any collate_fn into collate()")
-        if isinstance(dataset, IterableDataset) or not (hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")):
-            raise ScriptError(f"{name}() returns {type(dataset).__name__}, but workers load samples by index: return a Dataset with __getitem__ and __len__")
+            raise ScriptError(
+                f"{name}() returns a DataLoader: return its dataset instead, and move any "
+                "collate_fn into collate()"
+            )
+        if isinstance(dataset, IterableDataset) or not (
+            hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")
+        ):
+            raise ScriptError(
+                f"{name}() returns {type(dataset).__name__}, but workers load samples by index: "
+                "return a Dataset with __getitem__ and __len__"
+            )
         if not len(dataset):
-            raise ScriptError(f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}")
+            raise ScriptError(
+                f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}"
+            )
         return dataset
 
     def set_epoch(self, epoch: int) -> None:
@@ -57,7 +69,10 @@ class Datasets:
         for dataset in self.epoch_aware:
             dataset.set_epoch(epoch)
         if len(self.training) != self.samples:
-            raise ScriptError(f"set_epoch({epoch}) changes the number of samples from {self.samples} to {len(self.training)}: keep it the same")
+            raise ScriptError(
+                f"set_epoch({epoch}) changes the number of samples from {self.samples} to "
+                f"{len(self.training)}: keep it the same"
+            )
         self.epoch = epoch
         # `set_epoch` may have built new transforms, so search for random generators again.
         self.seeder.find_again()
@@ -70,8 +85,14 @@ class Datasets:
         # `number` is unique among the batches of an epoch, so each batch gets its own seed. The
         # seeds of validation batches are the same in every epoch.
         number = indexes[0] if position is None else position
-        self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, number)
-        samples = dataset.__getitems__(keys or indexes) if getattr(dataset, "__getitems__", None) else read_samples(dataset, request)
+        self.seeder.seed(
+            f"variant {variant}" if variant else "batch", epoch if is_training else None, number
+        )
+        samples = (
+            dataset.__getitems__(keys or indexes)
+            if getattr(dataset, "__getitems__", None)
+            else read_samples(dataset, request)
+        )
         if rows is not None:
             # Select rows only after reading all samples, so that each gets its usual random
             # numbers.
@@ -90,7 +111,11 @@ class Datasets:
 
     def class_names(self) -> list[str]:
         names = getattr(innermost(self.training, 0)[0], "classes", None)
-        return [os.fsencode(str(name)).decode(errors="replace") for name in names] if isinstance(names, list | tuple) else []
+        return (
+            [os.fsencode(str(name)).decode(errors="replace") for name in names]
+            if isinstance(names, list | tuple)
+            else []
+        )
 
 
 def read_samples(dataset: Any, request: Request) -> list[Any]:
@@ -115,11 +140,19 @@ def with_set_epoch(dataset: Any) -> list[Any]:
     """The datasets that have a `set_epoch` method, including those in a Subset or ConcatDataset."""
     if hasattr(dataset, "set_epoch"):
         return [dataset]
-    parts = [dataset.dataset] if isinstance(dataset, Subset) else dataset.datasets if isinstance(dataset, ConcatDataset) else []
+    parts = (
+        [dataset.dataset]
+        if isinstance(dataset, Subset)
+        else dataset.datasets
+        if isinstance(dataset, ConcatDataset)
+        else []
+    )
     return [found for part in parts for found in with_set_epoch(part)]
 
 
-def reader_batch(batch: Any, samples: int, image_shape: list[int], fields: list[tuple[str, list[int], bool]]) -> BatchSource:
+def reader_batch(
+    batch: Any, samples: int, image_shape: list[int], fields: list[tuple[str, list[int], bool]]
+) -> BatchSource:
     """Converts a `ReaderBatch` from Convoy's readers to tensors. Each of `fields` is (name, shape,
     whether it holds integers). A classifier's batch has no fields, only labels.
     """

@@ -27,8 +27,9 @@ def fork_warnings(datasets: Attributes) -> Iterator[str]:
     paths = [container_of(path) for path, value in datasets.walk() if is_unsafe(value)]
     if paths:
         yield (
-            f"{list_names(paths)} can't be shared by forked data loader processes, which may hang or get each other's samples; "
-            "create pools, subprocesses and video readers lazily in __getitem__"
+            f"{list_names(paths)} can't be shared by forked data loader processes, which may hang "
+            "or get each other's samples; create pools, subprocesses and video readers lazily in "
+            "__getitem__"
         )
 
 

@@ -171,7 +171,9 @@ class LoaderProcess:
         if not message:
             self.report_exit()
         if not files:
-            raise NodeError("the worker has too many open files to receive a batch: raise `ulimit -n`")
+            raise NodeError(
+                "the worker has too many open files to receive a batch: raise `ulimit -n`"
+            )
         if self.pending[0].request.is_training:
             (self.training_batch_ns,) = REPLY.unpack(message)
         self.pending.popleft().file = files[0]
@@ -187,7 +189,13 @@ class LoaderProcess:
         raise NodeError(f"{message}; if it ran out of memory, lower training.data_threads")
 
 
-def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, offsets: Offsets, stacks: Any) -> NoReturn:
+def serve(
+    load: Callable[[Request], Any],
+    replies: socket.socket,
+    parent: int,
+    offsets: Offsets,
+    stacks: Any,
+) -> NoReturn:
     """The main loop of a loader process."""
     try:
         convoy_native.die_with_parent(parent)

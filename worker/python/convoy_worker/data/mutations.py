@@ -10,7 +10,14 @@ import time
 import types
 from typing import Any, NamedTuple
 
-from convoy_worker.data.contents import Contents, byte_limit, changed_paths, contents_of, describe_whole, needs_checksum
+from convoy_worker.data.contents import (
+    Contents,
+    byte_limit,
+    changed_paths,
+    contents_of,
+    describe_whole,
+    needs_checksum,
+)
 from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.loading import Request
 from convoy_worker.data.samples import innermost
@@ -54,12 +61,18 @@ class Watch:
 
     def __init__(self, contents: Contents) -> None:
         self.contents = contents
-        self.objects = {path: value for path, value in contents.walk() if not issubclass(type(value), PLAIN)}
+        self.objects = {
+            path: value for path, value in contents.walk() if not issubclass(type(value), PLAIN)
+        }
         self.limit = byte_limit(self.objects.values())
         self.latest = {path: self.observe(value) for path, value in self.objects.items()}
 
     def observe(self, value: Any) -> Observation:
-        plain = {suffix: str(describe(child, self.limit)) for suffix, child in self.contents.children(value) if issubclass(type(child), PLAIN)}
+        plain = {
+            suffix: str(describe(child, self.limit))
+            for suffix, child in self.contents.children(value)
+            if issubclass(type(child), PLAIN)
+        }
         length = len(value) if is_container(value) else None
         return Observation(length, {"": str(describe_whole(value, self.limit)), **plain})
 
@@ -119,22 +132,38 @@ class Search:
         watch = self.watch(dataset, request.indexes)
         before = self.read_steadily(request)
         # Read some new samples, because some changes happen only on the first read of a sample.
-        self.read_variant(request._replace(indexes=[(index + len(request.indexes)) % len(dataset) for index in request.indexes]))
+        self.read_variant(
+            request._replace(
+                indexes=[(index + len(request.indexes)) % len(dataset) for index in request.indexes]
+            )
+        )
         early = watch.changes()
         # Read the even and the odd half of the batch separately, and see what each half changes.
         self.read_repeatedly(request._replace(indexes=request.indexes[::2]))
         first = watch.changes()
-        self.read_repeatedly(request._replace(indexes=request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]))
+        self.read_repeatedly(
+            request._replace(
+                indexes=request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]
+            )
+        )
         second = watch.changes()
         after = self.read_steadily(request)
         resized = first.resized | second.resized
         # A log, counter or cache changes whichever samples are read. An object that only one half
         # changes probably holds a sample.
-        data = [path for path in (first.objects ^ second.objects) - resized if is_entry(path, watch.objects[path])]
+        data = [
+            path
+            for path in (first.objects ^ second.objects) - resized
+            if is_entry(path, watch.objects[path])
+        ]
         if not data and before and after and changed_paths(before, after):
             # The batch is deterministic but differs now, so the reads in between have modified its
             # data.
-            data = [path for path in (first.objects | second.objects) - resized if needs_checksum(watch.objects[path])]
+            data = [
+                path
+                for path in (first.objects | second.objects) - resized
+                if needs_checksum(watch.objects[path])
+            ]
         if data:
             return Mutations(sorted(data), accumulate=True)
         return Mutations(first.paths + second.paths + early.paths, accumulate=False)
@@ -144,7 +173,9 @@ class Search:
         # there.
         places = [innermost(dataset, index) for index in indexes]
         inner_indexes = [int(index) for _, index in places]
-        samples = min((len(part) for part, _ in places if hasattr(part, "__len__")), default=len(dataset))
+        samples = min(
+            (len(part) for part, _ in places if hasattr(part, "__len__")), default=len(dataset)
+        )
         roots = {"dataset": self.datasets.training, "validation_dataset": self.datasets.validation}
         return Watch(Contents(roots, self.modules, inner_indexes, samples))
 

@@ -60,8 +60,9 @@ class InheritedFiles:
                 if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:
                     name = os.readlink(f"{DESCRIPTORS}/{descriptor}")
                     raise ScriptError(
-                        f"the data loader processes share one file offset in {name}, so their reads interfere. They could not reopen the file: {reason}. "
-                        "Keep the file readable, or read it with os.pread() or mmap"
+                        f"the data loader processes share one file offset in {name}, so their reads"
+                        f" interfere. They could not reopen the file: {reason}. Keep the file "
+                        "readable, or read it with os.pread() or mmap"
                     )
 
 

@@ -21,7 +21,14 @@ from convoy_worker.data.contents import changed_paths, contents_of
 from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.loading import Request
 from convoy_worker.data.mutations import Search
-from convoy_worker.process.errors import DATASET_CURE, NODE_ERRORS, RANDOMNESS_CURE, ScriptError, classify, list_names
+from convoy_worker.process.errors import (
+    DATASET_CURE,
+    NODE_ERRORS,
+    RANDOMNESS_CURE,
+    ScriptError,
+    classify,
+    list_names,
+)
 from convoy_worker.script.attributes import Snapshot
 
 # Comparisons may take this fraction of a loader's time, so cheap samples are compared more often. A
@@ -33,7 +40,10 @@ INITIAL_CREDIT_S = 0.25
 MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
-IN_PLACE_CURE = "If __getitem__ or collate() changes stored data in place, copy the data first with clone(), copy() or copy.deepcopy()."
+IN_PLACE_CURE = (
+    "If __getitem__ or collate() changes stored data in place, copy the data first with clone(), "
+    "copy() or copy.deepcopy()."
+)
 OPT_OUT_HINT = "To make this only a warning, set checks.recompute_every_steps = 0."
 
 
@@ -63,7 +73,13 @@ class Split:
 
 
 class SampleCheck:
-    def __init__(self, datasets: Datasets, modules: list[types.ModuleType], rules: Rules, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        datasets: Datasets,
+        modules: list[types.ModuleType],
+        rules: Rules,
+        warn: Callable[[str], None],
+    ) -> None:
         self.datasets = datasets
         self.search = Search(datasets, modules)
         self.rules = rules
@@ -113,7 +129,10 @@ class SampleCheck:
             # The extra read succeeded, so reading may have damaged the dataset. Say so if it
             # changes attributes.
             if first_read is not None and (paths := self.search.find(request).paths):
-                raise classify(error, f"The first read worked, but {describe_fault(request, paths)}. {IN_PLACE_CURE}") from None
+                raise classify(
+                    error,
+                    f"The first read worked, but {describe_fault(request, paths)}. {IN_PLACE_CURE}",
+                ) from None
             raise
         if len(split.references) == MAX_REFERENCES:
             del split.references[self.generator.randrange(MAX_REFERENCES)]
@@ -140,9 +159,15 @@ class SampleCheck:
         """
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)
-        cure = f"{IN_PLACE_CURE} {DATASET_CURE}" if mutations.accumulate else f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
+        cure = (
+            f"{IN_PLACE_CURE} {DATASET_CURE}"
+            if mutations.accumulate
+            else f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
+        )
         must_be_equal = self.rules.is_bitwise and request.is_training
-        if self.rules.keeps_comparing and (mutations.accumulate or (must_be_equal and split.latest_differed)):
+        if self.rules.keeps_comparing and (
+            mutations.accumulate or (must_be_equal and split.latest_differed)
+        ):
             raise ScriptError(f"{fault}\n{cure} {OPT_OUT_HINT}")
         if not split.has_warned:
             self.warn(f"{fault}. {cure}")

@@ -29,8 +29,9 @@ CACHED_PASSES = 2
 # but is unlikely to during all.
 MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
-    "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself. This may separate samples that must share "
-    "a batch, such as several images of each class for a triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
+    "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself."
+    " This may separate samples that must share a batch, such as several images of each class for a"
+    " triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
 )
 
 # The dataset keys (usually indexes) of one data shard.
@@ -38,7 +39,9 @@ Keys = Sequence[Any]
 
 
 class Sampler:
-    def __init__(self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int) -> None:
+    def __init__(
+        self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int
+    ) -> None:
         """`training` is the job spec's [training] table."""
         self.script = script
         self.dataset = dataset
@@ -49,12 +52,17 @@ class Sampler:
         self.is_cut_off = False
         # The ranks that are compared with rank 0 to see whether the sampler depends on the rank.
         # The last rank also reveals a dependence such as `rank // 2`.
-        self.compared_ranks = sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
+        self.compared_ranks = (
+            sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
+        )
         self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
         first = self.list_pass(0)
         if len(first) < data_shards:
             drawn = sum(map(len, first))
-            raise ScriptError(f"sampler() draws {drawn} samples in full batches, too few for a step: lower training.global_batch or training.data_shards")
+            raise ScriptError(
+                f"sampler() draws {drawn} samples in full batches, too few for a step: lower "
+                "training.global_batch or training.data_shards"
+            )
         # The data shards in each pass, rounded down to whole steps.
         self.batch_count = len(first) - len(first) % data_shards
         self.draws = self.batch_count * self.shard_size
@@ -66,8 +74,9 @@ class Sampler:
         # result.
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
-                "sampler() draws different samples when it is asked for the same epoch again; its order must depend only on set_epoch() "
-                "and on random numbers from torch, random, np.random or its own generator"
+                "sampler() draws different samples when it is asked for the same epoch again; its "
+                "order must depend only on set_epoch() and on random numbers from torch, random, "
+                "np.random or its own generator"
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
@@ -112,7 +121,11 @@ class Sampler:
         found: set[str] = set()
         before = states_of_rank(0)
         for _ in range(MAX_SEED_COMPARISONS):
-            differing = {name for index in self.compared_ranks for name in differences(before, states_of_rank(index))}
+            differing = {
+                name
+                for index in self.compared_ranks
+                for name in differences(before, states_of_rank(index))
+            }
             if not differing:
                 break
             after = states_of_rank(0)
@@ -126,10 +139,18 @@ class Sampler:
         return found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
-        problem = f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy recreates it each time"
-        cure = "add a set_epoch() method to the sampler, or replace its fixed seed with random.getrandbits(31)"
+        problem = (
+            f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy "
+            "recreates it each time"
+        )
+        cure = (
+            "add a set_epoch() method to the sampler, or replace its fixed seed with "
+            "random.getrandbits(31)"
+        )
         if self.is_cut_off and not self.covers_dataset(batches):
-            raise ScriptError(f"{problem}, so the job would never reach the remaining samples: {cure}")
+            raise ScriptError(
+                f"{problem}, so the job would never reach the remaining samples: {cure}"
+            )
         self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
@@ -141,7 +162,9 @@ class Sampler:
         keys = self.batches(epoch)[position // self.shard_size]
         if isinstance(keys, array.array):
             return Request(True, epoch, keys.tolist(), position=position)
-        return Request(True, epoch, [index_of(key) for key in keys], position=position, keys=list(keys))
+        return Request(
+            True, epoch, [index_of(key) for key in keys], position=position, keys=list(keys)
+        )
 
     def digest(self, epoch: int) -> str:
         hasher = hashlib.blake2b(digest_size=16)
@@ -150,13 +173,15 @@ class Sampler:
         return hasher.hexdigest()
 
     def list_planned_batches(self, epoch: int) -> list[Keys]:
-        """Lists as many batches as the first pass had, since all passes must have the same length.
-        """
+        """Lists as many batches as the first pass had, since all passes must be equally long."""
         batches = self.list_pass(epoch)
         if not batches:
             raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
-            self.script.warnings.append("the length of sampler() varies: each epoch is truncated or padded with repeats to match the first")
+            self.script.warnings.append(
+                "the length of sampler() varies: each epoch is truncated or padded with repeats to "
+                "match the first"
+            )
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
     def list_pass(self, epoch: int) -> list[Keys]:
@@ -180,8 +205,9 @@ class Sampler:
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
             self.script.warnings.append(
-                "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all ranks. "
-                "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
+                "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all "
+                "ranks. To draw independently, seed its generator with random.getrandbits(31) + "
+                "get_rank()"
             )
         # Interleave the ranks' lists, so that each step has one batch of each rank.
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
@@ -191,16 +217,23 @@ class Sampler:
         seeder.seed("sampler", epoch)
         sampler = self.script.call("sampler", self.dataset)
         if not isinstance(sampler, Iterable):
-            raise ScriptError(f"sampler() must return a Sampler, a BatchSampler or a list of indexes, not {type(sampler).__name__}")
+            raise ScriptError(
+                "sampler() must return a Sampler, a BatchSampler or a list of indexes, not "
+                f"{type(sampler).__name__}"
+            )
         # Don't search a list, which has no generator and may be long.
-        seeder.find_generators(Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler}))
+        seeder.find_generators(
+            Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler})
+        )
         return sampler
 
     def list_batches(self, epoch: int, parts: int) -> list[Keys]:
         """Runs the sampler once. If it has no length, takes `len(dataset) / parts` samples."""
         seeder = Seeder(self.seed)
         sampler = self.create(seeder, epoch)
-        seeder.rank_by_generator = {name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()}
+        seeder.rank_by_generator = {
+            name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()
+        }
         seeder.seed("sampler's draws", epoch)
         set_epoch(sampler, epoch)
         # Look at the first draw to see whether it is a batch, and put it back.
@@ -210,7 +243,9 @@ class Sampler:
         is_batched = bool(first) and is_batch(first[0])
         length = length_of(sampler)
         if length is None:
-            self.script.notes.append("sampler() has no length, so each epoch is limited to len(dataset) samples")
+            self.script.notes.append(
+                "sampler() has no length, so each epoch is limited to len(dataset) samples"
+            )
             length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
         if not is_batched:
             self.warn_if_batches_are_split(sampler)
@@ -234,8 +269,9 @@ class Sampler:
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             self.script.warnings.append(
-                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data shard has {self.shard_size} samples. "
-                f"If the sampler's batch size is per rank, set training.global_batch = {size * self.data_shards}"
+                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data"
+                f" shard has {self.shard_size} samples. If the sampler's batch size is per rank, "
+                f"set training.global_batch = {size * self.data_shards}"
             )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
@@ -250,22 +286,26 @@ class Sampler:
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
             self.script.notes.append(
-                "the batches of sampler() differ in size, but the loss, `convoy audit` and throughput figures treat them as the same size"
+                "the batches of sampler() differ in size, but the loss, `convoy audit` and "
+                "throughput figures treat them as the same size"
             )
             return batches
         (size,) = sizes
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             raise ScriptError(
-                f"each batch of sampler() has {size} samples, but must match the data shard size of {self.shard_size}; "
-                f"set training.global_batch = {size * self.data_shards}"
+                f"each batch of sampler() has {size} samples, but must match the data shard size of"
+                f" {self.shard_size}; set training.global_batch = {size * self.data_shards}"
             )
         return batches if len(batches[-1]) == size else batches[:-1]
 
 
 def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
     """Compares only the sample indexes, since keys may differ in other parts, such as the rank."""
-    return all(list(map(index_of, one)) == list(map(index_of, other)) for one, other in zip(first, second, strict=False))
+    return all(
+        list(map(index_of, one)) == list(map(index_of, other))
+        for one, other in zip(first, second, strict=False)
+    )
 
 
 def assumed_batch_size(sampler: Any) -> int | None:

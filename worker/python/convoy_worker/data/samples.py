@@ -51,9 +51,15 @@ def sample_results(losses: Tensor) -> SampleResults:
     nodes: list[Any] = [losses.grad_fn]
     labels = predictions = torch.empty(0, dtype=torch.long)
     # Search breadth-first. If the NLL loss is found, it is `nodes[0]`.
-    while len(nodes) < MAX_SEARCHED_NODES and nodes and type(nodes[0]).__name__ != "NllLossBackward0":
+    while (
+        len(nodes) < MAX_SEARCHED_NODES and nodes and type(nodes[0]).__name__ != "NllLossBackward0"
+    ):
         nodes += [following for following, _ in getattr(nodes.pop(0), "next_functions", ())]
-    if nodes and type(nodes[0]).__name__ == "NllLossBackward0" and nodes[0]._saved_target.shape == losses.shape:
+    if (
+        nodes
+        and type(nodes[0]).__name__ == "NllLossBackward0"
+        and nodes[0]._saved_target.shape == losses.shape
+    ):
         labels, predictions = nodes[0]._saved_target, nodes[0]._saved_self.detach().argmax(1)
     return SampleResults(losses.detach(), labels, predictions)
 
@@ -72,9 +78,19 @@ def named_tensors(value: Any, path: str) -> Iterator[tuple[str, Tensor]]:
 
 def find_images(batch: Any, samples: int, with_targets: bool = True) -> list[Image]:
     """One image per sample, from the first 4-d tensor of the batch, or else its 3-d tensors."""
-    tensors = [tensor for path, tensor in named_tensors(batch, "") if tensor.numel() and not path.endswith(PADDING_MASKS)]
-    stacked = next((tensor for tensor in tensors if tensor.ndim == 4 and len(tensor) == samples), None)
-    single = [tensor for tensor in tensors if tensor.ndim == 3 and len(tensor) <= 4 and tensor.is_floating_point()]
+    tensors = [
+        tensor
+        for path, tensor in named_tensors(batch, "")
+        if tensor.numel() and not path.endswith(PADDING_MASKS)
+    ]
+    stacked = next(
+        (tensor for tensor in tensors if tensor.ndim == 4 and len(tensor) == samples), None
+    )
+    single = [
+        tensor
+        for tensor in tensors
+        if tensor.ndim == 3 and len(tensor) <= 4 and tensor.is_floating_point()
+    ]
     if stacked is None and len(single) < samples:
         return []
     images = single[:samples] if stacked is None else list(stacked)
@@ -142,7 +158,11 @@ def shrunken_mask(target: Mapping[str, Any], size: torch.Size, factor: int) -> l
     if isinstance(classes, Tensor) and classes.shape == size:
         mask = classes[::factor, ::factor].cpu().float()
         return mask.masked_fill((mask == 0) | (mask == IGNORED_PIXEL), -1).flatten().tolist()
-    if isinstance(instances, Tensor) and instances.numel() and instances.shape == (len(target["labels"]), *size):
+    if (
+        isinstance(instances, Tensor)
+        and instances.numel()
+        and instances.shape == (len(target["labels"]), *size)
+    ):
         is_covered = instances[:, ::factor, ::factor].cpu().float() > 0.5
         labels = target["labels"].cpu().float().view(-1, 1, 1)
         return torch.where(is_covered, labels, -1.0).amax(0).flatten().tolist()

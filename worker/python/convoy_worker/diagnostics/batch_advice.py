@@ -21,9 +21,7 @@ LARGE_ROWS = [0, 1, 0, 1]
 def bytes_per_sample(inspection: Inspection) -> int | None:
     """The activation memory of a forward pass per sample, or None if it can't be measured."""
     try:
-        growth = (
-            activation_bytes(inspection, LARGE_ROWS) - activation_bytes(inspection, SMALL_ROWS)
-        )
+        growth = activation_bytes(inspection, LARGE_ROWS) - activation_bytes(inspection, SMALL_ROWS)
     except Exception:  # noqa: BLE001 - the script may need batches of its usual size
         return None
     return growth // (len(LARGE_ROWS) - len(SMALL_ROWS)) if growth > 0 else None

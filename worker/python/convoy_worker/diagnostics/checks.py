@@ -17,7 +17,13 @@ import torch
 from convoy_worker.data.datasets import BatchSource, to_device
 from convoy_worker.diagnostics.inspection import Inspection
 from convoy_worker.diagnostics.kernel_probe import kernel_digest
-from convoy_worker.process.errors import DATASET_CURE, RANDOMNESS_CURE, ConvoyError, ScriptError, list_names
+from convoy_worker.process.errors import (
+    DATASET_CURE,
+    RANDOMNESS_CURE,
+    ConvoyError,
+    ScriptError,
+    list_names,
+)
 from convoy_worker.script import packages
 from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
@@ -74,7 +80,9 @@ class Checks(ABC):
             batch = to_device(batch, self.replica.device)
         return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
 
-    def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
+    def check_start(
+        self, first: BatchSource, other: BatchSource, again: BatchSource
+    ) -> tuple[str, str]:
         """Runs the startup check: probes a shard, then another batch, then the first shard again.
         Returns the package versions in use, and a digest of those versions and the results.
         """
@@ -95,9 +103,17 @@ class Checks(ABC):
         # Attributes that depend only on the latest batch, such as the latest loss, are expected to
         # differ between workers. They are excluded from drift.
         self.recorded = set(differences(after_first, after_other)) - set(counters)
-        self.judge("when a determinism check runs the same micro-batch twice", [probe, repeated], counters)
+        self.judge(
+            "when a determinism check runs the same micro-batch twice", [probe, repeated], counters
+        )
         # In "fast", only the state and the order of the samples must be equal on all workers.
-        compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
+        compared = (
+            ["batch", "result"]
+            if self.replica.is_bitwise
+            else ["batch"]
+            if probe["batch"] == repeated["batch"]
+            else []
+        )
         # The digests that all workers must agree on, by name.
         self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
         if self.replica.sampler:
@@ -136,11 +152,16 @@ class Checks(ABC):
         versions, a digest of the CPU kernels, and a digest of the startup results.
         """
         files = json.dumps(self.replica.sources.describe())
-        versions = {shorten(name): shorten(version) for name, version in list(self.versions.items())[:MAX_VERSIONS]}
+        versions = {
+            shorten(name): shorten(version)
+            for name, version in list(self.versions.items())[:MAX_VERSIONS]
+        }
         # CPUs with the same instruction set may differ in their kernels for half precision.
         with self.replica.autocast():
             mixed_precision = kernel_digest()
-        kernels = hash_of([torch.backends.cpu.get_cpu_capability(), kernel_digest(), mixed_precision])
+        kernels = hash_of(
+            [torch.backends.cpu.get_cpu_capability(), kernel_digest(), mixed_precision]
+        )
         return files, versions, kernels, hash_of(self.start)
 
     def report(self, steps: int) -> None:
@@ -150,12 +171,16 @@ class Checks(ABC):
             state = self.state_digests()
             self.replica.report(steps)
             if changed := differences(state, self.state_digests()):
-                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls report(); modify a copy instead")
+                raise ScriptError(
+                    f"report() changes {list_names(changed)}, but only one worker calls report(); "
+                    "modify a copy instead"
+                )
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
             raise ScriptError(
-                f"{function} changes {list_names(changed)}, which would make the workers diverge; move the change to model() or after_step()"
+                f"{function} changes {list_names(changed)}, which would make the workers diverge; "
+                "move the change to model() or after_step()"
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
@@ -165,7 +190,10 @@ class Checks(ABC):
         warnings = self.replica.script.warnings
         if all_equal(probes):
             if names := self.not_yet_named(suspects):
-                warnings.append(f"{names} will differ between workers. This is fine for a cache or a log, but training results must not depend on it")
+                warnings.append(
+                    f"{names} will differ between workers. This is fine for a cache or a log, but "
+                    "training results must not depend on it"
+                )
         elif self.replica.is_bitwise:
             raise self.fault(when, probes, suspects)
         elif suspects:
@@ -174,24 +202,41 @@ class Checks(ABC):
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
         """Builds the error for differing probes, blaming either the dataset or the model."""
         is_data = not all_equal(probe.get("batch") for probe in probes)
-        subject = "the samples of dataset()" if is_data else self.result if "result" in probes[0] else "the weights or the optimizer's state"
+        subject = (
+            "the samples of dataset()"
+            if is_data
+            else self.result
+            if "result" in probes[0]
+            else "the weights or the optimizer's state"
+        )
         # Keep only the suspects on the side at fault: not the model's for a data mismatch, and not
         # the datasets' otherwise.
-        related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
+        related = [
+            path
+            for path in suspects
+            if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))
+        ]
         cure = DATASET_CURE if is_data else self.model_cure
         if self.replica.device.type != "cpu" and not is_data:
             cure += f" {GPU_CURE}"
         if related:
             return ScriptError(
-                f"{subject} differ {when}. The likely cause is that these values vary but are not saved with the job's state: "
-                f"{list_names(map(container_of, related))}\n{cure}"
+                f"{subject} differ {when}. The likely cause is that these values vary but are not "
+                f"saved with the job's state: {list_names(map(container_of, related))}\n{cure}"
             )
-        return ScriptError(f"{subject} differ {when}: the script depends on values that are not saved with the job's state\n{RANDOMNESS_CURE} {cure}")
+        return ScriptError(
+            f"{subject} differ {when}: the script depends on values that are not saved with the "
+            f"job's state\n{RANDOMNESS_CURE} {cure}"
+        )
 
     def drift(self) -> Snapshot:
         """The attributes that have changed since the start."""
         now = self.attribute_snapshot()
-        return {path: now.get(path, "") for path in differences(self.baseline, now) if path not in self.recorded}
+        return {
+            path: now.get(path, "")
+            for path in differences(self.baseline, now)
+            if path not in self.recorded
+        }
 
     def drift_digest(self) -> Snapshot:
         return {"drift": hash_of(sorted(self.drift().items()))}
@@ -217,7 +262,14 @@ class Checks(ABC):
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
-    def blame_shard(self, when: str, probes: list[Probe], repeated: list[Probe], drifts: list[Snapshot], is_handover: bool) -> None:
+    def blame_shard(
+        self,
+        when: str,
+        probes: list[Probe],
+        repeated: list[Probe],
+        drifts: list[Snapshot],
+        is_handover: bool,
+    ) -> None:
         """Called when workers got different results for one shard, which each then computed twice.
         Raises an error if the script is to blame, and returns if a node may be at fault.
         """
@@ -235,7 +287,8 @@ class Checks(ABC):
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
         fault = self.fault(f"before and after restoring the checkpoint of step {step}", probes, [])
         raise ScriptError(
-            f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can also cause this. To continue anyway, use `convoy fork`."
+            f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can "
+            "also cause this. To continue anyway, use `convoy fork`."
         )
 
 
@@ -261,7 +314,11 @@ def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
         # Labels each value with the index of its first occurrence: [a, b, a] gives [0, 1, 0].
         return [values.index(value) for value in values]
 
-    return [path for path in dict.fromkeys(differing(drifts)) if groups([drift.get(path) for drift in drifts]) == groups(probes)]
+    return [
+        path
+        for path in dict.fromkeys(differing(drifts))
+        if groups([drift.get(path) for drift in drifts]) == groups(probes)
+    ]
 
 
 def differing(snapshots: list[Snapshot]) -> list[str]:

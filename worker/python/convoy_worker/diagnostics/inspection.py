@@ -50,7 +50,11 @@ class Inspection(ABC):
         self.samples = samples
 
     def observe(self) -> ObservedPass:
-        return self.compute(self.replica.fetch(self.source), self.samples, Observer(self.model, self.replica.script.path))
+        return self.compute(
+            self.replica.fetch(self.source),
+            self.samples,
+            Observer(self.model, self.replica.script.path),
+        )
 
     @abstractmethod
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
@@ -69,7 +73,9 @@ class Inspection(ABC):
         # Repeat a single row, because BatchNorm needs two samples.
         rows = list(range(start, end)) * (2 if end - start == 1 else 1)
         try:
-            return not self.compute(self.replica.fetch(self.select(rows)), len(rows), None).is_finite
+            return not self.compute(
+                self.replica.fetch(self.select(rows)), len(rows), None
+            ).is_finite
         except (ConvoyError, RuntimeError, ValueError, IndexError, AssertionError):
             # The script may need batches of its usual size.
             return False
@@ -87,7 +93,15 @@ class Inspection(ABC):
     def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:
         with contextlib.suppress(ConvoyError):
             # As in `fails`, a single row is repeated.
-            return largest_values(list(named_tensors(self.select(rows * 2 if len(rows) == 1 else rows)(), "batch"))) if rows else []
+            return (
+                largest_values(
+                    list(
+                        named_tensors(self.select(rows * 2 if len(rows) == 1 else rows)(), "batch")
+                    )
+                )
+                if rows
+                else []
+            )
         return []
 
     def largest_weights(self) -> list[tuple[str, float]]:

@@ -51,13 +51,23 @@ def size_of(values: Any) -> Size | None:
     """The `Size` of the float tensor in `values` with the largest value; None if there is none."""
     sizes = []
     for tensor in tree_leaves(values):
-        if isinstance(tensor, Tensor) and tensor.is_floating_point() and tensor.numel() and not tensor.is_sparse:
+        if (
+            isinstance(tensor, Tensor)
+            and tensor.is_floating_point()
+            and tensor.numel()
+            and not tensor.is_sparse
+        ):
             absolute = tensor.detach().float().abs()
             largest = absolute.max().item()
             if not math.isfinite(largest):
                 return largest, largest
             # Divide by the largest value first, so that the squares don't overflow.
-            sizes.append((largest and largest * absolute.div_(largest).square_().mean().item() ** 0.5, largest))
+            sizes.append(
+                (
+                    largest and largest * absolute.div_(largest).square_().mean().item() ** 0.5,
+                    largest,
+                )
+            )
     return max(sizes, key=lambda size: size[1], default=None)
 
 
@@ -85,7 +95,11 @@ class Observer(TorchDispatchMode):
     @contextlib.contextmanager
     def observing(self) -> Iterator[None]:
         hooks = nn.modules.module
-        with hooks.register_module_forward_pre_hook(self.enter_module), hooks.register_module_forward_hook(self.leave_module), self:
+        with (
+            hooks.register_module_forward_pre_hook(self.enter_module),
+            hooks.register_module_forward_hook(self.leave_module),
+            self,
+        ):
             yield
 
     def enter_module(self, module: nn.Module, *_: Any) -> None:
@@ -106,7 +120,13 @@ class Observer(TorchDispatchMode):
             return self.latest_module, True
         return self.modules[-1], False
 
-    def __torch_dispatch__(self, function: Any, types: Any, arguments: tuple[Any, ...] = (), options: dict[str, Any] | None = None) -> Any:
+    def __torch_dispatch__(
+        self,
+        function: Any,
+        types: Any,
+        arguments: tuple[Any, ...] = (),
+        options: dict[str, Any] | None = None,
+    ) -> Any:
         if self.is_paused:
             return function(*arguments, **(options or {}))
         index = len(self.operations)
@@ -120,7 +140,15 @@ class Observer(TorchDispatchMode):
         # nothing.
         is_written = "empty" not in name and not function.is_view
         output = size_of(result) if is_written else None
-        self.operations.append(Operation(FUNCTIONS.get(name, name.lstrip("_")), *self.current_layer(), self.current_line(), reads, output))
+        self.operations.append(
+            Operation(
+                FUNCTIONS.get(name, name.lstrip("_")),
+                *self.current_layer(),
+                self.current_line(),
+                reads,
+                output,
+            )
+        )
         if not function.is_view:
             self.writers.update(dict.fromkeys(storages(result), index))
         return result
@@ -132,7 +160,10 @@ class Observer(TorchDispatchMode):
         if not frame:
             return None
         file, line = frame.f_code.co_filename, frame.f_lineno
-        return f"{os.path.relpath(file, self.script.parent)}:{line}, `{linecache.getline(file, line).strip()}`"
+        return (
+            f"{os.path.relpath(file, self.script.parent)}:{line}, "
+            f"`{linecache.getline(file, line).strip()}`"
+        )
 
     def writer_of(self, tensor: Tensor) -> int | None:
         return next(map(self.writers.get, storages(tensor)), None)
@@ -148,13 +179,26 @@ class Observer(TorchDispatchMode):
             pending += following
             if (index := self.by_node.get(node._sequence_nr())) is not None:
                 is_needed = [next_node is not None for next_node in following]
-                node.register_hook(functools.partial(note_backward, self.operations[index], is_needed))
+                node.register_hook(
+                    functools.partial(note_backward, self.operations[index], is_needed)
+                )
 
 
-def note_backward(operation: Operation, is_needed: list[bool], returned: tuple[Tensor | None, ...], received: tuple[Tensor | None, ...]) -> None:
+def note_backward(
+    operation: Operation,
+    is_needed: list[bool],
+    returned: tuple[Tensor | None, ...],
+    received: tuple[Tensor | None, ...],
+) -> None:
     operation.gradient = size_of(received)
-    operation.has_bad_backward |= not is_finite([gradient for gradient, needed in zip(returned, is_needed, strict=False) if needed])
+    operation.has_bad_backward |= not is_finite(
+        [gradient for gradient, needed in zip(returned, is_needed, strict=False) if needed]
+    )
 
 
 def storages(values: Any) -> list[int]:
-    return [tensor.untyped_storage()._cdata for tensor in tree_leaves(values) if type(tensor) is Tensor and not tensor.is_sparse]
+    return [
+        tensor.untyped_storage()._cdata
+        for tensor in tree_leaves(values)
+        if type(tensor) is Tensor and not tensor.is_sparse
+    ]

@@ -30,9 +30,13 @@ class Profiler:
         # Profile all threads, since each of a worker's ranks runs on its own. Older versions of
         # torch lack this option, and record only the current thread.
         with contextlib.suppress(TypeError):
-            options["experimental_config"] = torch.profiler._ExperimentalConfig(profile_all_threads=True)
+            options["experimental_config"] = torch.profiler._ExperimentalConfig(
+                profile_all_threads=True
+            )
         # Without `acc_events`, torch warns of losing the events of earlier cycles.
-        self.profile = torch.profiler.profile(activities=activities, record_shapes=True, acc_events=True, **options)
+        self.profile = torch.profiler.profile(
+            activities=activities, record_shapes=True, acc_events=True, **options
+        )
         self.profile.start()
 
     def finish(self, trace: str) -> list[OperatorCost]:
@@ -40,5 +44,14 @@ class Profiler:
         self.profile.stop()
         self.profile.export_chrome_trace(trace)
         # Keep only CPU events: a GPU kernel's time is included in the operator that launched it.
-        operators = [event for event in self.profile.key_averages() if event.device_type == torch.autograd.DeviceType.CPU]
-        return [OperatorCost(event.key, event.count, event.self_cpu_time_total, event.self_device_time_total) for event in operators]
+        operators = [
+            event
+            for event in self.profile.key_averages()
+            if event.device_type == torch.autograd.DeviceType.CPU
+        ]
+        return [
+            OperatorCost(
+                event.key, event.count, event.self_cpu_time_total, event.self_device_time_total
+            )
+            for event in operators
+        ]

@@ -44,7 +44,13 @@ class Trial:
 
     def observe(self, probe: Probe) -> dict[str, Any]:
         checks = self.checks
-        return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attribute_snapshot(), "drift": checks.drift()}
+        return {
+            "start": checks.start,
+            "probe": probe,
+            "state": checks.state_digests(),
+            "attributes": checks.attribute_snapshot(),
+            "drift": checks.drift(),
+        }
 
     def start_fresh_process(self, probe: Probe) -> NoReturn:
         """Re-executes this process, which also frees its memory, and passes the results on."""
@@ -58,7 +64,10 @@ class Trial:
         packed, saved, self.earlier = read_batch(file)
         engine = self.replica.load_state(unpack(packed), is_fork=False)
         if lost := differences(saved, self.checks.state_digests()):
-            raise ScriptError(f"load_state_dict() does not restore what state_dict() returned for {list_names(lost)}: make the two match")
+            raise ScriptError(
+                "load_state_dict() does not restore what state_dict() returned for "
+                f"{list_names(lost)}: make the two match"
+            )
         return engine
 
     def compare(self, probe: Probe) -> None:
@@ -71,11 +80,18 @@ class Trial:
         is_equal = earlier["probe"] == probe
         checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
         # In "fast", a GPU may give other gradients each time.
-        if is_equal and earlier["state"] != fresh["state"] and (self.replica.is_bitwise or self.replica.device.type == "cpu"):
+        if (
+            is_equal
+            and earlier["state"] != fresh["state"]
+            and (self.replica.is_bitwise or self.replica.device.type == "cpu")
+        ):
             # An empty probe makes the error name the weights and the optimizer's state.
             raise checks.fault(WHEN, [{}], changed or different)
         if names := differences(earlier["start"], fresh["start"]):
-            raise ScriptError(f"two processes start with different values for {list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}")
+            raise ScriptError(
+                "two processes start with different values for "
+                f"{list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}"
+            )
         self.check_set_epoch()
 
     def check_set_epoch(self) -> None:
@@ -88,28 +104,52 @@ class Trial:
         if not datasets.epoch_aware:
             return
         sampler = self.replica.sampler
-        request = sampler.request(0, 0) if sampler else Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
+        request = (
+            sampler.request(0, 0)
+            if sampler
+            else Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
+        )
         before = batch_digest(datasets.load(request))
         attributes = self.checks.attribute_snapshot()
         for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
             datasets.set_epoch(epoch)
             # Training never asks for this batch, so its errors don't count.
             with contextlib.suppress(Exception):
-                datasets.load(request._replace(epoch=epoch, indexes=request.indexes[:SAMPLES_IN_EACH_EPOCH]))
+                datasets.load(
+                    request._replace(epoch=epoch, indexes=request.indexes[:SAMPLES_IN_EACH_EPOCH])
+                )
         probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
-        self.checks.judge("when set_epoch(0) is called again after later epochs", probes, differences(attributes, self.checks.attribute_snapshot()))
+        self.checks.judge(
+            "when set_epoch(0) is called again after later epochs",
+            probes,
+            differences(attributes, self.checks.attribute_snapshot()),
+        )
 
     def is_validation_random(self) -> bool:
         datasets, digests = self.replica.datasets, set()
         for seed in range(CHECKED_SEEDS if datasets.validation_samples else 0):
             datasets.seeder.job_seed = seed
-            digests.add(batch_digest(datasets.load(Request(False, 0, list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))))))
+            digests.add(
+                batch_digest(
+                    datasets.load(
+                        Request(
+                            False, 0, list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
+                        )
+                    )
+                )
+            )
         return len(digests) > 1
 
-    def batch_advice(self, source: BatchSource, step: int, samples: int) -> tuple[int | None, int | None, int]:
+    def batch_advice(
+        self, source: BatchSource, step: int, samples: int
+    ) -> tuple[int | None, int | None, int]:
         """The batch size that the script states, and the memory of a sample and of the weights."""
         inspection = self.checks.inspection(source, (step, 0, samples, samples))
-        return stated_batch(self.replica.script, self.replica.data_shards), bytes_per_sample(inspection), self.replica.weight_bytes()
+        return (
+            stated_batch(self.replica.script, self.replica.data_shards),
+            bytes_per_sample(inspection),
+            self.replica.weight_bytes(),
+        )
 
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, notes and warnings."""
@@ -118,13 +158,22 @@ class Trial:
             script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
         if outside := self.replica.sources.outside_names():
             script.notes.append(
-                f"these modules are outside the job's code, so they are checked for changes but not uploaded: {list_names(outside)}. "
-                "To include them, set python.project to a folder that contains them"
+                "these modules are outside the job's code, so they are checked for changes but not "
+                f"uploaded: {list_names(outside)}. To include them, set python.project to a folder "
+                "that contains them"
             )
         if self.is_validation_random():
             script.warnings.append(
-                "validation batches are augmented at random: check their transforms, and define validation_collate() if collate() applies MixUp or CutMix"
+                "validation batches are augmented at random: check their transforms, and define "
+                "validation_collate() if collate() applies MixUp or CutMix"
             )
         if extra := self.replica.extra_state_names():
-            script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}; return a tensor from get_extra_state(), or load with strict=False")
-        return json.dumps(script.defaults), list(dict.fromkeys(script.notes)), list(dict.fromkeys(script.warnings))
+            script.warnings.append(
+                f"`convoy fetch` leaves out {list_names(extra)}; return a tensor from "
+                "get_extra_state(), or load with strict=False"
+            )
+        return (
+            json.dumps(script.defaults),
+            list(dict.fromkeys(script.notes)),
+            list(dict.fromkeys(script.warnings)),
+        )

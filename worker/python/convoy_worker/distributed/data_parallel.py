@@ -52,12 +52,16 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         # Don't overlap the reduction with the backward pass if ranks may use different parameters:
         # their buckets would become ready at different points between other collectives.
         overlaps = not (self.find_unused_parameters or self.static_graph)
-        return GradientAverage(self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ()))
+        return GradientAverage(
+            self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ())
+        )
 
     def forward(self, *arguments: Any, **options: Any) -> Any:
         self.before_forward()
         if self.device_ids:
-            arguments, options = tree_map_only(Tensor, lambda tensor: tensor.to(self.device), (arguments, options))
+            arguments, options = tree_map_only(
+                Tensor, lambda tensor: tensor.to(self.device), (arguments, options)
+            )
         return self.module(*arguments, **options)
 
     @outside_graphs

@@ -47,9 +47,13 @@ class Gather(Call):
     """Returns the tensors of all ranks, stacked."""
 
     def __init__(self, name: str, tensor: Tensor) -> None:
-        super().__init__(f"{name} of {str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}")
+        super().__init__(
+            f"{name} of {str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}"
+        )
         if tensor.layout != torch.strided:
-            raise ScriptError(f"{self.line}: {name} of a sparse tensor is not supported: call to_dense() first")
+            raise ScriptError(
+                f"{self.line}: {name} of a sparse tensor is not supported: call to_dense() first"
+            )
         self.tensor = tensor.detach()
 
     def digest(self) -> str:
@@ -61,18 +65,27 @@ class Gather(Call):
             return stacked
         # Only some ranks take part, as in an evaluation. Fill in the missing ones with the last
         # row.
-        return torch.stack([stacked[peers.ranks.index(rank) if rank in peers.ranks else -1] for rank in range(Rank.world.size)])
+        return torch.stack(
+            [
+                stacked[peers.ranks.index(rank) if rank in peers.ranks else -1]
+                for rank in range(Rank.world.size)
+            ]
+        )
 
     def collect(self, calls: list[Any], senders: list[int], peers: Peers) -> Tensor:
         """Gathers by all-reducing a zeroed buffer in which each sender fills only its own row."""
         own = self.tensor
-        words = torch.zeros(len(senders), max(words_for(own.nbytes), 1), dtype=torch.int64, device=peers.device)
+        words = torch.zeros(
+            len(senders), max(words_for(own.nbytes), 1), dtype=torch.int64, device=peers.device
+        )
         rows = words.view(torch.uint8)[:, : own.nbytes]
         for call in contributing(calls):
             if call.rank.index in senders:
                 rows[senders.index(call.rank.index)] = flat_bytes(call.tensor)
         peers.reduce(words.view(-1))
-        return words.view(own.dtype)[:, : own.numel()].reshape(len(senders), *own.shape).to(own.device)
+        return (
+            words.view(own.dtype)[:, : own.numel()].reshape(len(senders), *own.shape).to(own.device)
+        )
 
 
 class Broadcast(Gather):
@@ -81,7 +94,10 @@ class Broadcast(Gather):
     def __init__(self, name: str, tensor: Tensor, source: int) -> None:
         super().__init__(f"{name} from rank {source}", tensor)
         if not 0 <= source < Rank.world.size:
-            raise ScriptError(f"{self.line}: {name} from rank {source} is out of range for world size {Rank.world.size}: increase training.data_shards")
+            raise ScriptError(
+                f"{self.line}: {name} from rank {source} is out of range for world size "
+                f"{Rank.world.size}: increase training.data_shards"
+            )
         self.source = source
 
     def digest(self) -> str:
@@ -96,8 +112,14 @@ class Broadcast(Gather):
         # Rank 0 records the broadcast, unless it already has one at this position.
         if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
             rank.broadcasts.append(self.tensor.to("cpu", copy=True))
-        if rank.received_broadcasts == len(rank.broadcasts) or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape:
-            raise ScriptError(f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make that call; make the same calls on all ranks")
+        if (
+            rank.received_broadcasts == len(rank.broadcasts)
+            or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape
+        ):
+            raise ScriptError(
+                f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make "
+                "that call; make the same calls on all ranks"
+            )
         rank.received_broadcasts += 1
         return rank.broadcasts[rank.received_broadcasts - 1].to(self.tensor.device)
 
@@ -108,7 +130,9 @@ class Broadcast(Gather):
             # Rank 0 is absent only in evaluations and inspections, so using the local value is
             # safe. The checks that need bit-identical results always include rank 0.
             return self.tensor.clone()
-        raise MissingRank(f"{self.line}: {self.signature} can only be called during a training step")
+        raise MissingRank(
+            f"{self.line}: {self.signature} can only be called during a training step"
+        )
 
 
 class AllReduce(Gather):
@@ -117,13 +141,20 @@ class AllReduce(Gather):
     def __init__(self, name: str, tensor: Tensor, operation: str) -> None:
         super().__init__(f"{name} ({operation})", tensor)
         if operation not in REDUCTIONS:
-            raise ScriptError(f"{self.line}: {name} with {operation} is not supported: use one of {', '.join(REDUCTIONS)}")
+            raise ScriptError(
+                f"{self.line}: {name} with {operation} is not supported: use one of "
+                f"{', '.join(REDUCTIONS)}"
+            )
         self.operation = operation
 
     def measure(self, calls: list[Any]) -> list[float]:
         """Returns the largest absolute value if the sum should use fixed point; otherwise []."""
         size = Rank.world.size
-        is_float_sum = self.operation in ("SUM", "AVG") and self.tensor.is_floating_point() and self.tensor.dtype != torch.float64
+        is_float_sum = (
+            self.operation in ("SUM", "AVG")
+            and self.tensor.is_floating_point()
+            and self.tensor.dtype != torch.float64
+        )
         if not is_float_sum or size <= 2 or size * self.tensor.numel() <= MAX_GATHERED_ELEMENTS:
             return []
         return [max(magnitudes_of([call.tensor for call in contributing(calls)]), default=ABSENT)]
@@ -133,10 +164,14 @@ class AllReduce(Gather):
         if magnitudes and math.isfinite(magnitudes[0]):
             total = self.sum_in_fixed_point(calls, magnitudes[0], peers)
         else:
-            total = functools.reduce(REDUCTIONS[self.operation], super().perform(calls, magnitudes, peers))
+            total = functools.reduce(
+                REDUCTIONS[self.operation], super().perform(calls, magnitudes, peers)
+            )
         if self.operation != "AVG":
             return total
-        return torch.div(total, Rank.world.size, rounding_mode=None if total.is_floating_point() else "trunc")
+        return torch.div(
+            total, Rank.world.size, rounding_mode=None if total.is_floating_point() else "trunc"
+        )
 
     def sum_in_fixed_point(self, calls: list[Any], magnitude: float, peers: Peers) -> Tensor:
         """Values down to a millionth of the largest lose no precision, even with 4,096 ranks."""
@@ -148,4 +183,8 @@ class AllReduce(Gather):
             total += call.tensor.to(peers.device, torch.float64).mul_(scale).round_().long()
         peers.reduce(total.view(-1))
         # If only some ranks took part, scale their sum up to the world size.
-        return total.double().mul_(size / len(peers.ranks) / scale).to(self.tensor.device, self.tensor.dtype)
+        return (
+            total.double()
+            .mul_(size / len(peers.ranks) / scale)
+            .to(self.tensor.device, self.tensor.dtype)
+        )

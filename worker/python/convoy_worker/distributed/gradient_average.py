@@ -24,7 +24,13 @@ from convoy_worker.distributed.pending_gradients import unmark_cleared
 from convoy_worker.distributed.rank import Call, Rank, contributing
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.importing import calling_line
-from convoy_worker.tensors.bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook, magnitudes_of
+from convoy_worker.tensors.bucket_sums import (
+    ABSENT,
+    BucketSums,
+    Rounding,
+    add_gradient_hook,
+    magnitudes_of,
+)
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.packing import flat_bytes, is_expanded
 
@@ -43,18 +49,28 @@ class GradientAverage:
         """
         rank = Rank.current
         if not rank.is_replica or rank.lockstep:
-            raise ScriptError(f"{calling_line(Rank.world.script)}: DistributedDataParallel must be created in setup(), which runs once for each rank")
+            raise ScriptError(
+                f"{calling_line(Rank.world.script)}: DistributedDataParallel must be created in "
+                "setup(), which runs once for each rank"
+            )
         self.module = module
         self.overlaps = overlaps
         self.ignored = ignored
-        named = {name: value for name, value in module.named_parameters() if name not in ignored and value.is_floating_point() and value.numel()}
+        named = {
+            name: value
+            for name, value in module.named_parameters()
+            if name not in ignored and value.is_floating_point() and value.numel()
+        }
         self.names = list(named)
         self.parameters: list[Tensor] = list(named.values())
         # The position among this rank's averages, which matches it with those of other ranks.
         self.number = len(rank.averages)
         rank.averages.append(self)
         self.sums = shared_sums(self.number, self.parameters)
-        self.hooks = [add_gradient_hook(parameter, functools.partial(self.on_gradient, index)) for index, parameter in enumerate(self.parameters)]
+        self.hooks = [
+            add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
+            for index, parameter in enumerate(self.parameters)
+        ]
         # Whether the next forward pass first copies the buffers from rank 0.
         self.syncs_buffers = True
         self.disarm()
@@ -75,7 +91,10 @@ class GradientAverage:
 
     def begin_pass(self) -> list[set[int]]:
         if self.awaited is None:
-            self.awaited = [{index for index in members if self.parameters[index].requires_grad} for members in self.sums.members]
+            self.awaited = [
+                {index for index in members if self.parameters[index].requires_grad}
+                for members in self.sums.members
+            ]
         return self.awaited
 
     def on_gradient(self, index: int, _: Tensor) -> None:
@@ -85,8 +104,9 @@ class GradientAverage:
         bucket = self.sums.bucket_of[index]
         if bucket < self.next_bucket:
             raise ScriptError(
-                f"{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint, "
-                "or static_graph=True to DistributedDataParallel"
+                f"{self.names[index]} got two gradients in one backward pass: pass "
+                "use_reentrant=False to torch.utils.checkpoint, or static_graph=True to "
+                "DistributedDataParallel"
             )
         awaited[bucket].discard(index)
         while self.overlaps and self.next_bucket < len(awaited) and not awaited[self.next_bucket]:
@@ -125,13 +145,21 @@ class GradientAverage:
     def broadcast_parameters(self) -> None:
         """Copies rank 0's weights, as DDP does, since `setup()` may seed each rank differently."""
         for parameter in self.parameters:
-            parameter.copy_(Broadcast("the broadcast of DistributedDataParallel's parameters", parameter, 0).send())
+            parameter.copy_(
+                Broadcast(
+                    "the broadcast of DistributedDataParallel's parameters", parameter, 0
+                ).send()
+            )
 
     @torch.no_grad()
     def broadcast_buffers(self) -> None:
         # Sort by element size, largest first, so that each buffer is aligned in the flat byte
         # tensor.
-        buffers = [buffer.data for name, buffer in self.module.named_buffers() if name not in self.ignored and buffer.numel()]
+        buffers = [
+            buffer.data
+            for name, buffer in self.module.named_buffers()
+            if name not in self.ignored and buffer.numel()
+        ]
         buffers.sort(key=lambda buffer: -buffer.element_size())
         if not buffers:
             return
@@ -142,7 +170,9 @@ class GradientAverage:
         # During a step, rank 0 would only receive its own values back.
         if Rank.current.index == 0 and Rank.current.lockstep:
             return
-        for buffer, part in zip(buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True):
+        for buffer, part in zip(
+            buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True
+        ):
             if not is_expanded(buffer):
                 buffer.copy_(part.view(buffer.dtype).view(buffer.shape))
 
@@ -158,14 +188,27 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
     if number == len(world.sums):
         # Put frozen parameters in buckets of their own, which need no reduction. Also limit the
         # parameters per bucket, because a header holds at most MAX_MAGNITUDES magnitudes.
-        keys = [(parameter.requires_grad, index // MAX_MAGNITUDES) for index, parameter in enumerate(parameters)]
+        keys = [
+            (parameter.requires_grad, index // MAX_MAGNITUDES)
+            for index, parameter in enumerate(parameters)
+        ]
         groups = sorted(set(keys))
-        world.sums.append(BucketSums(parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise))
+        world.sums.append(
+            BucketSums(
+                parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise
+            )
+        )
     sums = world.sums[number]
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
-        raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from rank 0's: build the same module on all ranks")
+        raise ScriptError(
+            f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from "
+            "rank 0's: build the same module on all ranks"
+        )
     if any(parameter.device.type != world.device.type for parameter in parameters):
-        raise ScriptError(f"{calling_line(world.script)}: the module is not on {world.device}: add a `device` argument to setup(), and call .to(device)")
+        raise ScriptError(
+            f"{calling_line(world.script)}: the module is not on {world.device}: add a `device` "
+            "argument to setup(), and call .to(device)"
+        )
     return sums
 
 
@@ -175,11 +218,20 @@ class BucketAverage(Call):
     is_blocking = False
 
     def __init__(self, average: GradientAverage, bucket: int) -> None:
-        super().__init__(f"a backward pass through DistributedDataParallel number {average.number + 1} (bucket {bucket})")
+        super().__init__(
+            f"a backward pass through DistributedDataParallel number {average.number + 1} (bucket "
+            f"{bucket})"
+        )
         self.average = average
         self.bucket = bucket
-        gradients = {index: average.parameters[index].grad for index in average.sums.members[bucket]}
-        self.gradients = {index: average.sums.in_layout(index, gradient.detach()) for index, gradient in gradients.items() if gradient is not None}
+        gradients = {
+            index: average.parameters[index].grad for index in average.sums.members[bucket]
+        }
+        self.gradients = {
+            index: average.sums.in_layout(index, gradient.detach())
+            for index, gradient in gradients.items()
+            if gradient is not None
+        }
 
     def digest(self) -> str:
         return digest_on(Rank.world.device, self.gradients.values())
@@ -187,24 +239,44 @@ class BucketAverage(Call):
     def measure(self, calls: list[Any]) -> list[float]:
         largest = dict.fromkeys(self.average.sums.members[self.bucket], ABSENT)
         gradients = [item for call in contributing(calls) for item in call.gradients.items()]
-        for (index, _), magnitude in zip(gradients, magnitudes_of([gradient for _, gradient in gradients]), strict=True):
+        for (index, _), magnitude in zip(
+            gradients, magnitudes_of([gradient for _, gradient in gradients]), strict=True
+        ):
             largest[index] = max(largest[index], magnitude)
         return list(largest.values())
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> None:
         sums = self.average.sums
-        present = {index: magnitude for index, magnitude in zip(sums.members[self.bucket], magnitudes, strict=True) if magnitude != ABSENT}
+        present = {
+            index: magnitude
+            for index, magnitude in zip(sums.members[self.bucket], magnitudes, strict=True)
+            if magnitude != ABSENT
+        }
         if not present:
             return
         # Choose for each parameter the power of two that leaves room for the sum over all ranks.
         rank_bits = (Rank.world.size - 1).bit_length()
-        exponents = {index: min(SUM_BITS - rank_bits - math.frexp(magnitude)[1], MAX_EXPONENT) for index, magnitude in present.items()}
-        scales = {index: 2.0**exponent if sums.is_bitwise else 1.0 for index, exponent in exponents.items()}
-        self.add([call.gradients for call in contributing(calls)], Rounding(scales, 2.0 ** (SUM_BITS - rank_bits)))
+        exponents = {
+            index: min(SUM_BITS - rank_bits - math.frexp(magnitude)[1], MAX_EXPONENT)
+            for index, magnitude in present.items()
+        }
+        scales = {
+            index: 2.0**exponent if sums.is_bitwise else 1.0
+            for index, exponent in exponents.items()
+        }
+        self.add(
+            [call.gradients for call in contributing(calls)],
+            Rounding(scales, 2.0 ** (SUM_BITS - rank_bits)),
+        )
         peers.submit(sums.buckets[self.bucket], "sum")
         # If any rank's gradient is not finite, make it NaN on all ranks, so that every GradScaler
         # skips its update.
-        self.average.scales.update({index: scale * len(peers.ranks) if math.isfinite(present[index]) else math.nan for index, scale in scales.items()})
+        self.average.scales.update(
+            {
+                index: scale * len(peers.ranks) if math.isfinite(present[index]) else math.nan
+                for index, scale in scales.items()
+            }
+        )
 
     def add(self, contributions: list[dict[int, Tensor]], rounding: Rounding) -> None:
         sums = self.average.sums
@@ -225,7 +297,10 @@ class EndOfBackward(Call):
     """Waits for the sums. Returns, for each average, the parameters that have a gradient."""
 
     def __init__(self, averages: list[GradientAverage]) -> None:
-        super().__init__(f"the end of a backward pass through DistributedDataParallel number {', '.join(str(one.number + 1) for one in averages)}")
+        super().__init__(
+            "the end of a backward pass through DistributedDataParallel number "
+            f"{', '.join(str(one.number + 1) for one in averages)}"
+        )
         self.averages = averages
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> list[list[int]]:
@@ -234,7 +309,9 @@ class EndOfBackward(Call):
             sums = average.sums
             sums.to_floats(average.scales)
             if not sums.is_bitwise and average.scales:
-                torch._foreach_div_([sums.views[index] for index in average.scales], list(average.scales.values()))
+                torch._foreach_div_(
+                    [sums.views[index] for index in average.scales], list(average.scales.values())
+                )
         return [list(average.scales) for average in self.averages]
 
 
@@ -258,7 +335,11 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
         if is_outermost:
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
-            stack.enter_context(rank.observer.around_backward([loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]))
+            stack.enter_context(
+                rank.observer.around_backward(
+                    [loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]
+                )
+            )
             # `training.precision` covers the whole step, but a backward pass must not be autocast.
             stack.enter_context(torch.autocast(Rank.world.device.type, enabled=False))
         rank.backward_depth += 1

@@ -31,8 +31,9 @@ from convoy_worker.tensors.packing import pack_text, unpack_text
 HASH_WORDS = 4
 MAX_MAGNITUDES = 252
 DISAGREEMENT_CURE = (
-    "All ranks must call the same collectives and backward passes in the same order, with equal shapes. "
-    "If a random choice decides which calls are made, broadcast it from rank 0, because each rank draws different random numbers"
+    "All ranks must call the same collectives and backward passes in the same order, with equal "
+    "shapes. If a random choice decides which calls are made, broadcast it from rank 0, because "
+    "each rank draws different random numbers"
 )
 
 
@@ -64,7 +65,9 @@ class Lockstep:
         # Each rank's calls that the last rank has not reached yet.
         self.unmatched_calls: dict[Rank, deque[Call]] = {rank: deque() for rank in self.tasks}
         # A single rank runs on the calling thread.
-        self.threads: dict[Rank, RankThread] = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
+        self.threads: dict[Rank, RankThread] = (
+            dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
+        )
         # A non-blocking collective is performed at the next call, by which time its header has been
         # reduced.
         self.deferred: Collective | None = None
@@ -104,7 +107,9 @@ class Lockstep:
     def run_threads(self) -> list[Any]:
         try:
             for rank, thread in self.threads.items():
-                self.switch_to(rank, functools.partial(thread.start, functools.partial(self.complete, rank)))
+                self.switch_to(
+                    rank, functools.partial(thread.start, functools.partial(self.complete, rank))
+                )
             # Each round runs every rank up to its next blocking collective.
             while self.threads[self.last_rank].is_working:
                 for rank, thread in self.threads.items():
@@ -175,7 +180,10 @@ class Lockstep:
         magnitudes = first.measure(calls)
         # Send the magnitudes as int32: non-negative floats have the same order as their bit
         # patterns.
-        words = [*hash_words, *struct.unpack(f"{len(magnitudes)}i", struct.pack(f"{len(magnitudes)}f", *magnitudes))]
+        words = [
+            *hash_words,
+            *struct.unpack(f"{len(magnitudes)}i", struct.pack(f"{len(magnitudes)}f", *magnitudes)),
+        ]
         header = torch.zeros(HASH_WORDS + MAX_MAGNITUDES, dtype=torch.int32, device="cpu")
         header[: len(words)] = torch.tensor(words, dtype=torch.int32, device="cpu")
         self.peers.submit(header, "max")
@@ -190,9 +198,22 @@ class Lockstep:
         self.peers.wait()
         # Another worker made a different call. Gather all descriptions, for the error message.
         if collective.header[:HASH_WORDS].tolist() != collective.hash_words:
-            own = {call.rank.index: [pack_text(describe(call))] for call in calls if not call.rank.is_shadow}
-            raise disagreement({rank: unpack_text(text) for rank, (text,) in self.peers.gather_words(own, 1).items()})
-        magnitudes = collective.header[HASH_WORDS : HASH_WORDS + collective.magnitude_count].view(torch.float32).tolist()
+            own = {
+                call.rank.index: [pack_text(describe(call))]
+                for call in calls
+                if not call.rank.is_shadow
+            }
+            raise disagreement(
+                {
+                    rank: unpack_text(text)
+                    for rank, (text,) in self.peers.gather_words(own, 1).items()
+                }
+            )
+        magnitudes = (
+            collective.header[HASH_WORDS : HASH_WORDS + collective.magnitude_count]
+            .view(torch.float32)
+            .tolist()
+        )
         return calls[0].perform(calls, magnitudes, self.peers)
 
 
@@ -210,5 +231,12 @@ def disagreement(descriptions: dict[int, str]) -> ScriptError:
     calls = [(rank, *description.split("\n", 1)) for rank, description in descriptions.items()]
     rank, signature, line = calls[0]
     other = next((call for call in calls if call[1] != signature), None)
-    found = f"rank {other[0]} is at {other[1]} in {other[2]}" if other else "the spare worker that mirrors rank 0 made a different call"
-    return ScriptError(f"the ranks disagree: rank {rank} is at {signature} in {line}, but {found}\n{DISAGREEMENT_CURE}")
+    found = (
+        f"rank {other[0]} is at {other[1]} in {other[2]}"
+        if other
+        else "the spare worker that mirrors rank 0 made a different call"
+    )
+    return ScriptError(
+        f"the ranks disagree: rank {rank} is at {signature} in {line}, but "
+        f"{found}\n{DISAGREEMENT_CURE}"
+    )

@@ -55,11 +55,16 @@ class Peers:
         # lengths, then the contents.
         lengths = torch.zeros(len(self.ranks), count, dtype=torch.int64, device="cpu")
         for rank, vectors in parts.items():
-            lengths[self.ranks.index(rank)] = torch.tensor([len(vector) for vector in vectors], device="cpu")
+            lengths[self.ranks.index(rank)] = torch.tensor(
+                [len(vector) for vector in vectors], device="cpu"
+            )
         self.reduce(lengths.view(-1))
         words = torch.zeros(int(lengths.sum()), dtype=torch.int64, device=self.device)
         pieces = words.split(lengths.view(-1).tolist())
-        gathered = {rank: list(pieces[row * count : (row + 1) * count]) for row, rank in enumerate(self.ranks)}
+        gathered = {
+            rank: list(pieces[row * count : (row + 1) * count])
+            for row, rank in enumerate(self.ranks)
+        }
         for rank, vectors in parts.items():
             for piece, vector in zip(gathered[rank], vectors, strict=True):
                 piece.copy_(vector)
@@ -110,6 +115,7 @@ class ReplayingPeers(Peers):
     def submit(self, buffer: Tensor, operation: Operation) -> None:
         if not self.results or self.results[0].shape != buffer.shape:
             raise ScriptError(
-                "a rank makes different collective calls depending on whether it shares a worker with another rank; check for globals that a step modifies"
+                "a rank makes different collective calls depending on whether it shares a worker "
+                "with another rank; check for globals that a step modifies"
             )
         buffer.copy_(self.results.popleft())

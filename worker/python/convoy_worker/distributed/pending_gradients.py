@@ -32,7 +32,10 @@ def unmark_cleared(optimizer: Any) -> None:
     """
     for parameter in parameters_of(optimizer):
         gradient = parameter.grad
-        if hasattr(gradient, USED_ATTRIBUTE) and getattr(gradient, USED_ATTRIBUTE) != gradient._version:
+        if (
+            hasattr(gradient, USED_ATTRIBUTE)
+            and getattr(gradient, USED_ATTRIBUTE) != gradient._version
+        ):
             delattr(gradient, USED_ATTRIBUTE)
 
 
@@ -44,7 +47,11 @@ def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -
     has_pending = False
     for _, parameter in parameters:
         gradient = parameter.grad
-        if gradient is None or hasattr(gradient, USED_ATTRIBUTE) or id(parameter) not in has_optimizer:
+        if (
+            gradient is None
+            or hasattr(gradient, USED_ATTRIBUTE)
+            or id(parameter) not in has_optimizer
+        ):
             parameter.grad = None
         else:
             parameter.grad = gradient.detach()
@@ -53,17 +60,28 @@ def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -
 
 
 def describe(parameters: NamedParameters) -> dict[str, Any]:
-    gradients = {name: parameter.grad for name, parameter in parameters if parameter.grad is not None}
-    return {name: sparse_parts(gradient) if gradient.is_sparse else gradient for name, gradient in gradients.items()}
+    gradients = {
+        name: parameter.grad for name, parameter in parameters if parameter.grad is not None
+    }
+    return {
+        name: sparse_parts(gradient) if gradient.is_sparse else gradient
+        for name, gradient in gradients.items()
+    }
 
 
 def sparse_parts(gradient: Tensor) -> dict[str, Any]:
-    return {"indices": gradient._indices(), "values": gradient._values(), "is_coalesced": gradient.is_coalesced()}
+    return {
+        "indices": gradient._indices(),
+        "values": gradient._values(),
+        "is_coalesced": gradient.is_coalesced(),
+    }
 
 
 def restore(parameters: NamedParameters, described: dict[str, Any]) -> None:
     for name, parameter in parameters:
         gradient = described.get(name)
         if isinstance(gradient, dict):
-            gradient = torch.sparse_coo_tensor(**gradient, size=parameter.shape, check_invariants=True)
+            gradient = torch.sparse_coo_tensor(
+                **gradient, size=parameter.shape, check_invariants=True
+            )
         parameter.grad = gradient

@@ -22,7 +22,15 @@ from convoy_worker.process.errors import NodeError, ScriptError
 from convoy_worker.script.importing import calling_line
 
 BACKEND = "convoy"
-POINT_TO_POINT = ("send", "recv", "isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list")
+POINT_TO_POINT = (
+    "send",
+    "recv",
+    "isend",
+    "irecv",
+    "batch_isend_irecv",
+    "send_object_list",
+    "recv_object_list",
+)
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
 SUBGROUPS = ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "init_device_mesh")
 
@@ -51,51 +59,84 @@ class ShardGroup(dist.ProcessGroup):
         return deliver([], [])
 
     def broadcast(self, tensors: list[Tensor], opts: Any) -> Any:
-        return deliver(tensors, [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors])
+        return deliver(
+            tensors, [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors]
+        )
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
-        return deliver(tensors, [AllReduce("all_reduce", tensor, operation_of(opts)).send() for tensor in tensors])
+        return deliver(
+            tensors,
+            [AllReduce("all_reduce", tensor, operation_of(opts)).send() for tensor in tensors],
+        )
 
     allreduce_coalesced = allreduce
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> Any:
-        totals = [AllReduce(f"reduce to rank {opts.rootRank}", tensor, operation_of(opts)).send() for tensor in tensors]
+        totals = [
+            AllReduce(f"reduce to rank {opts.rootRank}", tensor, operation_of(opts)).send()
+            for tensor in tensors
+        ]
         return deliver(tensors, totals) if self.rank() == opts.rootRank else deliver([], [])
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> Any:
-        return deliver(one_for_each_rank("all_gather", outputs[0]), Gather("all_gather", inputs[0]).send())
+        return deliver(
+            one_for_each_rank("all_gather", outputs[0]), Gather("all_gather", inputs[0]).send()
+        )
 
     def _allgather_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
         return deliver([output], [Gather("all_gather", tensor).send()])
 
-    def allgather_into_tensor_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
+    def allgather_into_tensor_coalesced(
+        self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
+    ) -> Any:
         return deliver(outputs, [Gather("all_gather", tensor).send() for tensor in inputs])
 
     def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> Any:
         parts = Gather(f"gather to rank {opts.rootRank}", inputs[0]).send()
-        return deliver(one_for_each_rank("gather", outputs[0]), parts) if self.rank() == opts.rootRank else deliver([], [])
+        return (
+            deliver(one_for_each_rank("gather", outputs[0]), parts)
+            if self.rank() == opts.rootRank
+            else deliver([], [])
+        )
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> Any:
         # The source broadcasts all parts, and each rank keeps its own. Other ranks pass a
         # placeholder of the same shape.
         parts = inputs[0] if self.rank() == opts.rootRank else outputs * self.size()
-        return deliver(outputs, [Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()[self.rank()]])
+        return deliver(
+            outputs,
+            [Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()[self.rank()]],
+        )
 
-    def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None) -> Any:
+    def reduce_scatter(
+        self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None
+    ) -> Any:
         return self._reduce_scatter_base(outputs[0], stack("reduce_scatter", inputs[0]), opts)
 
     def _reduce_scatter_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
         return self.reduce_scatter_tensor_coalesced([output], [tensor], opts)
 
-    def reduce_scatter_tensor_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
-        totals = [AllReduce("reduce_scatter", tensor.reshape(self.size(), -1), operation_of(opts)).send() for tensor in inputs]
+    def reduce_scatter_tensor_coalesced(
+        self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
+    ) -> Any:
+        totals = [
+            AllReduce("reduce_scatter", tensor.reshape(self.size(), -1), operation_of(opts)).send()
+            for tensor in inputs
+        ]
         return deliver(outputs, [total[self.rank()] for total in totals])
 
     def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
         parts = Gather("all_to_all", stack("all_to_all", inputs)).send()
         return deliver(one_for_each_rank("all_to_all", outputs), parts[:, self.rank()])
 
-    def alltoall_base(self, output: Tensor, tensor: Tensor, output_sizes: list[int], input_sizes: list[int], opts: Any = None) -> Any:
+    def alltoall_base(
+        self,
+        output: Tensor,
+        tensor: Tensor,
+        output_sizes: list[int],
+        input_sizes: list[int],
+        opts: Any = None,
+    ) -> Any:
         if len({*output_sizes, *input_sizes}) > 1:
             refuse("all_to_all_single with parts of different sizes", "pad them to one size")
         parts = Gather("all_to_all", tensor.reshape(self.size(), -1)).send()
@@ -120,7 +161,10 @@ def operation_of(options: Any) -> str:
 def one_for_each_rank(name: str, tensors: list[Tensor]) -> list[Tensor]:
     if len(tensors) != Rank.world.size:
         line = calling_line(Rank.world.script)
-        raise ScriptError(f"{line}: {name} got a list of {len(tensors)} tensors, but there are {Rank.world.size} ranks: use get_world_size()")
+        raise ScriptError(
+            f"{line}: {name} got a list of {len(tensors)} tensors, but there are {Rank.world.size} "
+            "ranks: use get_world_size()"
+        )
     return tensors
 
 
@@ -136,7 +180,10 @@ def refuse(subject: str, cure: str, *_arguments: Any, **_options: Any) -> NoRetu
 
 def new_group(ranks: Iterable[int] | None = None, *_arguments: Any, **_options: Any) -> Any:
     if ranks is not None and sorted(ranks) != list(range(Rank.world.size)):
-        refuse("a process group with a subset of ranks", "use all_gather, and select the results of the ranks you need")
+        refuse(
+            "a process group with a subset of ranks",
+            "use all_gather, and select the results of the ranks you need",
+        )
     return dist.group.WORLD
 
 
@@ -149,7 +196,10 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     import the functions by name.
     """
     if not dist.is_available():
-        raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a build with distributed support")
+        raise NodeError(
+            f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a"
+            " build with distributed support"
+        )
     Rank.world = world
     # The placeholder rank that is current while the script is imported, and whenever no real rank
     # is active.
@@ -159,7 +209,11 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
     # Nothing listens at this address, but code written for torchrun requires one to be set.
     os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT="29500")
-    dist.Backend.register_backend(BACKEND, lambda _store, rank, size, _timeout: ShardGroup(rank, size), devices=["cpu", "cuda"])
+    dist.Backend.register_backend(
+        BACKEND,
+        lambda _store, rank, size, _timeout: ShardGroup(rank, size),
+        devices=["cpu", "cuda"],
+    )
     dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
     stop_folding_ranks()
     torch_get_rank = dist.get_rank
@@ -167,17 +221,41 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     def get_rank(group: Any = None) -> int:
         # Warn only about calls from the job's code, for which `calling_line` includes a line
         # number. Libraries call this just to decide whether to log.
-        if Rank.current is importing and os.getpid() == worker and ":" in (line := calling_line(world.script)):
-            warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets; call get_rank() in setup(), sampler() or a step")
+        if (
+            Rank.current is importing
+            and os.getpid() == worker
+            and ":" in (line := calling_line(world.script))
+        ):
+            warn(
+                f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
+                "datasets; call get_rank() in setup(), sampler() or a step"
+            )
         return torch_get_rank(group)
 
     worker = os.getpid()
-    replacements: dict[str, Any] = {"get_rank": get_rank, "new_group": new_group, "init_process_group": do_nothing, "destroy_process_group": do_nothing}
+    replacements: dict[str, Any] = {
+        "get_rank": get_rank,
+        "new_group": new_group,
+        "init_process_group": do_nothing,
+        "destroy_process_group": do_nothing,
+    }
     # These stay torch's own functions, and are only wrapped in `outside_graphs` below.
-    replacements.update({name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)})
+    replacements.update(
+        {name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)}
+    )
     replacements["monitored_barrier"] = lambda *_arguments, **_options: Barrier("barrier").send()
-    replacements.update({name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather") for name in POINT_TO_POINT})
-    replacements.update({name: functools.partial(refuse, f"{name}()", "every collective must include all ranks") for name in SUBGROUPS})
+    replacements.update(
+        {
+            name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather")
+            for name in POINT_TO_POINT
+        }
+    )
+    replacements.update(
+        {
+            name: functools.partial(refuse, f"{name}()", "every collective must include all ranks")
+            for name in SUBGROUPS
+        }
+    )
     for name, function in replacements.items():
         setattr(dist, name, outside_graphs(function))
 
@@ -194,8 +272,16 @@ def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], 
     """Warns of globals that seem to hold a rank which the job's code read while being imported."""
     for module in modules:
         for name, value in vars(module).items():
-            if RANK_NAME.fullmatch(name) and type(value) is int and value == 0 and Rank.world.size > 1:
-                warn(f"{module.__name__}.{name} is 0 for all ranks, since they share the script's globals; call get_rank() wherever the rank matters")
+            if (
+                RANK_NAME.fullmatch(name)
+                and type(value) is int
+                and value == 0
+                and Rank.world.size > 1
+            ):
+                warn(
+                    f"{module.__name__}.{name} is 0 for all ranks, since they share the script's "
+                    "globals; call get_rank() wherever the rank matters"
+                )
 
 
 def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -93,7 +93,10 @@ class Rank:
         os.environ["RANK"] = str(self.index)
         if accelerate := sys.modules.get("accelerate.state"):
             # accelerate reads the rank only once per process, so update its cached value.
-            for shared in filter(None, [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state]):
+            for shared in filter(
+                None,
+                [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state],
+            ):
                 shared["process_index"] = self.index
 
     @contextlib.contextmanager
@@ -132,9 +135,11 @@ class Call:
     def answer_outside_step(self) -> Any:
         """Fails by default: outside a step, ranks are built independently and can't communicate."""
         raise ScriptError(
-            f"{self.line}: {self.signature} is called outside a step, where only barrier() and broadcasts from rank 0 are allowed. "
-            "Move the call into the step, or compute the value on each rank; all ranks start from the same seed. "
-            "If setup() makes this call only because training changed a global variable, add that variable to the dict that setup() returns"
+            f"{self.line}: {self.signature} is called outside a step, where only barrier() and "
+            "broadcasts from rank 0 are allowed. Move the call into the step, or compute the "
+            "value on each rank; all ranks start from the same seed. If setup() makes this call "
+            "only because training changed a global variable, add that variable to the dict that "
+            "setup() returns"
         )
 
     def digest(self) -> str:

@@ -39,8 +39,15 @@ class RankGlobals:
         returned. That state must not be used afterwards.
         """
         keys = {id(value): key for key, value in entries.items()}
-        modules = [module for module in list(sys.modules.values()) if type(module) is types.ModuleType]
-        found = [Global(module, name, keys[id(value)]) for module in modules for name, value in list(vars(module).items()) if id(value) in keys]
+        modules = [
+            module for module in list(sys.modules.values()) if type(module) is types.ModuleType
+        ]
+        found = [
+            Global(module, name, keys[id(value)])
+            for module in modules
+            for name, value in list(vars(module).items())
+            if id(value) in keys
+        ]
         for one in found:
             # What can't be copied, such as a list of open files, stays shared.
             with contextlib.suppress(TypeError, RuntimeError):
@@ -54,7 +61,11 @@ class RankGlobals:
 
     def bind(self, values: Values) -> None:
         """Assigns `values` to the globals. If it is empty, restores their original objects."""
-        self.reassigned.update(key for module, name, key in self.listed if vars(module).get(name) is not self.bound[key])
+        self.reassigned.update(
+            key
+            for module, name, key in self.listed
+            if vars(module).get(name) is not self.bound[key]
+        )
         self.bound = values or self.outside
         for module, name, key in self.listed:
             setattr(module, name, self.bound[key])
@@ -69,5 +80,6 @@ class RankGlobals:
         for module, name, key in self.listed:
             if key in self.reassigned or state.get(key) is not values[key]:
                 raise ScriptError(
-                    f"a step assigns to {module.__name__}.{name} or to the state entry `{key}`, but both must stay the same object; modify it in place"
+                    f"a step assigns to {module.__name__}.{name} or to the state entry `{key}`, but"
+                    " both must stay the same object; modify it in place"
                 )

@@ -29,9 +29,13 @@ def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     # Each rank sends its means, its variances and its count in one vector.
     own = torch.zeros(2 * channels + 1, dtype=dtype, device=features.device)
     if features.numel():
-        own[:channels], own[channels:-1] = torch.batch_norm_update_stats(features.to(dtype), None, None, 0.0)
+        own[:channels], own[channels:-1] = torch.batch_norm_update_stats(
+            features.to(dtype), None, None, 0.0
+        )
         own[-1] = features.numel() // channels
-    means, variances, counts = Gather("SyncBatchNorm", own).send().split([channels, channels, 1], dim=1)
+    means, variances, counts = (
+        Gather("SyncBatchNorm", own).send().split([channels, channels, 1], dim=1)
+    )
     count = counts.sum()
     shares = counts / count
     mean = (means * shares).sum(0)
@@ -39,7 +43,9 @@ def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
 
 
 @torch.no_grad()
-def update_running_statistics(module: nn.SyncBatchNorm, mean: Tensor, unbiased_variance: Tensor) -> None:
+def update_running_statistics(
+    module: nn.SyncBatchNorm, mean: Tensor, unbiased_variance: Tensor
+) -> None:
     module.num_batches_tracked += 1
     momentum = 1 / int(module.num_batches_tracked) if module.momentum is None else module.momentum
     module.running_mean.lerp_(mean.to(module.running_mean.dtype), momentum)
@@ -49,12 +55,28 @@ def update_running_statistics(module: nn.SyncBatchNorm, mean: Tensor, unbiased_v
 class Normalize(torch.autograd.Function):
     @staticmethod
     def forward(
-        context: Any, features: Tensor, weight: Tensor | None, bias: Tensor | None, mean: Tensor, variance: Tensor, count: Tensor, eps: float
+        context: Any,
+        features: Tensor,
+        weight: Tensor | None,
+        bias: Tensor | None,
+        mean: Tensor,
+        variance: Tensor,
+        count: Tensor,
+        eps: float,
     ) -> Tensor:
         weight = torch.ones_like(mean) if weight is None else weight.to(mean.dtype)
         context.save_for_backward(features, weight, mean, variance, count)
         context.eps = eps
-        return nn.functional.batch_norm(features, mean, variance, weight, None if bias is None else bias.to(mean.dtype), False, 0.0, eps)
+        return nn.functional.batch_norm(
+            features,
+            mean,
+            variance,
+            weight,
+            None if bias is None else bias.to(mean.dtype),
+            False,
+            0.0,
+            eps,
+        )
 
     @staticmethod
     @torch.autograd.function.once_differentiable
@@ -64,14 +86,38 @@ class Normalize(torch.autograd.Function):
         inverse_deviation = (variance + context.eps).rsqrt()
         # First compute the gradients as if the mean and variance were constants.
         for_features, for_weight, for_bias = torch.ops.aten.native_batch_norm_backward(
-            gradient, features, weight, mean, variance, mean, inverse_deviation, False, context.eps, [needs_features, True, True]
+            gradient,
+            features,
+            weight,
+            mean,
+            variance,
+            mean,
+            inverse_deviation,
+            False,
+            context.eps,
+            [needs_features, True, True],
         )
         if needs_features:
             # Then add the gradient that flows through the mean and variance, which is linear in the
             # features.
-            mean_for_weight, mean_for_bias = AllReduce("the backward pass of SyncBatchNorm", torch.stack([for_weight, for_bias]), "SUM").send() / count
+            mean_for_weight, mean_for_bias = (
+                AllReduce(
+                    "the backward pass of SyncBatchNorm", torch.stack([for_weight, for_bias]), "SUM"
+                ).send()
+                / count
+            )
             shape = [1, -1] + [1] * (features.ndim - 2)
             factor = weight * inverse_deviation
             slope = -factor * inverse_deviation * mean_for_weight
-            for_features.addcmul_(features - mean.view(shape), slope.view(shape)).sub_((factor * mean_for_bias).view(shape))
-        return for_features if needs_features else None, for_weight if needs_weight else None, for_bias if needs_bias else None, None, None, None, None
+            for_features.addcmul_(features - mean.view(shape), slope.view(shape)).sub_(
+                (factor * mean_for_bias).view(shape)
+            )
+        return (
+            for_features if needs_features else None,
+            for_weight if needs_weight else None,
+            for_bias if needs_bias else None,
+            None,
+            None,
+            None,
+            None,
+        )

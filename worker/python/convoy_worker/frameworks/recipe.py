@@ -50,7 +50,10 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warnings.append(f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not use; remove the key to match it")
+            self.script.warnings.append(
+                f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not "
+                "use; remove the key to match it"
+            )
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
         """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
@@ -60,30 +63,46 @@ class Recipe:
         if subjects:
             self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
 
-    def state_batch(self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool) -> None:
+    def state_batch(
+        self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool
+    ) -> None:
         """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
         shard, or is split into several if the job needs more shards for its workers.
         """
         batches_per_step = accumulation * devices
         shards = self.script.training["data_shards"]
         # Choose the fewest equal parts per batch that give at least the requested number of shards.
-        divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
-        parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
+        divisors = (
+            [
+                parts
+                for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1)
+                if size % parts == 0
+            ]
+            if may_split
+            else [1]
+        )
+        parts = next(
+            (parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1]
+        )
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
         shard_size = self.shard_size()
-        has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
+        has_batch_norm = any(
+            isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules()
+        )
         if has_batch_norm and accumulation > 1:
             self.script.warnings.append(
-                f"BatchNorm's running statistics are updated once per step, not {accumulation} times as in the Trainer; in a short job, raise its momentum"
+                f"BatchNorm's running statistics are updated once per step, not {accumulation} "
+                "times as in the Trainer; in a short job, raise its momentum"
             )
         if shard_size != size:
             effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
             self.script.warnings.append(
                 f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}. "
-                f"This {effect} a loss that compares samples or sums over them. "
-                f"To match the Trainer, set training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}. "
-                f"Or set training.global_batch = {size * shards}, which is like running the Trainer on more devices"
+                f"This {effect} a loss that compares samples or sums over them. To match the "
+                f"Trainer, set training.data_shards = {batches_per_step} with a global batch of "
+                f"{size * batches_per_step}. Or set training.global_batch = {size * shards}, which "
+                "is like running the Trainer on more devices"
             )
 
     def shard_size(self) -> float:
@@ -92,12 +111,18 @@ class Recipe:
     def check_validation_batch(self, size: int | None) -> None:
         if size and size < self.shard_size():
             self.script.warn_once(
-                f"validation batches have up to {self.shard_size():g} samples instead of the Trainer's {size}, because Convoy uses the size of a data shard; "
-                "check that no metric depends on batch size or padding"
+                f"validation batches have up to {self.shard_size():g} samples instead of the "
+                f"Trainer's {size}, because Convoy uses the size of a data shard; check that no "
+                "metric depends on batch size or padding"
             )
 
-    def state_length(self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
-        has_whole_epochs = steps % steps_per_pass == 0 and evaluate_every_steps in (None, steps_per_pass)
+    def state_length(
+        self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None
+    ) -> None:
+        has_whole_epochs = steps % steps_per_pass == 0 and evaluate_every_steps in (
+            None,
+            steps_per_pass,
+        )
         if has_whole_epochs and "steps" not in self.script.training:
             self.state("training.epochs", steps // steps_per_pass)
             return
@@ -112,7 +137,11 @@ class Recipe:
 
 def sampler_of(loader: Any) -> Any:
     """The loader's sampler. A plain BatchSampler is unwrapped, since Convoy forms the batches."""
-    return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
+    return (
+        loader.batch_sampler.sampler
+        if type(loader.batch_sampler) is data.BatchSampler
+        else loader.batch_sampler
+    )
 
 
 def batch_count(loader: Any) -> int | None:

@@ -28,11 +28,17 @@ class BufferCheck:
         self.buffers = buffers
         self.warn = warn
         slots = [slot for group in buffers.groups for slot in group.slots.items()]
-        self.watched = {name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)}
+        self.watched = {
+            name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)
+        }
 
     def digests(self) -> Snapshot:
         """Hashes the current values of the watched buffers."""
-        return {name: digest([module._buffers[key]]) for name, (module, key) in self.watched.items() if module._buffers.get(key) is not None}
+        return {
+            name: digest([module._buffers[key]])
+            for name, (module, key) in self.watched.items()
+            if module._buffers.get(key) is not None
+        }
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
         """Warns of buffers whose value after this worker's last shard differs from the mean."""
@@ -42,7 +48,9 @@ class BufferCheck:
         are_close = {
             name: torch.isclose(own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True).all()
             for group in self.buffers.groups
-            for name, own, mean in zip(group.slots, group.latest_views, group.start_views, strict=True)
+            for name, own, mean in zip(
+                group.slots, group.latest_views, group.start_views, strict=True
+            )
             if name in self.watched
         }
         # Read all results together, so that the CPU synchronizes with the GPU only once.
@@ -53,11 +61,16 @@ class BufferCheck:
         """Warns of these buffers, and stops watching them."""
         if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
             self.warn(
-                f"data shards write different values to the buffer {list_names(new)}, and Convoy averages them after each step. That suits a running average, "
-                "but corrupts a queue or a memory bank. For those, set python.ranks = true, which gives each shard its own buffers"
+                f"data shards write different values to the buffer {list_names(new)}, and Convoy "
+                "averages them after each step. That suits a running average, but corrupts a "
+                "queue or a memory bank. For those, set python.ranks = true, which gives each "
+                "shard its own buffers"
             )
 
 
 def is_statistic(module: nn.Module, key: str) -> bool:
     """Whether the buffer holds normalization statistics, which are safe to average."""
-    return key in STATISTICS or any(kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d")) for kind in type(module).__mro__)
+    return key in STATISTICS or any(
+        kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d"))
+        for kind in type(module).__mro__
+    )

@@ -30,9 +30,15 @@ class BufferGroup:
         lengths = [buffer.numel() for buffer in buffers]
         # `start` holds the values at the start of the step, and `latest` those after the latest
         # shard.
-        self.start, self.latest = (torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2))
+        self.start, self.latest = (
+            torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2)
+        )
         self.start_views, self.latest_views = (
-            [part.view(buffer.shape) for part, buffer in zip(vector.split(lengths), buffers, strict=True)] for vector in (self.start, self.latest)
+            [
+                part.view(buffer.shape)
+                for part, buffer in zip(vector.split(lengths), buffers, strict=True)
+            ]
+            for vector in (self.start, self.latest)
         )
         self.sum = torch.zeros_like(self.start, dtype=torch.int64)
 
@@ -41,13 +47,18 @@ class BufferGroup:
         buffers = [module._buffers.get(key) for module, key in self.slots.values()]
         for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
-                raise ScriptError(f"the buffer model.{name} changed its shape or type: keep both fixed, or use a plain attribute for a cache")
+                raise ScriptError(
+                    f"the buffer model.{name} changed its shape or type: keep both fixed, or use a "
+                    "plain attribute for a cache"
+                )
         return buffers
 
     def begin(self) -> None:
         self.originals = self.live()
         torch._foreach_copy_(self.start_views, self.originals)
-        self.base = self.start.double().nan_to_num(NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE)
+        self.base = self.start.double().nan_to_num(
+            NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE
+        )
         # Clearing the 52 fraction bits of a float64 rounds it down to a power of two.
         power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
         # For each element, the change that one integer of `sum` stands for.

@@ -31,7 +31,8 @@ class LossChecks(Checks):
     function = "loss()"
     result = "the gradients of loss()"
     model_cure = (
-        "Compute such values from `progress`. Or update them in after_step(), and save them in a buffer or with get_extra_state() and set_extra_state()."
+        "Compute such values from `progress`. Or update them in after_step(), and save them in a "
+        "buffer or with get_extra_state() and set_extra_state()."
     )
 
     def __init__(self, replica: LossReplica) -> None:
@@ -44,20 +45,34 @@ class LossChecks(Checks):
         with replica.keeping_state():
             loss = replica.forward(batch, step, shard)
             if any(parameter.grad is not None for parameter in replica.gradients.parameters):
-                raise ScriptError("loss() calls backward(), but Convoy runs the backward pass itself: remove the call and return the loss")
-            self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(loss)
+                raise ScriptError(
+                    "loss() calls backward(), but Convoy runs the backward pass itself: remove the "
+                    "call and return the loss"
+                )
+            self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(
+                loss
+            )
             if loss.requires_grad:
                 with replica.kernels.strict_determinism():
                     loss.backward()
-            gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
+            gradients = [
+                parameter.grad.to_dense()
+                for parameter in replica.gradients.parameters
+                if parameter.grad is not None
+            ]
             self.latest_passes.append(ProbedPass(bool(gradients), replica.buffer_check.digests()))
             return replica.digest([*gradients, *replica.model.buffers()])
 
     def review_first_batches(self) -> None:
         first, other = self.latest_passes
-        self.loss_replica.buffer_check.report(differences(first.buffer_digests, other.buffer_digests))
+        self.loss_replica.buffer_check.report(
+            differences(first.buffer_digests, other.buffer_digests)
+        )
         if not (first.has_gradients or other.has_gradients):
-            raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
+            raise ScriptError(
+                "the loss has no gradient for any parameter of the optimizer: look for detach(), "
+                "item() and no_grad() in loss()"
+            )
 
     def backward_with_digests(self, *arguments: Any) -> Snapshot:
         """Runs `LossReplica.backward`, and returns digests of the shard's gradients and buffers."""
@@ -65,15 +80,30 @@ class LossChecks(Checks):
         replica.gradients.digests = {}
         try:
             replica.backward(*arguments)
-            return {"gradients": hash_of(replica.gradients.digests), "buffers": digest(group.latest for group in replica.buffers.groups)}
+            return {
+                "gradients": hash_of(replica.gradients.digests),
+                "buffers": digest(group.latest for group in replica.buffers.groups),
+            }
         finally:
             replica.gradients.digests = None
 
     def state_digests(self) -> Snapshot:
         # Flatten the state into one dict, with an entry for each weight, buffer and other part.
         weights, rest = self.loss_replica.state.describe("")
-        entries = {**weights, **{f"model.{name}": value for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()}, **rest}
-        return {name: self.replica.digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}
+        entries = {
+            **weights,
+            **{
+                f"model.{name}": value
+                for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()
+            },
+            **rest,
+        }
+        return {
+            name: self.replica.digest(
+                [value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()
+            )
+            for name, value in entries.items()
+        }
 
     def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
         return LossInspection(self.loss_replica, source, ShardInStep(*where))
@@ -102,11 +132,16 @@ class LossInspection(Inspection):
             if loss.requires_grad:
                 with replica.kernels.strict_determinism():
                     (loss * (samples / self.where.step_samples)).backward()
-            bad_buffer = next((name for name in finite_buffers if not is_finite(self.model.get_buffer(name))), None)
+            bad_buffer = next(
+                (name for name in finite_buffers if not is_finite(self.model.get_buffer(name))),
+                None,
+            )
             gradients = [parameter.grad for parameter in replica.gradients.parameters]
             return ObservedPass(
                 operations=observer.operations if observer else [],
-                results=replica.latest_results.to_lists() if replica.latest_results else ([], [], []),
+                results=(
+                    replica.latest_results.to_lists() if replica.latest_results else ([], [], [])
+                ),
                 is_finite=not bad_buffer and is_finite([loss, gradients]),
                 bad_loss=observer.writer_of(loss) if observer and not is_finite(loss) else None,
                 bad_buffer=bad_buffer,

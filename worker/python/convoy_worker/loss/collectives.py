@@ -46,7 +46,9 @@ MAX_WARNINGS = 10
 def join_world_of_one() -> None:
     if torch.distributed.is_available():
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-        torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+        torch.distributed.init_process_group(
+            "gloo", store=torch.distributed.HashStore(), rank=0, world_size=1
+        )
 
 
 class CollectiveCheck:
@@ -95,14 +97,24 @@ class CollectiveCheck:
             return
         # The frames are innermost first. `callers[0]` is the code that made the call, and `own` is
         # the nearest frame of the job's own code.
-        stack = [frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if package_of(frame) != "convoy_worker"]
+        stack = [
+            frame
+            for frame, _ in traceback.walk_stack(inspect.currentframe())
+            if package_of(frame) != "convoy_worker"
+        ]
         if name == WORLD_SIZE and stack and package_of(stack[0]) == "torch":
             return
         callers = [frame for frame in stack if package_of(frame) not in ("torch", "contextlib")]
-        own = next((frame for frame in callers if is_job_code(frame.f_code.co_filename, self.script)), None)
+        own = next(
+            (frame for frame in callers if is_job_code(frame.f_code.co_filename, self.script)), None
+        )
         if not callers or not (self.is_in_loss or own is callers[0]):
             return
-        caller = f"{os.path.relpath(own.f_code.co_filename, self.script.parent)}:{own.f_lineno}" if own else package_of(callers[0])
+        caller = (
+            f"{os.path.relpath(own.f_code.co_filename, self.script.parent)}:{own.f_lineno}"
+            if own
+            else package_of(callers[0])
+        )
         if own and own is not callers[0]:
             caller += f" (through {package_of(callers[0])})"
         if (warning := self.describe(name, caller)) not in self.warned:
@@ -113,8 +125,8 @@ class CollectiveCheck:
     def describe(self, name: str, caller: str) -> str:
         effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"
         return (
-            f"{name}() in {caller} {effect} only one of the {self.data_shards} data shards, not the whole batch. "
-            "If the result needs the whole batch, set python.ranks = true"
+            f"{name}() in {caller} {effect} only one of the {self.data_shards} data shards, not the"
+            " whole batch. If the result needs the whole batch, set python.ranks = true"
         )
 
 

@@ -28,7 +28,9 @@ class GradientSums(BucketSums):
         self.parameters = list(parameters.values())
         # Only parameters with the same group id share a bucket. On a GPU, frozen parameters form
         # group 0, whose buckets need no reduction. On a CPU, all parameters are in one group.
-        groups = [int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters]
+        groups = [
+            int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters
+        ]
         super().__init__(self.parameters, groups, device, is_bitwise)
         # Keep each parameter's AccumulateGrad node alive. Autograd runs the hook on the CUDA stream
         # on which that node was created, and a new node could be created on any stream that a
@@ -59,7 +61,9 @@ class GradientSums(BucketSums):
         if self.on_gpu:
             # An idle bucket that this worker did not write to is still zero. Clear the others.
             are_zero = set(idle_buckets) - self.written
-            if others := [sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero]:
+            if others := [
+                sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero
+            ]:
                 torch._foreach_zero_(others)
             self.written.clear()
 
@@ -79,12 +83,18 @@ class GradientSums(BucketSums):
             self.link = None
 
     def expected_parameters(self, loss: Tensor, is_last: bool) -> set[int]:
-        """The parameters that may get a gradient. In the last shard, waiting for an unused one would
-        hold back the reduction of all later buckets.
+        """The parameters that may get a gradient. In the last shard, waiting for an unused one
+        would hold back the reduction of all later buckets.
         """
-        trained = {index for index, parameter in enumerate(self.parameters) if parameter.requires_grad}
+        trained = {
+            index for index, parameter in enumerate(self.parameters) if parameter.requires_grad
+        }
         used = used_leaves(loss) if is_last and len(self.buckets) > 1 else None
-        return trained if used is None else {index for index in trained if id(self.parameters[index]) in used}
+        return (
+            trained
+            if used is None
+            else {index for index in trained if id(self.parameters[index]) in used}
+        )
 
     def on_gradient(self, index: int, _: Tensor) -> None:
         if self.link is None:
@@ -92,7 +102,10 @@ class GradientSums(BucketSums):
         self.link.check()
         awaited = self.awaited[self.bucket_of[index]]
         if index not in awaited:
-            raise ScriptError(f"model.{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint")
+            raise ScriptError(
+                f"model.{self.names[index]} got two gradients in one backward pass: pass "
+                "use_reentrant=False to torch.utils.checkpoint"
+            )
         awaited.remove(index)
         # All workers must submit the buckets in the same order, whatever order their gradients
         # arrive in.
@@ -102,9 +115,16 @@ class GradientSums(BucketSums):
     def add_next_bucket(self) -> None:
         bucket = self.next_bucket
         self.next_bucket += 1
-        gradients = {index: self.take_gradient(index) for index in self.members[bucket] if self.parameters[index].grad is not None}
+        gradients = {
+            index: self.take_gradient(index)
+            for index in self.members[bucket]
+            if self.parameters[index].grad is not None
+        }
         if self.digests is not None:
-            self.digests.update((index, digest_on(gradient.device, [gradient])) for index, gradient in gradients.items())
+            self.digests.update(
+                (index, digest_on(gradient.device, [gradient]))
+                for index, gradient in gradients.items()
+            )
         if not self.on_gpu:
             self.add_on_cpu(bucket, gradients)
         elif gradients:
@@ -131,15 +151,23 @@ class GradientSums(BucketSums):
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
         self.written.add(bucket)
-        self.gpu_magnitudes.extend(zip(gradients, torch._foreach_norm(list(gradients.values()), math.inf), strict=True))
+        self.gpu_magnitudes.extend(
+            zip(gradients, torch._foreach_norm(list(gradients.values()), math.inf), strict=True)
+        )
         self.add_all_on_gpu(bucket, gradients, Rounding(self.scales, self.limit))
 
     def record(self, index: int, magnitude: float) -> None:
-        self.magnitudes[index] = math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
+        self.magnitudes[index] = (
+            math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
+        )
 
     def unread_magnitudes(self) -> Tensor:
         """The magnitudes that are still on a GPU, for `complete_magnitudes`."""
-        return torch.stack([value for _, value in self.gpu_magnitudes]) if self.gpu_magnitudes else torch.empty(0, device="cpu")
+        return (
+            torch.stack([value for _, value in self.gpu_magnitudes])
+            if self.gpu_magnitudes
+            else torch.empty(0, device="cpu")
+        )
 
     def complete_magnitudes(self, unread: list[float]) -> list[float]:
         """The largest absolute value of each parameter's gradients."""
@@ -153,6 +181,8 @@ class GradientSums(BucketSums):
         self.to_floats({index: self.scales[index] for index in present})
         if loss_scale != 1 and present:
             torch._foreach_div_([self.views[index] for index in present], loss_scale)
-        for parameter, view, has_gradient in zip(self.parameters, self.views, is_present, strict=True):
+        for parameter, view, has_gradient in zip(
+            self.parameters, self.views, is_present, strict=True
+        ):
             # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
             parameter.grad = view.detach().to(parameter.dtype) if has_gradient else None

@@ -51,7 +51,9 @@ class LossReplica(Replica):
     def build_model(self) -> dict[str, Any]:
         self.seeder.seed("model")
         self.model = build_model(self.script).to(self.device)
-        self.optimization = Optimization(self.script, uncompiled(self.model), self.steps, self.python.get("clip_norm"))
+        self.optimization = Optimization(
+            self.script, uncompiled(self.model), self.steps, self.python.get("clip_norm")
+        )
         return {"model": uncompiled(self.model)}
 
     def build_state(self) -> list[Tensor]:
@@ -60,7 +62,13 @@ class LossReplica(Replica):
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
-        self.state = State(plain, self.optimization, self.device, self.steps_per_epoch, self.script.schedule_settings())
+        self.state = State(
+            plain,
+            self.optimization,
+            self.device,
+            self.steps_per_epoch,
+            self.script.schedule_settings(),
+        )
         return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
 
     def trained_sizes(self) -> list[int]:
@@ -101,14 +109,22 @@ class LossReplica(Replica):
         self.clear_gradients()
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
-        with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint), self.debugging(shard):
+        with (
+            self.autocast(),
+            self.kernels.strict_determinism(),
+            self.collectives.in_loss(),
+            explaining_sizes(self.datasets.size_hint),
+            self.debugging(shard),
+        ):
             returned = self.script.call("loss", self.model, batch, self.progress(step))
         loss, values = split_result(returned)
         self.latest_values = ShardValues(values, self.warning_log.warn_once)
         mean, self.latest_results = average_loss(loss, samples)
         return mean
 
-    def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
+    def backward(
+        self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool
+    ) -> None:
         """Adds the gradients and buffer changes of a shard that has the fraction `share` of the
         step's samples. For the last shard, also submits all sums to `link` to be all-reduced.
         """
@@ -132,7 +148,9 @@ class LossReplica(Replica):
             self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
         self.clear_gradients()
         self.script.skip_loss(self.progress(step))
-        self.backward(torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True)
+        self.backward(
+            torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True
+        )
 
     def read_results(self) -> RunResults:
         """Reads all results of the run, including those per sample, with a single GPU sync."""
@@ -140,7 +158,11 @@ class LossReplica(Replica):
         # Per-sample results are reported only if every shard has them.
         by_sample = self.sample_results if len(self.sample_results) == shards else []
         scalars = torch.stack(self.losses + self.buffers_are_finite)
-        vectors = [scalars, self.gradients.unread_magnitudes(), *itertools.chain.from_iterable(by_sample)]
+        vectors = [
+            scalars,
+            self.gradients.unread_magnitudes(),
+            *itertools.chain.from_iterable(by_sample),
+        ]
         contents, logged = read_with_values(vectors, self.logged)
         # Take the results apart in the order of `vectors`.
         lists = iter(contents)
@@ -192,7 +214,9 @@ class LossReplica(Replica):
         finally:
             self.roll_back()
 
-    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+    def run_in_eval_mode(
+        self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]
+    ) -> Any:
         self.seeder.seed(*seed)
         with self.keeping_state(), torch.no_grad():
             self.model.eval()

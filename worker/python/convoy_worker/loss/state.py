@@ -9,14 +9,34 @@ from torch import Tensor, nn
 
 from convoy_worker.state.encoding import JSON_NAME, Decoder, Encoder
 from convoy_worker.state.flags import Flags
-from convoy_worker.state.format import MODEL_PREFIX, VERSION, check_dtypes, check_order, check_shapes, check_version, load_entries
+from convoy_worker.state.format import (
+    MODEL_PREFIX,
+    VERSION,
+    check_dtypes,
+    check_order,
+    check_shapes,
+    check_version,
+    load_entries,
+)
 from convoy_worker.state.optimization import Optimization
 from convoy_worker.tensors.packing import Tensors, digest
 
 
 class State:
-    def __init__(self, model: nn.Module, optimization: Optimization, device: torch.device, steps_per_epoch: int, settings: object) -> None:
-        self.model, self.optimization, self.device, self.steps_per_epoch = model, optimization, device, steps_per_epoch
+    def __init__(
+        self,
+        model: nn.Module,
+        optimization: Optimization,
+        device: torch.device,
+        steps_per_epoch: int,
+        settings: object,
+    ) -> None:
+        self.model, self.optimization, self.device, self.steps_per_epoch = (
+            model,
+            optimization,
+            device,
+            steps_per_epoch,
+        )
         self.flags = Flags(model)
         self.steps = self.epochs = 0
         # `recipe` is a digest that shows whether a fork (a job started from another's checkpoint)
@@ -33,7 +53,11 @@ class State:
         state that Rust holds.
         """
         entries = self.model.state_dict()
-        weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
+        weights = {
+            MODEL_PREFIX + name: value
+            for name, value in entries.items()
+            if isinstance(value, Tensor)
+        }
         check_dtypes(weights)
         return weights, {
             "version": VERSION,
@@ -43,8 +67,12 @@ class State:
             "changed_flags": self.flags.changes(),
             "recipe": self.recipe,
             "order": [type(self.optimization.optimizer).__name__, *self.optimization.order],
-            "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
-            "buffers": {name: buffer for name, buffer in self.model.named_buffers() if name not in entries},
+            "extra": {
+                name: value for name, value in entries.items() if not isinstance(value, Tensor)
+            },
+            "buffers": {
+                name: buffer for name, buffer in self.model.named_buffers() if name not in entries
+            },
             **self.optimization.state_dict(),
         }
 
@@ -61,7 +89,11 @@ class State:
         weights, own = self.describe("")
         decoder = Decoder(tensors, self.device, Encoder(own).objects)
         stored = decoder.value
-        check_shapes({**weights, **own["buffers"]}, {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)} | stored["buffers"])
+        check_shapes(
+            {**weights, **own["buffers"]},
+            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+            | stored["buffers"],
+        )
         check_order(own["order"], stored["order"])
         load_entries(self.model, "", tensors, stored["extra"])
         for name, buffer in own["buffers"].items():
@@ -69,7 +101,9 @@ class State:
         self.steps, self.epochs = stored["steps"], stored["epochs"]
         self.flags.load_changes(stored["changed_flags"])
         if is_fork and stored["recipe"] != self.recipe:
-            self.optimization.load_with_own_schedule(stored, self.steps, self.epochs, self.steps_per_epoch)
+            self.optimization.load_with_own_schedule(
+                stored, self.steps, self.epochs, self.steps_per_epoch
+            )
         else:
             self.optimization.load_state_dict(stored)
             decoder.load_object_states()

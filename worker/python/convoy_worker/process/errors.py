@@ -24,7 +24,10 @@ EXCEPTION_MARKER = "the script raised "
 
 # Failures that might not happen on another node.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
-DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
+DEVICE_ERROR = re.compile(
+    r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of"
+    r" memory|DefaultCPUAllocator"
+)
 # These library errors may be only a consequence of a kernel that failed earlier.
 LIBRARY_ERROR = re.compile("CUDNN_STATUS|CUBLAS_STATUS")
 # A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
@@ -32,15 +35,30 @@ DEVICE_ASSERT = "device-side assert triggered"
 NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
 # Keyed by a substring of the exception's type or message.
 HINTS = {
-    DEVICE_ASSERT: "A label or an index is probably out of range, and the traceback may show a later line. Run on the CPU to see the invalid value.",
-    NONDETERMINISTIC_OPERATOR: 'This operator is nondeterministic, and the startup check did not reach it. Avoid it, or set training.reproducibility = "fast".',
-    "LimitHit": 'torch.compile hit its recompile limit. Pass dynamic=True to torch.compile, or set training.reproducibility = "fast".',
+    DEVICE_ASSERT: (
+        "A label or an index is probably out of range, and the traceback may show a later line. Run"
+        " on the CPU to see the invalid value."
+    ),
+    NONDETERMINISTIC_OPERATOR: (
+        "This operator is nondeterministic, and the startup check did not reach it. Avoid it, or "
+        'set training.reproducibility = "fast".'
+    ),
+    "LimitHit": (
+        "torch.compile hit its recompile limit. Pass dynamic=True to torch.compile, or set "
+        'training.reproducibility = "fast".'
+    ),
 }
 # Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
-DATASET_CURE = "A sample must depend only on its index, the latest set_epoch() and seeded generators. Sort file lists, and keep no state between reads."
-RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
+DATASET_CURE = (
+    "A sample must depend only on its index, the latest set_epoch() and seeded generators. Sort "
+    "file lists, and keep no state between reads."
+)
+RANDOMNESS_CURE = (
+    "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a "
+    "new default_rng(), the clock or the pid."
+)
 
 
 class ConvoyError(Exception):
@@ -66,7 +84,11 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     if isinstance(error, ConvoyError):
         return error
     report = traceback.TracebackException.from_exception(error)
-    user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen", contextlib.__file__))]
+    user_frames = [
+        frame
+        for frame in report.stack
+        if not frame.filename.startswith(("<convoy_worker", "<frozen", contextlib.__file__))
+    ]
     report.stack[:] = user_frames or report.stack
     summary = f"{EXCEPTION_MARKER}{type(error).__name__}: {error}".splitlines()[0]
     if isinstance(error, SystemExit):

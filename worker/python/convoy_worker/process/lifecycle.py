@@ -95,13 +95,24 @@ def importing_torch() -> Iterator[None]:
 
 
 def require_torch(on_gpu: bool) -> None:
-    cure = "or choose another Python with --python. On a cluster node, set `python` in the agent's configuration instead"
+    cure = (
+        "or choose another Python with --python. On a cluster node, set `python` in the agent's "
+        "configuration instead"
+    )
     if importlib.util.find_spec("torch") is None:
-        raise NodeError(f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, {cure}")
+        raise NodeError(
+            f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, {cure}"
+        )
     with importing_torch():
         import torch
 
     if torch.__version__ < MIN_TORCH:
-        raise NodeError(f"{sys.executable} has torch {torch.__version__}, but Convoy needs {MIN_TORCH[0]}.{MIN_TORCH[1]} or newer: upgrade it, {cure}")
+        raise NodeError(
+            f"{sys.executable} has torch {torch.__version__}, but Convoy needs "
+            f"{MIN_TORCH[0]}.{MIN_TORCH[1]} or newer: upgrade it, {cure}"
+        )
     if on_gpu and not torch.cuda.is_available():
-        raise NodeError(f"torch {torch.__version__} in {sys.executable} finds no GPU: install a build for this node's CUDA driver, {cure}")
+        raise NodeError(
+            f"torch {torch.__version__} in {sys.executable} finds no GPU: install a build for this "
+            f"node's CUDA driver, {cure}"
+        )

@@ -56,11 +56,23 @@ def read_list() -> list[PinnedFile]:
     if not COPY:
         return []
     # Each entry of the list is "DIGEST NAME", ended by a NUL byte.
-    entries = [os.fsdecode(entry).partition(" ") for entry in Path(COPY + LIST_SUFFIX).read_bytes().split(b"\0") if entry]
+    entries = [
+        os.fsdecode(entry).partition(" ")
+        for entry in Path(COPY + LIST_SUFFIX).read_bytes().split(b"\0")
+        if entry
+    ]
     folders = {os.path.dirname(name) for _, _, name in entries}
     originals = {folder: os.path.realpath(os.path.join(ORIGINAL, folder)) for folder in folders}
     copy = os.path.realpath(COPY)
-    files = [PinnedFile(name, digest, os.path.join(originals[os.path.dirname(name)], os.path.basename(name)), f"{copy}/{name}") for digest, _, name in entries]
+    files = [
+        PinnedFile(
+            name,
+            digest,
+            os.path.join(originals[os.path.dirname(name)], os.path.basename(name)),
+            f"{copy}/{name}",
+        )
+        for digest, _, name in entries
+    ]
     return sorted(files, key=lambda file: os.fsencode(os.path.basename(file.name)))
 
 
@@ -82,7 +94,11 @@ def redirect_reads() -> None:
     library = f"{descriptors}/{memory_file('convoy-redirect', convoy_native.redirect_library())}"
     table = f"{descriptors}/{memory_file('convoy-code-table', encode_table(read_list(), library))}"
     preloaded = f"{os.environ.get('LD_PRELOAD', '')} {library}".lstrip()
-    os.execve(sys.executable, sys.orig_argv, {**os.environ, "LD_PRELOAD": preloaded, TABLE_VARIABLE: table})
+    os.execve(
+        sys.executable,
+        sys.orig_argv,
+        {**os.environ, "LD_PRELOAD": preloaded, TABLE_VARIABLE: table},
+    )
 
 
 def memory_file(name: str, content: bytes) -> int:
@@ -106,13 +122,26 @@ def encode_table(files: list[PinnedFile], library: str) -> bytes:
         original = add_text(file.original)
         # The offset of the file's base name, which is the end of the text of its path.
         name = original + os.fsencode(file.original).rindex(b"/") + 1
-        entries += ENTRY.pack(name, original, add_text(file.copy), WRITTEN if file.original in written else 0)
+        entries += ENTRY.pack(
+            name, original, add_text(file.copy), WRITTEN if file.original in written else 0
+        )
     # Use the working directory, which is the pinned copy if the original folder does not exist.
     folder = os.stat(".")
     identities = [folder.st_dev, folder.st_ino, os.stat(library).st_dev, os.stat(library).st_ino]
     # The count of unredirected programs starts at 1, for the worker itself, which decrements it
     # when it loads the library.
-    return HEADER.pack(*identities, add_text(os.getcwd()), add_text(library), add_text(WRITTEN_LIST), 1, len(files)) + entries + texts
+    return (
+        HEADER.pack(
+            *identities,
+            add_text(os.getcwd()),
+            add_text(library),
+            add_text(WRITTEN_LIST),
+            1,
+            len(files),
+        )
+        + entries
+        + texts
+    )
 
 
 class Pins:
@@ -125,16 +154,25 @@ class Pins:
             with open(os.environ[TABLE_VARIABLE], "rb") as file:
                 self.table = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         self.paths = {path for file in self.files for path in (file.original, file.copy)}
-        self.folders = {os.path.dirname(file.original) for file in self.files} if os.path.isdir(ORIGINAL) else set()
+        self.folders = (
+            {os.path.dirname(file.original) for file in self.files}
+            if os.path.isdir(ORIGINAL)
+            else set()
+        )
         self.named: set[str] = set()
         # The size, mtime and ctime that each original had when it was last compared with its copy.
         self.stamps: dict[str, tuple[int, int, int]] = {}
 
     def contains(self, path: str) -> bool:
-        return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path)) in self.paths
+        return (
+            os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
+            in self.paths
+        )
 
     def states(self) -> Iterator[tuple[PinnedFile, int]]:
-        entries = ENTRY.iter_unpack(self.table[HEADER.size : HEADER.size + len(self.files) * ENTRY.size])
+        entries = ENTRY.iter_unpack(
+            self.table[HEADER.size : HEADER.size + len(self.files) * ENTRY.size]
+        )
         return zip(self.files, (state for *_, state in entries), strict=True)
 
     def new_warnings(self) -> Iterator[str]:
@@ -142,18 +180,33 @@ class Pins:
         has_unredirected_programs = HEADER.unpack_from(self.table)[UNREDIRECTED_FIELD] > 0
         # The dynamic linker bypasses the redirection, so find loaded libraries in the memory map.
         # Their paths are kept without the leading slash.
-        libraries = {line.partition(" /")[2] for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()}
+        libraries = {
+            line.partition(" /")[2]
+            for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()
+        }
         for file, state in self.states():
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
             if state & EXPOSED and state & WRITTEN:
-                reason = "the script sees the change because it opens the file for writing; open it read-only, or list it in .convoyignore if it is an output"
+                reason = (
+                    "the script sees the change because it opens the file for writing; open it "
+                    "read-only, or list it in .convoyignore if it is an output"
+                )
             elif state & EXPOSED or file.original[1:] in libraries:
-                reason = "the job may use the changed version, because programs and libraries are always loaded from the current file"
+                reason = (
+                    "the job may use the changed version, because programs and libraries are always"
+                    " loaded from the current file"
+                )
             elif has_unredirected_programs and not state & WRITTEN:
-                reason = "a program that the job runs would read the changed file, because that program is linked statically or runs without LD_PRELOAD"
+                reason = (
+                    "a program that the job runs would read the changed file, because that program "
+                    "is linked statically or runs without LD_PRELOAD"
+                )
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
-                reason = "the job keeps reading the original version; to let a job see edits to a file, list it in .convoyignore before the job starts"
+                reason = (
+                    "the job keeps reading the original version; to let a job see edits to a file, "
+                    "list it in .convoyignore before the job starts"
+                )
             else:
                 continue
             if self.has_changed(file):
@@ -161,10 +214,16 @@ class Pins:
                 if len(self.named) <= MAX_NAMED_FILES:
                     yield f"{file.name} has changed since the job was created, and {reason}"
                 elif len(self.named) == MAX_NAMED_FILES + 1:
-                    yield f"more of the job's files have been changed or deleted since it started, such as {file.name}"
+                    yield (
+                        "more of the job's files have been changed or deleted since it started, "
+                        f"such as {file.name}"
+                    )
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
-            yield f"the folder {folder} no longer exists; the script can't open the folder, but can still read the job's copies of the files in it"
+            yield (
+                f"the folder {folder} no longer exists; the script can't open the folder, but can "
+                "still read the job's copies of the files in it"
+            )
 
     def has_changed(self, file: PinnedFile) -> bool:
         try:
@@ -179,7 +238,10 @@ class Pins:
             if self.stamps.get(file.name) == stamp:
                 return False
             self.stamps[file.name] = stamp
-            return status.st_size != os.path.getsize(file.copy) or Path(f"/proc/self/fd/{descriptor}").read_bytes() != Path(file.copy).read_bytes()
+            return (
+                status.st_size != os.path.getsize(file.copy)
+                or Path(f"/proc/self/fd/{descriptor}").read_bytes() != Path(file.copy).read_bytes()
+            )
         except OSError:
             return True
         finally:
@@ -197,13 +259,28 @@ def explain_missing(error: BaseException) -> str | None:
     def unpinned(path: str) -> Path:
         # Map a path in the copy to its original. The script may have built it by resolving
         # `__file__`.
-        return Path(os.path.normpath(original / os.path.relpath(os.path.realpath(path), os.path.realpath(COPY))))
+        return Path(
+            os.path.normpath(
+                original / os.path.relpath(os.path.realpath(path), os.path.realpath(COPY))
+            )
+        )
 
     if isinstance(error, ModuleNotFoundError) and error.name:
-        folders = [*(unpinned(str(folder)) for folder in sys.path if os.path.isabs(folder)), *original.parents[:SEARCHED_PARENTS]]
-        candidates = [folder / (error.name.replace(".", "/") + suffix) for folder in folders for suffix in (".py", "")]
+        folders = [
+            *(unpinned(str(folder)) for folder in sys.path if os.path.isabs(folder)),
+            *original.parents[:SEARCHED_PARENTS],
+        ]
+        candidates = [
+            folder / (error.name.replace(".", "/") + suffix)
+            for folder in folders
+            for suffix in (".py", "")
+        ]
         candidates = [path for path in candidates if path.suffix == ".py" or any(path.glob("*.py"))]
-    elif isinstance(error, FileNotFoundError) and isinstance(error.filename, str) and os.path.isabs(error.filename):
+    elif (
+        isinstance(error, FileNotFoundError)
+        and isinstance(error.filename, str)
+        and os.path.isabs(error.filename)
+    ):
         candidates = [unpinned(error.filename)]
     else:
         return None
@@ -211,6 +288,12 @@ def explain_missing(error: BaseException) -> str | None:
     if found is None:
         return None
     if found.is_relative_to(original):
-        return f"{found} was left out of the job's code, or added later: see .gitignore and .convoyignore"
+        return (
+            f"{found} was left out of the job's code, or added later: see .gitignore and "
+            ".convoyignore"
+        )
     project = os.path.commonpath([found, original])
-    return f"{found} is not part of the job, which includes only the folder {original}; add the parent folder with `--set python.project={project}`"
+    return (
+        f"{found} is not part of the job, which includes only the folder {original}; add the parent"
+        f" folder with `--set python.project={project}`"
+    )

@@ -24,16 +24,31 @@ from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.memory import Activations, plan_memory
 from convoy_worker.ranks.replica import RankReplica, Work
 from convoy_worker.ranks.snapshot import RANK_PREFIX
-from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, public_items
+from convoy_worker.script.attributes import (
+    Attributes,
+    Snapshot,
+    container_of,
+    differences,
+    public_items,
+)
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.state.format import MODEL_PREFIX
 from convoy_worker.tensors.kernel_settings import may_have_fused_attention
 
 # The two ranks that are used to test running several ranks on one worker.
 PAIR = (0, 1)
-MODULE_CURE = "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state()."
-STATE_CURE = "Keep everything that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
-GLOBAL_CURE = "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that each rank gets its own copy."
+MODULE_CURE = (
+    "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and "
+    "set_extra_state()."
+)
+STATE_CURE = (
+    "Keep everything that a step changes in the dict that setup() returns; a module saves only its "
+    "parameters, buffers and extra state."
+)
+GLOBAL_CURE = (
+    "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that "
+    "each rank gets its own copy."
+)
 EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
@@ -65,12 +80,22 @@ class RankChecks(Checks):
         local = self.ranks.built.get(0)
         if not local:
             return self.attributes.snapshot()
-        modules = {prefix.removesuffix(".") or "model": module for prefix, module in local.state.modules.items()}
-        attributes = Attributes(modules | local.state.constants() | self.attributes.roots, self.attributes.modules.values())
+        modules = {
+            prefix.removesuffix(".") or "model": module
+            for prefix, module in local.state.modules.items()
+        }
+        attributes = Attributes(
+            modules | local.state.constants() | self.attributes.roots,
+            self.attributes.modules.values(),
+        )
         attributes.skipped_ids = local.state.saved_ids()
         list_saved = self.replica.script.saved_attributes
         saved = list_saved(local.state.root) if list_saved else set()
-        return {path: value for path, value in attributes.snapshot().items() if model_attribute_of(path) not in saved}
+        return {
+            path: value
+            for path, value in attributes.snapshot().items()
+            if model_attribute_of(path) not in saved
+        }
 
     def drift(self) -> Snapshot:
         # Ignore missing attributes, since a worker without rank 0 lacks that rank's attributes.
@@ -79,11 +104,27 @@ class RankChecks(Checks):
     def state_digests(self) -> Snapshot:
         tensors = self.replica.state_tensors("")
         if self.may_store_times:
-            tensors = {name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)}
-        weights = {name: self.replica.digest([tensor]) for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+            tensors = {
+                name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)
+            }
+        weights = {
+            name: self.replica.digest([tensor])
+            for name, tensor in tensors.items()
+            if name.startswith(MODEL_PREFIX)
+        }
         private = self.ranks.snapshot.private_tensors(0) or {}
-        named = {name: self.replica.digest([tensor]) for name, tensor in private.items() if name not in weights and name != JSON_NAME}
-        return {**weights, **named, "the rest of the state": self.replica.digest(tensor for name, tensor in tensors.items() if name not in weights)}
+        named = {
+            name: self.replica.digest([tensor])
+            for name, tensor in private.items()
+            if name not in weights and name != JSON_NAME
+        }
+        return {
+            **weights,
+            **named,
+            "the rest of the state": self.replica.digest(
+                tensor for name, tensor in tensors.items() if name not in weights
+            ),
+        }
 
     def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
         return RankInspection(self.rank_replica, source, ShardInStep(*where))
@@ -95,7 +136,11 @@ class RankChecks(Checks):
         local = self.ranks.get(0)
         attention = AttentionSearch(self.replica.kernels.is_strict)
         with observed(local, attention):
-            (trace,) = self.trace([Work(local, batch, shard, self.shard_samples)], step, Peers([0], self.replica.device))
+            (trace,) = self.trace(
+                [Work(local, batch, shard, self.shard_samples)],
+                step,
+                Peers([0], self.replica.device),
+            )
         self.may_have_fused_attention = attention.is_found
         return hash_of(trace)
 
@@ -121,19 +166,28 @@ class RankChecks(Checks):
         work = self.work(0, source)
         activations = Activations(parameter for _, parameter in work.local.state.named_parameters())
         # Some functions, such as those of `torch.func`, refuse hooks on saved tensors.
-        with contextlib.suppress(RuntimeError, MissingRank), observed(work.local, activations), activations.watching():
+        with (
+            contextlib.suppress(RuntimeError, MissingRank),
+            observed(work.local, activations),
+            activations.watching(),
+        ):
             self.rank_replica.compute([work], 0, Peers([0], self.replica.device))
         plan = plan_memory(work.local, activations)
         max_ranks = plan.max_ranks()
         script = self.replica.script
         if plan.rank_bytes >= 1e6:
-            script.notes.append(f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB of memory, plus {plan.rank_bytes / 1e6:,.0f} MB per data shard")
+            script.notes.append(
+                f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB of memory, plus "
+                f"{plan.rank_bytes / 1e6:,.0f} MB per data shard"
+            )
         if max_ranks:
             self.ranks.capacity = max_ranks
             workers = -(-self.replica.data_shards // max_ranks)
             script.warnings.append(
-                f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. "
-                f"Run the job with {workers} or more workers. If failures leave fewer than that, the job waits for a replacement or a spare"
+                f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} "
+                f"ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. Run the job with {workers} or "
+                "more workers. If failures leave fewer than that, the job waits for a replacement "
+                "or a spare"
             )
         return max_ranks
 
@@ -152,16 +206,24 @@ class RankChecks(Checks):
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         cure = GLOBAL_CURE if self.has_own_setup else ""
-        with noting(f"This step passed with one rank but fails with two ranks in one process, where they share all globals. {cure}"):
+        with noting(
+            "This step passed with one rank but fails with two ranks in one process, where they "
+            f"share all globals. {cure}"
+        ):
             together = self.trace(works, step, recording)
-        self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
+        self.require_equal_weights(
+            [work.local for work in works if work.local.rank.index in self.ranks.built]
+        )
         del works
         # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
         for index in reversed(PAIR):
             # If `setup()` writes globals, run it again, as on a worker that has only this rank.
             if rebound:
                 self.ranks.build(index)
-            if self.trace_alone(self.work(index, sources[index]), step, recording) != together[index]:
+            if (
+                self.trace_alone(self.work(index, sources[index]), step, recording)
+                != together[index]
+            ):
                 self.report_shared_globals(rebound + self.find_shared_globals(step, sources))
                 return
 
@@ -173,9 +235,15 @@ class RankChecks(Checks):
     def global_objects(self) -> Snapshot:
         """Describes each global's identity and contents, without keeping a reference to it."""
         modules = self.attributes.modules
-        identities = {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
+        identities = {
+            f"{name}.{key}": f"{id(value)}"
+            for name, module in modules.items()
+            for key, value in public_items(module)
+        }
         contents = Attributes({}, modules.values()).snapshot()
-        return {path: f"{identities.get(path)} {contents.get(path)}" for path in identities | contents}
+        return {
+            path: f"{identities.get(path)} {contents.get(path)}" for path in identities | contents
+        }
 
     def find_shared_globals(self, step: int, sources: list[BatchSource]) -> list[str]:
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
@@ -186,10 +254,18 @@ class RankChecks(Checks):
 
     def report_shared_globals(self, names: list[str]) -> None:
         replica = self.replica
-        problem = "the results of a step differ depending on whether a worker has one data shard or several"
+        problem = (
+            "the results of a step differ depending on whether a worker has one data shard or "
+            "several"
+        )
         if names:
-            problem += f", since the ranks on one worker share {list_names(map(container_of, names))}"
-        cure = "Keep such values in local variables or in the state. A worker's ranks take turns, switching at any collective, including DDP's forward pass."
+            problem += (
+                f", since the ranks on one worker share {list_names(map(container_of, names))}"
+            )
+        cure = (
+            "Keep such values in local variables or in the state. A worker's ranks take turns, "
+            "switching at any collective, including DDP's forward pass."
+        )
         if names and self.has_own_setup:
             cure += f" {GLOBAL_CURE}"
         if replica.device.type != "cpu" and not names:
@@ -204,21 +280,33 @@ class RankChecks(Checks):
         for local, other in zip(ranks[1:], digests[1:], strict=True):
             if names := differences(digests[0], other):
                 raise ScriptError(
-                    f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in {list_names(names)}\n"
-                    "Weights and optimizers must stay equal: call each trained module through DistributedDataParallel or all-reduce its "
-                    "gradients. Don't change weights only on rank 0, or with random numbers that differ between ranks."
+                    f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in "
+                    f"{list_names(names)}\nWeights and optimizers must stay equal: call each "
+                    "trained module through DistributedDataParallel or all-reduce its gradients. "
+                    "Don't change weights only on rank 0, or with random numbers that differ "
+                    "between ranks."
                 )
 
     def shared_digests(self, local: LocalRank) -> Snapshot:
         captured = local.state.capture()
-        weights = {name.removeprefix(MODEL_PREFIX): self.replica.digest([tensor]) for name, tensor in captured.weights.items()}
-        return {**weights, "the optimizers or schedulers": self.replica.digest(captured.shared.values())}
+        weights = {
+            name.removeprefix(MODEL_PREFIX): self.replica.digest([tensor])
+            for name, tensor in captured.weights.items()
+        }
+        return {
+            **weights,
+            "the optimizers or schedulers": self.replica.digest(captured.shared.values()),
+        }
 
     def compare_own_ranks(self) -> None:
         """Checks that this worker's ranks agree, since the snapshot stores only the first rank's
         weights.
         """
-        current = [local for local in self.ranks.built.values() if local.version == self.ranks.snapshot.version]
+        current = [
+            local
+            for local in self.ranks.built.values()
+            if local.version == self.ranks.snapshot.version
+        ]
         if len(current) > 1:
             self.require_equal_weights(current)
 
@@ -231,9 +319,13 @@ class RankChecks(Checks):
         return differences(self.as_built, self.attribute_snapshot())
 
     def has_new_drift(self) -> bool:
-        return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift_since_setup()))
+        return 0 in self.ranks.built and not self.harmless_drift.issuperset(
+            map(container_of, self.drift_since_setup())
+        )
 
-    def check_drift(self, source: BatchSource, step: int, validation: ValidationBatch | None) -> None:
+    def check_drift(
+        self, source: BatchSource, step: int, validation: ValidationBatch | None
+    ) -> None:
         """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
         when = f"between a running rank and a copy restored from its state after step {step + 1}"
         drift = self.drift_since_setup()
@@ -245,8 +337,10 @@ class RankChecks(Checks):
             raise self.fault(when, [trained, probe], drift)
         if changed_metrics:
             raise ScriptError(
-                f"the results of evaluate() differ {when}. The affected metrics are {list_names(changed_metrics)}. "
-                f"The likely cause is that these values vary but are not saved with the job's state: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+                f"the results of evaluate() differ {when}. The affected metrics are "
+                f"{list_names(changed_metrics)}. The likely cause is that these values vary but "
+                "are not saved with the job's state: "
+                f"{list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
             )
         self.harmless_drift.update(map(container_of, drift))
 
@@ -256,7 +350,10 @@ class RankChecks(Checks):
         """
         trained = self.probe_evaluation(validation, step)
         self.ranks.build(0)
-        with noting(f"This evaluation passed after a step but fails on a new rank, which lacks attributes set during training. {EVALUATION_CURE}"):
+        with noting(
+            "This evaluation passed after a step but fails on a new rank, which lacks attributes "
+            f"set during training. {EVALUATION_CURE}"
+        ):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)
         # Ignore results that differ on every run, such as timings.

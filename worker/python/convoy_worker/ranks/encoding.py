@@ -17,7 +17,11 @@ class RankEncoder(Encoder):
         if isinstance(value, torch.device):
             return ["device", str(value)]
         kind = type(value)
-        if is_script_object(value) and not has_own_state(value) and find_class(kind.__module__, kind.__name__) is kind:
+        if (
+            is_script_object(value)
+            and not has_own_state(value)
+            and find_class(kind.__module__, kind.__name__) is kind
+        ):
             return ["instance", kind.__module__, kind.__name__, self.encode(vars(value), path)]
         return super().encode(value, path)
 
@@ -30,7 +34,10 @@ class RankDecoder(Decoder):
             case ["instance", module, name, attributes]:
                 kind = find_class(module, name)
                 if kind is None:
-                    raise StateMismatch(f"the saved state contains a {module}.{name}, but no such class is imported: import it at the top of the script")
+                    raise StateMismatch(
+                        f"the saved state contains a {module}.{name}, but no such class is "
+                        "imported: import it at the top of the script"
+                    )
                 instance: Any = object.__new__(kind)
                 vars(instance).update(self.decode(attributes))
                 return instance

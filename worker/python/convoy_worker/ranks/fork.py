@@ -12,18 +12,28 @@ from convoy_worker.ranks.state import RankState
 from convoy_worker.state.optimization import is_timm_scheduler
 
 
-def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]) -> None:
+def load_with_own_schedules(
+    state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]
+) -> None:
     """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
     schedulers is then stepped as many times as the parent's was.
     """
-    repeated = {path: scheduler for path, scheduler in state.schedulers.items() if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)}
+    repeated = {
+        path: scheduler
+        for path, scheduler in state.schedulers.items()
+        if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)
+    }
     scheduled = {id(scheduler.optimizer) for scheduler in repeated.values()}
     optimizer_states = {}
     for path, optimizer in state.optimizers.items():
         # If the optimizer's settings are unchanged and no scheduler controls it, keep the parent's
         # parameter groups, because a step may have changed the learning rate by hand.
         keeps_groups = has_same_optimizers and id(optimizer) not in scheduled
-        optimizer_states[path] = stored[path] if keeps_groups else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
+        optimizer_states[path] = (
+            stored[path]
+            if keeps_groups
+            else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
+        )
     state.load_optimizers(optimizer_states)
     for path, scheduler in state.schedulers.items():
         if path in repeated:
@@ -31,7 +41,10 @@ def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_o
                 scheduler.step()
         elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):
             scheduler.load_state_dict(stored[path])
-            warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job; only an LRScheduler can take new settings in a fork")
+            warn(
+                f"the scheduler {path!r} keeps the state and the settings that it had in the parent"
+                " job; only an LRScheduler can take new settings in a fork"
+            )
 
 
 def follows_metric(scheduler: Any) -> bool:

@@ -7,7 +7,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from torch import Tensor
-from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
 
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, ShardInStep
@@ -26,11 +29,15 @@ class RankInspection(Inspection):
         self.where = where
 
     def run_forward(self, batch: Any, samples: int) -> None:
-        self.run_step(Work(self.rank_replica.ranks.get(self.where.shard), batch, self.where.shard, samples))
+        self.run_step(
+            Work(self.rank_replica.ranks.get(self.where.shard), batch, self.where.shard, samples)
+        )
 
     def run_step(self, work: Work) -> StepResult | None:
         with contextlib.suppress(MissingRank):
-            return self.rank_replica.compute([work], self.where.step, Peers([work.shard], self.replica.device))[0]
+            return self.rank_replica.compute(
+                [work], self.where.step, Peers([work.shard], self.replica.device)
+            )[0]
         return None
 
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
@@ -48,7 +55,12 @@ class RankInspection(Inspection):
         return ObservedPass(
             operations=observer.operations if observer else [],
             results=result.samples.to_lists() if result and result.samples else ([], [], []),
-            is_finite=result is None or (is_finite(result.loss) and are_weights_finite(local) and local.state.has_finite_buffers()),
+            is_finite=result is None
+            or (
+                is_finite(result.loss)
+                and are_weights_finite(local)
+                and local.state.has_finite_buffers()
+            ),
             bad_loss=passes.bad_loss if passes else None,
             bad_buffer=None,
         )

@@ -29,7 +29,10 @@ from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import JSON_NAME, Encoder
 from convoy_worker.tensors.packing import digest
 
-REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even after training has started: reset any globals that the function relies on"
+REPEATED_SETUP_NOTE = (
+    "setup() or model() runs again for each new rank, even after training has started: reset any "
+    "globals that the function relies on"
+)
 
 
 @dataclass
@@ -53,7 +56,9 @@ class ZeroedMemory(TorchFunctionMode):
     script fills them.
     """
 
-    def __torch_function__(self, function: Any, _types: Any, arguments: Any = (), options: Any = None) -> Any:
+    def __torch_function__(
+        self, function: Any, _types: Any, arguments: Any = (), options: Any = None
+    ) -> Any:
         result = function(*arguments, **(options or {}))
         if function in (torch.empty, torch.empty_like, Tensor.new_empty):
             result.detach().zero_()
@@ -61,7 +66,9 @@ class ZeroedMemory(TorchFunctionMode):
 
 
 class LocalRanks:
-    def __init__(self, script: Script, setup: Callable[[], Any], job_seed: int, settings: object) -> None:
+    def __init__(
+        self, script: Script, setup: Callable[[], Any], job_seed: int, settings: object
+    ) -> None:
         """Builds rank 0, whose state becomes the job's initial state. `settings` are the values
         that a learning rate scheduler may depend on.
         """
@@ -83,9 +90,14 @@ class LocalRanks:
         # follows a metric can't be replayed, so in that case `settings` are left out, and only a
         # change to the initial state counts.
         is_repeatable = not any(map(follows_metric, state.schedulers.values()))
-        recipe = Recipe(digest([captured.shared[JSON_NAME]]), digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]))
+        recipe = Recipe(
+            digest([captured.shared[JSON_NAME]]),
+            digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
+        )
         self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
-        self.snapshot.commit(self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device)))
+        self.snapshot.commit(
+            self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device))
+        )
 
     def get(self, index: int) -> LocalRank:
         """Returns the rank, after building it or restoring it from the snapshot as needed."""
@@ -98,7 +110,10 @@ class LocalRanks:
         if local is None or (private is None and not local.is_as_built):
             local = self.build(index)
         if private is None:
-            private = {name: tensor.clone() for name, tensor in local.state.capture(with_shared=False).private.items()}
+            private = {
+                name: tensor.clone()
+                for name, tensor in local.state.capture(with_shared=False).private.items()
+            }
         self.restore(local, private)
         local.version = self.snapshot.version
         return local
@@ -136,7 +151,10 @@ class LocalRanks:
         with rank.activated():
             root = self.run_setup()
         if not isinstance(root, dict):
-            raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
+            raise ScriptError(
+                "setup() must return a dict with its modules, optimizers and other state, not "
+                f"{type(root).__name__}"
+            )
         rank.globals = Rank.world.globals.after_setup(root)
         shared_ids = global_ids(self.script.modules())
         with rank.activated():
@@ -145,7 +163,8 @@ class LocalRanks:
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"
                 raise ScriptError(
-                    f"`{name}` is the same object for two ranks, but each rank needs its own copy; build a new one in each call of setup() or model()"
+                    f"`{name}` is the same object for two ranks, but each rank needs its own copy; "
+                    "build a new one in each call of setup() or model()"
                 )
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)

@@ -87,7 +87,9 @@ class MemoryPlan(NamedTuple):
             total = int(os.environ.get(MEMORY_VARIABLE, "0"))
         else:
             total = torch.cuda.get_device_properties(device).total_memory
-        ranks = max((total - RESERVE_BYTES[device.type] - self.fixed_bytes) // max(self.rank_bytes, 1), 1)
+        ranks = max(
+            (total - RESERVE_BYTES[device.type] - self.fixed_bytes) // max(self.rank_bytes, 1), 1
+        )
         return ranks if total and ranks < Rank.world.size else None
 
 
@@ -96,12 +98,21 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     accumulated gradients, the size of the state is estimated.
     """
     captured = local.state.capture()
-    pending = [parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None]
+    pending = [
+        parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None
+    ]
     pending_bytes = total_bytes(pending)
-    state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
-    gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
+    state_bytes = (
+        total_bytes(tensor for tensors in captured for tensor in tensors.values())
+        + ASSUMED_MOMENTS * pending_bytes
+    )
+    gradient_bytes = total_bytes(
+        parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad
+    )
     # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
-    sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
+    sum_bytes = sum(
+        sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums
+    )
     # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
     # and the new per-rank part.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
@@ -114,7 +125,10 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     # What the running rank needs beyond `waiting_bytes`. Ranks take turns, so this counts only
     # once.
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
-    return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
+    return MemoryPlan(
+        state_bytes + gradient_bytes + activations.waiting_bytes,
+        snapshot_bytes + sum_bytes + working_bytes,
+    )
 
 
 def total_bytes(tensors: Iterable[Tensor]) -> int:

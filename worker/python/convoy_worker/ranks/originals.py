@@ -35,23 +35,33 @@ class Originals:
         self.replaced: set[Location] = set()
 
     def note_replaced(self, values: dict[str, dict[Any, Any]]) -> None:
-        self.replaced.update(location for location, original in self.objects.items() if look_up(values, location) is not original)
+        self.replaced.update(
+            location
+            for location, original in self.objects.items()
+            if look_up(values, location) is not original
+        )
 
     def remaining(self) -> list[Any]:
-        return [original for location, original in self.objects.items() if location not in self.replaced]
+        return [
+            original for location, original in self.objects.items() if location not in self.replaced
+        ]
 
     def refill(self, location: Location, value: Any) -> Any:
         """Returns an object with the content of `value`, reusing originals wherever possible."""
         if isinstance(value, CONTAINER_TYPES):
             # Refill the items first, and put those that are now originals into the container.
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
-            value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
+            value = with_items(
+                value, {key: item for key, item in refilled.items() if item is not value[key]}
+            )
         if location in self.replaced or location not in self.objects:
             return value
         return fill(self.objects[location], value)
 
 
-def find_mutable(location: Location, container: Any, global_ids: Container[int]) -> Iterator[tuple[Location, Any]]:
+def find_mutable(
+    location: Location, container: Any, global_ids: Container[int]
+) -> Iterator[tuple[Location, Any]]:
     for key, item in items_of(container):
         if id(item) in global_ids:
             continue
@@ -109,7 +119,11 @@ def fill(original: Any, value: Any) -> Any:
 
 @torch.no_grad()
 def fill_tensor(original: Tensor, value: Tensor) -> None:
-    if (original.shape, original.dtype, original.device) != (value.shape, value.dtype, value.device):
+    if (original.shape, original.dtype, original.device) != (
+        value.shape,
+        value.dtype,
+        value.device,
+    ):
         original.data = value
     elif not is_expanded(original):
         original.copy_(value)

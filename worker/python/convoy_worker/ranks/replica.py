@@ -15,7 +15,10 @@ from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
-from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
 
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.distributed import data_parallel, pending_gradients
@@ -41,10 +44,14 @@ from convoy_worker.training.replica import AUTOCAST_TYPES, Replica
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
 LARGE_JSON_BYTES = 1 << 18
-LARGE_JSON_WARNING = "the state has long lists or arrays, and saving them after every step slows training; keep running sums or a single tensor instead"
+LARGE_JSON_WARNING = (
+    "the state has long lists or arrays, and saving them after every step slows training; keep "
+    "running sums or a single tensor instead"
+)
 PENDING_NOTE = (
-    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after each step. "
-    "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
+    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after "
+    "each step. It is faster to accumulate within one step, or to call zero_grad() if they are not "
+    "needed"
 )
 
 
@@ -73,7 +80,9 @@ class TrainedStep(NamedTuple):
 
 class RankReplica(Replica):
     def join_world(self, script: Path) -> None:
-        join_world(World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn)
+        join_world(
+            World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn
+        )
         data_parallel.install()
         if self.is_bitwise:
             # Otherwise TorchScript would optimise a function after its first calls, changing its
@@ -89,7 +98,9 @@ class RankReplica(Replica):
     def build_model(self) -> dict[str, Any]:
         if self.datasets.validation_samples or self.script.has_data:
             self.require_evaluate()
-        self.ranks = LocalRanks(self.script, self.setup, self.training["seed"], self.script.schedule_settings())
+        self.ranks = LocalRanks(
+            self.script, self.setup, self.training["seed"], self.script.schedule_settings()
+        )
         self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
         first = self.ranks.get(0).state
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
@@ -104,7 +115,10 @@ class RankReplica(Replica):
 
     def require_evaluate(self) -> None:
         if not self.shorthand and "evaluate" not in self.script.functions:
-            raise ScriptError(f"{self.script.path.name} has validation data, but no evaluate(state, batch); define that function, which may return None")
+            raise ScriptError(
+                f"{self.script.path.name} has validation data, but no evaluate(state, batch); "
+                "define that function, which may return None"
+            )
 
     def setup(self) -> Any:
         state = self.shorthand.setup() if self.shorthand else self.script.call("setup")
@@ -132,7 +146,9 @@ class RankReplica(Replica):
         snapshot = self.ranks.snapshot
         update, description = snapshot.read(tensors)
         if is_fork and description["recipe"] != list(snapshot.recipe):
-            update = update._replace(shared=self.shared_state_of_fork(update, Recipe(*description["recipe"])))
+            update = update._replace(
+                shared=self.shared_state_of_fork(update, Recipe(*description["recipe"]))
+            )
         snapshot.replace(update, description["metrics"])
         if not description["keeps_gradients"]:
             snapshot.drop_gradients()
@@ -147,7 +163,12 @@ class RankReplica(Replica):
         if self.shorthand:
             self.shorthand.load_with_own_schedule(state, stored["optimizer"])
         else:
-            load_with_own_schedules(state, stored, parent_recipe.optimizers == snapshot.recipe.optimizers, self.warning_log.warn)
+            load_with_own_schedules(
+                state,
+                stored,
+                parent_recipe.optimizers == snapshot.recipe.optimizers,
+                self.warning_log.warn,
+            )
         return state.capture().shared
 
     def extra_state_names(self) -> list[str]:
@@ -157,7 +178,9 @@ class RankReplica(Replica):
         self.has_peers = False
 
     def progress(self, step: int) -> RankProgress:
-        return RankProgress(**vars(super().progress(step)), metrics=dict(self.ranks.snapshot.metrics))
+        return RankProgress(
+            **vars(super().progress(step)), metrics=dict(self.ranks.snapshot.metrics)
+        )
 
     def own_ranks(self, indexes: list[int]) -> None:
         """Prepares the ranks of the next step, and frees all others."""
@@ -170,13 +193,24 @@ class RankReplica(Replica):
         for index in indexes:
             self.ranks.get(index)
 
-    def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
+    def train(
+        self,
+        step: int,
+        shards: list[tuple[int, BatchSource, int]],
+        is_shadow: bool,
+        traces_rank_zero: bool,
+        exchange: Any,
+    ) -> TrainedStep:
         """Runs one step. Each of `shards` is (index, batch, number of samples). The caller must
         then call `commit`, `skip` or `roll_back`.
         """
         self.failed_shard = None
         works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
-        peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
+        peers = (
+            GroupPeers(exchange, self.data_shards, self.device)
+            if self.has_peers
+            else Peers([0], self.device)
+        )
         first = works[0].local
         first.rank.is_shadow = is_shadow
         trace: list[str] = []
@@ -190,7 +224,9 @@ class RankReplica(Replica):
         finally:
             first.rank.is_shadow = False
         # The weights and optimizers are equal on all ranks, so only the first rank's are captured.
-        captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
+        captured = {
+            work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works
+        }
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
             self.warning_log.warn_once(LARGE_JSON_WARNING)
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
@@ -198,12 +234,19 @@ class RankReplica(Replica):
         # instead of keeping them.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
         by_sample = [result.samples for result in results if result.samples]
-        losses, logged = read_with_values([result.loss.reshape(1) for result in results], [result.logged for result in results])
+        losses, logged = read_with_values(
+            [result.loss.reshape(1) for result in results], [result.logged for result in results]
+        )
         return TrainedStep(
             losses=[loss for (loss,) in losses],
             logged=logged,
-            samples=[tuple(read_vectors(list(samples))) for samples in by_sample] if len(by_sample) == len(results) else [],
-            are_weights_finite=are_weights_finite(first) and all(work.local.state.has_finite_buffers() for work in works),
+            samples=(
+                [tuple(read_vectors(list(samples))) for samples in by_sample]
+                if len(by_sample) == len(results)
+                else []
+            ),
+            are_weights_finite=are_weights_finite(first)
+            and all(work.local.state.has_finite_buffers() for work in works),
             learning_rate=first.rank.learning_rate or 0.0,
             trace=trace,
         )
@@ -248,7 +291,12 @@ class RankReplica(Replica):
     def compute(self, works: list[Work], step: int, peers: Peers) -> list[StepResult]:
         """Runs the script's step, which changes the ranks but not the snapshot."""
         progress = self.progress(step)
-        tasks = [Task(work.local.rank, work.local.seeder, functools.partial(self.run_step, work, progress)) for work in works]
+        tasks = [
+            Task(
+                work.local.rank, work.local.seeder, functools.partial(self.run_step, work, progress)
+            )
+            for work in works
+        ]
         for work in works:
             work.local.mark_changed()
             work.local.rank.learning_rate = None
@@ -276,7 +324,11 @@ class RankReplica(Replica):
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
         # Disable autocast's weight cache, which would be stale after an update inside the step.
-        with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
+        with (
+            torch.autocast(self.device.type, dtype, cache_enabled=False)
+            if dtype
+            else contextlib.nullcontext()
+        ):
             returned = self.script.call("step", work.local.state.root, work.batch, progress)
         return parse_result(returned, work.samples, self.warning_log.warn_once)
 
@@ -286,13 +338,17 @@ class RankReplica(Replica):
         if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
             cure = "if it is used across steps, add it to the dict that setup() returns"
-            self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved in checkpoints; {cure}")
+            self.warning_log.warn_once(
+                f"the {type(optimizer).__name__} in {line} is not saved in checkpoints; {cure}"
+            )
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank
         rank.trace = None
         Rank.world.globals.require_same_objects(rank.globals, local.state.root)
-        has_pending = pending_gradients.drop_all_but_pending(local.state.named_parameters(), local.state.optimized_parameters())
+        has_pending = pending_gradients.drop_all_but_pending(
+            local.state.named_parameters(), local.state.optimized_parameters()
+        )
         if has_pending and PENDING_NOTE not in self.script.notes:
             self.script.notes.append(PENDING_NOTE)
         # Report a learning rate even if the step made no update.
@@ -305,7 +361,9 @@ class RankReplica(Replica):
         super().begin_evaluation(steps)
         self.evaluated = None
 
-    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+    def run_in_eval_mode(
+        self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]
+    ) -> Any:
         """Evaluates a shard on its own rank, but with rank 0's buffers, so that the metrics match
         the model that `convoy fetch` returns.
         """
@@ -319,7 +377,11 @@ class RankReplica(Replica):
         local.seeder.seed(*seed)
         work = functools.partial(function, self.script.select_evaluated(local.state.root))
         try:
-            (results,) = EvaluationLockstep([Task(local.rank, local.seeder, work)], Peers([shard], self.device), self.script.warnings).run()
+            (results,) = EvaluationLockstep(
+                [Task(local.rank, local.seeder, work)],
+                Peers([shard], self.device),
+                self.script.warnings,
+            ).run()
         except MissingRank as error:
             raise ScriptError(str(error)) from None
         # Call `train` instead of setting the flag, because a module may override `train` and
@@ -343,8 +405,9 @@ class EvaluationLockstep(Lockstep):
 
     def send(self, call: Call) -> Any:
         warning = (
-            f"in an evaluation, the collective in {call.line} does not communicate: it acts as if all ranks had this rank's batch. "
-            "Convoy merges the results of evaluate() across ranks itself"
+            f"in an evaluation, the collective in {call.line} does not communicate: it acts as if "
+            "all ranks had this rank's batch. Convoy merges the results of evaluate() across "
+            "ranks itself"
         )
         if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
             self.warnings.append(warning)
@@ -358,5 +421,9 @@ def after_update(optimizer: Any, *_: Any) -> None:
 
 
 def are_weights_finite(local: LocalRank) -> bool:
-    trained = [parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad and parameter.is_floating_point() and parameter.numel()]
+    trained = [
+        parameter
+        for _, parameter in local.state.named_parameters()
+        if parameter.requires_grad and parameter.is_floating_point() and parameter.numel()
+    ]
     return all(map(math.isfinite, magnitudes_of(trained)))

@@ -24,12 +24,16 @@ class Shorthand:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.monitors: list[str] = []
-        self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = weakref.WeakKeyDictionary()
+        self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = (
+            weakref.WeakKeyDictionary()
+        )
 
     def setup(self) -> dict[str, Any]:
         replica = self.replica
         model = build_model(replica.script).to(replica.device)
-        optimization = Optimization(replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm"))
+        optimization = Optimization(
+            replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm")
+        )
         self.monitors = optimization.monitors()
         self.optimizations[Rank.current] = optimization
         # The constructor registers the object with the rank. Don't overlap reductions, since any
@@ -39,7 +43,9 @@ class Shorthand:
             "model": model,
             "optimizer": optimization.optimizer,
             "schedulers": [schedule.scheduler for schedule in optimization.schedules],
-            "scaler": torch.amp.GradScaler(replica.device.type, enabled=replica.training["precision"] == "f16"),
+            "scaler": torch.amp.GradScaler(
+                replica.device.type, enabled=replica.training["precision"] == "f16"
+            ),
             # How many steps and epochs the schedulers have been advanced through.
             "steps": 0,
             "epochs": 0,
@@ -47,9 +53,16 @@ class Shorthand:
 
     def load_with_own_schedule(self, state: RankState, optimizer_state: dict[str, Any]) -> None:
         optimization = self.optimizations[state.rank]
-        optimization.load_with_own_schedule({"optimizer": optimizer_state}, state.root["steps"], state.root["epochs"], self.replica.steps_per_epoch)
+        optimization.load_with_own_schedule(
+            {"optimizer": optimizer_state},
+            state.root["steps"],
+            state.root["epochs"],
+            self.replica.steps_per_epoch,
+        )
 
-    def step(self, local: LocalRank, batch: Any, progress: RankProgress, samples: int) -> StepResult:
+    def step(
+        self, local: LocalRank, batch: Any, progress: RankProgress, samples: int
+    ) -> StepResult:
         replica = self.replica
         state = local.state.root
         optimization = self.optimizations[local.rank]
@@ -60,7 +73,9 @@ class Shorthand:
         advance_schedulers(optimization, state, progress.step, progress)
         average.broadcast_buffers()
         with replica.autocast():
-            returned, values = split_result(replica.script.call("loss", state["model"], batch, progress))
+            returned, values = split_result(
+                replica.script.call("loss", state["model"], batch, progress)
+            )
             loss, results = average_loss(returned, samples)
         logged = ShardValues(values, replica.warning_log.warn_once)
         average.arm()
@@ -89,7 +104,9 @@ class Shorthand:
         return StepResult(loss.detach(), results, logged)
 
 
-def advance_schedulers(optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress) -> None:
+def advance_schedulers(
+    optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress
+) -> None:
     while state["steps"] < steps:
         state["steps"] += 1
         optimization.advance("step", state["steps"], {})

@@ -18,10 +18,25 @@ from convoy_worker.distributed.peers import Peers
 from convoy_worker.process.errors import StateMismatch
 from convoy_worker.ranks.state import Captured
 from convoy_worker.state.encoding import Decoder, Encoder
-from convoy_worker.state.format import MODEL_PREFIX, RANKS_VERSION, check_order, check_shapes, check_version
+from convoy_worker.state.format import (
+    MODEL_PREFIX,
+    RANKS_VERSION,
+    check_order,
+    check_shapes,
+    check_version,
+)
 from convoy_worker.state.handover import Handover
 from convoy_worker.tensors.gpu import digest_on
-from convoy_worker.tensors.packing import DTYPE_NAMES, DTYPES, Tensors, flat_bytes, pack_text, unpack, unpack_text, words_for
+from convoy_worker.tensors.packing import (
+    DTYPE_NAMES,
+    DTYPES,
+    Tensors,
+    flat_bytes,
+    pack_text,
+    unpack,
+    unpack_text,
+    words_for,
+)
 
 # A private tensor of at least this size is keyed by its digest, and sent only to workers that lack
 # that content. A queue or an image pool often stays unchanged or is equal on all ranks. Smaller
@@ -50,8 +65,7 @@ class Recipe(NamedTuple):
 
 
 class Update(NamedTuple):
-    """A step's pending change to the snapshot. The weights and the shared part are not copied yet.
-    """
+    """A step's pending change to the snapshot. Weights and shared part are not copied yet."""
 
     weights: Tensors
     shared: Tensors
@@ -84,9 +98,15 @@ class Snapshot:
         own_large: Tensors = {}
         own = {rank: self.split(state.private, own_large) for rank, state in captured.items()}
         # Each rank sends two vectors: its small tensors, and the descriptions of its large ones.
-        vectors = {rank: [part.packed, pack_text(json.dumps(part.large) if part.large else "")] for rank, part in own.items()}
+        vectors = {
+            rank: [part.packed, pack_text(json.dumps(part.large) if part.large else "")]
+            for rank, part in own.items()
+        }
         gathered = peers.gather_words({} if is_shadow else vectors, 2)
-        private = {rank: PrivatePart(packed, json.loads(unpack_text(large) or "{}")) for rank, (packed, large) in gathered.items()}
+        private = {
+            rank: PrivatePart(packed, json.loads(unpack_text(large) or "{}"))
+            for rank, (packed, large) in gathered.items()
+        }
         # The lowest rank that has a new tensor provides it.
         providers: dict[str, int] = {}
         for rank, part in private.items():
@@ -97,7 +117,12 @@ class Snapshot:
         # The new tensors that this worker has itself. It receives the others below.
         large = {key: flat_bytes(own_large[key]).clone() for key in providers if key in own_large}
         first = next(iter(captured.values()))
-        return Update(first.weights, first.shared, private, large | exchange_missing(list(providers), large, provided, peers))
+        return Update(
+            first.weights,
+            first.shared,
+            private,
+            large | exchange_missing(list(providers), large, provided, peers),
+        )
 
     def split(self, tensors: Tensors, large: Tensors) -> PrivatePart:
         """Packs the small tensors, and adds the large ones to `large` under their keys."""
@@ -119,7 +144,9 @@ class Snapshot:
             self.private[rank] = part
         known = self.large | update.large
         # Keep only the large tensors that some rank still refers to.
-        self.large = {key: known[key] for part in self.private if part for key, _, _ in part.large.values()}
+        self.large = {
+            key: known[key] for part in self.private if part for key, _, _ in part.large.values()
+        }
         self.keeps_gradients = True
         self.version += 1
 
@@ -132,11 +159,18 @@ class Snapshot:
         part = self.private[rank]
         if part is None:
             return None
-        return unpack(part.packed) | {name: self.large[key].view(DTYPES[dtype]).view(shape) for name, (key, dtype, shape) in part.large.items()}
+        return unpack(part.packed) | {
+            name: self.large[key].view(DTYPES[dtype]).view(shape)
+            for name, (key, dtype, shape) in part.large.items()
+        }
 
     def model_tensors(self) -> Tensors:
         """The weights, with the buffers of rank 0."""
-        return self.weights | {name: tensor for name, tensor in (self.private_tensors(0) or {}).items() if name.startswith(MODEL_PREFIX)}
+        return self.weights | {
+            name: tensor
+            for name, tensor in (self.private_tensors(0) or {}).items()
+            if name.startswith(MODEL_PREFIX)
+        }
 
     def tensors(self, engine: str) -> Tensors:
         """The snapshot as named tensors, for a checkpoint or for sending to another worker.
@@ -153,7 +187,9 @@ class Snapshot:
         }
         tensors = self.model_tensors() | Encoder(description).tensors
         tensors.update((SHARED_PREFIX + name, tensor) for name, tensor in self.shared.items())
-        tensors.update((f"{RANK_PREFIX}{rank}", part.packed) for rank, part in enumerate(self.private) if part)
+        tensors.update(
+            (f"{RANK_PREFIX}{rank}", part.packed) for rank, part in enumerate(self.private) if part
+        )
         tensors.update((LARGE_PREFIX + key, tensor) for key, tensor in self.large.items())
         return dict(sorted(tensors.items()))
 
@@ -162,13 +198,32 @@ class Snapshot:
         check_version(tensors, RANKS_VERSION)
         description = Decoder(tensors, self.device, {}).value
         if len(description["large"]) != len(self.private):
-            raise StateMismatch(f"the checkpoint was saved with a different number of ranks: set training.data_shards = {len(description['large'])}")
-        check_shapes(self.model_tensors(), {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}, "setup()")
+            raise StateMismatch(
+                "the checkpoint was saved with a different number of ranks: set "
+                f"training.data_shards = {len(description['large'])}"
+            )
+        check_shapes(
+            self.model_tensors(),
+            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
+            "setup()",
+        )
         check_order(self.order, description["order"])
         # Copy the tensors, so that the buffer in which they were received can be freed.
-        parts = {rank: PrivatePart(tensors[f"{RANK_PREFIX}{rank}"].clone(), large) for rank, large in enumerate(description["large"]) if large is not None}
+        parts = {
+            rank: PrivatePart(tensors[f"{RANK_PREFIX}{rank}"].clone(), large)
+            for rank, large in enumerate(description["large"])
+            if large is not None
+        }
         large = {key: tensor.clone() for key, tensor in with_prefix(tensors, LARGE_PREFIX).items()}
-        return Update({name: tensors[name] for name in self.weights}, with_prefix(tensors, SHARED_PREFIX), parts, large), description
+        return (
+            Update(
+                {name: tensors[name] for name in self.weights},
+                with_prefix(tensors, SHARED_PREFIX),
+                parts,
+                large,
+            ),
+            description,
+        )
 
     def replace(self, update: Update, metrics: dict[str, float]) -> None:
         """Like `commit`, but keeps nothing of the ranks that `update` lacks."""
@@ -186,12 +241,19 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
     is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
     peers.reduce(is_lacked, "max")
     # A key ends with the tensor's size in bytes; see `Snapshot.split`.
-    sizes = {key: int(key.rpartition("-")[2]) for key, flag in zip(keys, is_lacked.tolist(), strict=True) if flag}
+    sizes = {
+        key: int(key.rpartition("-")[2])
+        for key, flag in zip(keys, is_lacked.tolist(), strict=True)
+        if flag
+    }
     if not sizes:
         return {}
     lengths = [words_for(size) for size in sizes.values()]
     words = torch.zeros(sum(lengths), dtype=torch.int64, device=peers.device)
-    parts = {key: part.view(torch.uint8)[: sizes[key]] for key, part in zip(sizes, words.split(lengths), strict=True)}
+    parts = {
+        key: part.view(torch.uint8)[: sizes[key]]
+        for key, part in zip(sizes, words.split(lengths), strict=True)
+    }
     for key in provided.intersection(parts):
         parts[key].copy_(own[key])
     peers.reduce(words)
@@ -200,7 +262,11 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
 
 
 def with_prefix(tensors: Tensors, prefix: str) -> Tensors:
-    return {name.removeprefix(prefix): tensor for name, tensor in tensors.items() if name.startswith(prefix)}
+    return {
+        name.removeprefix(prefix): tensor
+        for name, tensor in tensors.items()
+        if name.startswith(prefix)
+    }
 
 
 @torch.no_grad()

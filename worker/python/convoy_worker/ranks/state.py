@@ -51,21 +51,31 @@ class RankState:
         self.initial = StateParts(root)
         objects = self.initial.objects
         modules = {path: value for path, value in objects.items() if isinstance(value, nn.Module)}
-        self.parameters = {path: value for path, value in objects.items() if isinstance(value, Tensor)}
+        self.parameters = {
+            path: value for path, value in objects.items() if isinstance(value, Tensor)
+        }
         self.optimizers = {path: value for path, value in objects.items() if is_optimizer(value)}
         self.schedulers = {path: value for path, value in objects.items() if is_scheduler(value)}
         classified = {*modules, *self.parameters, *self.optimizers, *self.schedulers}
         self.others = {path: value for path, value in objects.items() if path not in classified}
         if not modules and not self.parameters:
-            raise ScriptError("the dict that setup() returns has no torch.nn.Module: add your models to it")
+            raise ScriptError(
+                "the dict that setup() returns has no torch.nn.Module: add your models to it"
+            )
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
         # From here on, `parameters` holds only those that belong to no module.
-        self.parameters = {path: parameter for path, parameter in self.parameters.items() if id(parameter) not in owned}
+        self.parameters = {
+            path: parameter
+            for path, parameter in self.parameters.items()
+            if id(parameter) not in owned
+        }
         # The modules, keyed by the prefix of their weights' names. A single module gets no prefix,
         # so that the saved weights load directly into it.
         is_single = len(modules) == 1 and not self.parameters
-        self.modules = {"" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()}
+        self.modules = {
+            "" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()
+        }
         self.flags = {path: Flags(module) for path, module in modules.items()}
         self.order = self.list_optimized_parameters()
         # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
@@ -79,29 +89,56 @@ class RankState:
         self.initial_structure = self.structure()
         # The buffers that must stay finite. Others, such as attention masks, contain infinities
         # from the start.
-        self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
+        self.finite_buffers = {
+            name
+            for name, buffer in self.named_buffers()
+            if buffer.is_floating_point() and buffer.isfinite().all()
+        }
 
     def refuse_views_of_modules(self) -> None:
         """Rejects an entry that shares a module's memory, which would be saved again per rank."""
-        storages = {storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())} - {None}
+        storages = {
+            storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())
+        } - {None}
         for path, values in self.initial.values.items():
             for key, value in values.items():
                 if any(storage_of(leaf) in storages for leaf in tree_leaves(value)):
-                    raise ScriptError(f"the state entry {join(path, key)} shares memory with a module; clone() it, or read it from the module in each step")
+                    raise ScriptError(
+                        f"the state entry {join(path, key)} shares memory with a module; clone() "
+                        "it, or read it from the module in each step"
+                    )
 
     def constants(self) -> dict[str, Any]:
         """The entries that are not saved, such as functions and library objects, by path."""
-        entries = {join(path, key): value for path, values in self.initial.values.items() for key, value in values.items()}
+        entries = {
+            join(path, key): value
+            for path, values in self.initial.values.items()
+            for key, value in values.items()
+        }
         return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
 
     def saved_ids(self) -> set[int]:
         """The ids of objects that are saved with the state, even if a module also holds them."""
-        return set(map(id, [*self.values.originals.remaining(), *self.schedulers.values(), *self.others.values()]))
+        return set(
+            map(
+                id,
+                [
+                    *self.values.originals.remaining(),
+                    *self.schedulers.values(),
+                    *self.others.values(),
+                ],
+            )
+        )
 
     def has_finite_buffers(self) -> bool:
-        buffers = [buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers]
+        buffers = [
+            buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers
+        ]
         devices = {buffer.device for buffer in buffers}
-        return all(torch.cat([buffer for buffer in buffers if buffer.device == device]).isfinite().all() for device in devices)
+        return all(
+            torch.cat([buffer for buffer in buffers if buffer.device == device]).isfinite().all()
+            for device in devices
+        )
 
     def named_modules(self) -> Iterator[tuple[str, nn.Module]]:
         for prefix, module in self.modules.items():
@@ -117,7 +154,13 @@ class RankState:
             yield from module.named_buffers(prefix.removesuffix("."))
 
     def optimized_parameters(self) -> list[Tensor]:
-        return list({id(parameter): parameter for optimizer in self.optimizers.values() for parameter in parameters_of(optimizer)}.values())
+        return list(
+            {
+                id(parameter): parameter
+                for optimizer in self.optimizers.values()
+                for parameter in parameters_of(optimizer)
+            }.values()
+        )
 
     def list_optimized_parameters(self) -> list[str]:
         """Lists each optimizer's parameters in order, since its state is indexed by position."""
@@ -126,10 +169,13 @@ class RankState:
         for path, optimizer in self.optimizers.items():
             if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
                 raise ScriptError(
-                    f"the optimizer {path!r} updates a tensor that is not in the dict that setup() returns: "
-                    "add its module, or add the tensor as an nn.Parameter"
+                    f"the optimizer {path!r} updates a tensor that is not in the dict that setup() "
+                    "returns: add its module, or add the tensor as an nn.Parameter"
                 )
-            order += [f"{path} ({type(optimizer).__name__})", *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer))]
+            order += [
+                f"{path} ({type(optimizer).__name__})",
+                *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer)),
+            ]
         return order
 
     def lacks_moments_of(self, optimizer: Any) -> bool:
@@ -147,41 +193,70 @@ class RankState:
         check_dtypes(weights | buffers)
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
         encoder = RankEncoder(private)
-        if added := [path.removeprefix("state.values.").lstrip(".") for path in encoder.objects if path not in self.constant_paths]:
+        if added := [
+            path.removeprefix("state.values.").lstrip(".")
+            for path in encoder.objects
+            if path not in self.constant_paths
+        ]:
             raise ScriptError(
-                f"a step puts an object into {list_names(added)}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
+                f"a step puts an object into {list_names(added)}, which can't be stored in a "
+                "checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
         return Captured(weights, shared, buffers | encoder.tensors)
 
     def structure(self) -> dict[str, Any]:
         """The sizes and types that must match between a rank that saves and one that loads."""
-        groups = {path: [len(group["params"]) for group in optimizer.param_groups] for path, optimizer in self.optimizers.items()}
-        return groups | {name: (tensor.shape, tensor.dtype) for name, tensor in (*self.named_parameters(), *self.named_buffers())}
+        groups = {
+            path: [len(group["params"]) for group in optimizer.param_groups]
+            for path, optimizer in self.optimizers.items()
+        }
+        return groups | {
+            name: (tensor.shape, tensor.dtype)
+            for name, tensor in (*self.named_parameters(), *self.named_buffers())
+        }
 
     def require_same_structure(self) -> None:
         if changed := differences(self.initial_structure, self.structure()):
             raise ScriptError(
-                f"a step changes the size or type of {list_names(changed)}, so a new worker could not load the state: create all weights, "
-                "buffers and parameter groups up front, at their final size. To start training some of them later, toggle requires_grad"
+                f"a step changes the size or type of {list_names(changed)}, so a new worker could "
+                "not load the state: create all weights, buffers and parameter groups up front, "
+                "at their final size. To start training some of them later, toggle requires_grad"
             )
 
     def describe_shared(self) -> dict[str, Any]:
-        schedulers = {path: dict(sorted(scheduler.state_dict().items())) for path, scheduler in self.schedulers.items()}
-        return {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()} | schedulers
+        schedulers = {
+            path: dict(sorted(scheduler.state_dict().items()))
+            for path, scheduler in self.schedulers.items()
+        }
+        return {
+            path: optimizer.state_dict() for path, optimizer in self.optimizers.items()
+        } | schedulers
 
     def describe(self) -> Description:
         entries = dict(self.parameters)
         for prefix, module in self.modules.items():
             entries.update(module.state_dict(prefix=prefix, keep_vars=True))
-        weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, nn.Parameter)}
-        buffers = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor) and not isinstance(value, nn.Parameter)}
+        weights = {
+            MODEL_PREFIX + name: value
+            for name, value in entries.items()
+            if isinstance(value, nn.Parameter)
+        }
+        buffers = {
+            MODEL_PREFIX + name: value
+            for name, value in entries.items()
+            if isinstance(value, Tensor) and not isinstance(value, nn.Parameter)
+        }
         for flags in self.flags.values():
             flags.save()
         parts = self.current_parts()
         private = {
-            "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+            "extra": {
+                name: value for name, value in entries.items() if not isinstance(value, Tensor)
+            },
             # The non-persistent buffers, which `state_dict` omits.
-            "buffers": {name: buffer for name, buffer in self.named_buffers() if name not in entries},
+            "buffers": {
+                name: buffer for name, buffer in self.named_buffers() if name not in entries
+            },
             "gradients": pending_gradients.describe(self.named_parameters()),
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
@@ -193,14 +268,23 @@ class RankState:
     def current_parts(self) -> StateParts:
         parts = StateParts(self.root, self.initial.containers)
         before = self.initial.objects
-        changed = [path for path in {**before, **parts.objects} if before.get(path) is not parts.objects.get(path)]
+        changed = [
+            path
+            for path in {**before, **parts.objects}
+            if before.get(path) is not parts.objects.get(path)
+        ]
         changed += sorted(parts.containers.keys() ^ self.initial.containers.keys())
         # A replaced tuple is a change too, because a restore can't modify a tuple in place.
-        changed += [path for path, value in parts.containers.items() if isinstance(value, tuple) and value is not self.initial.containers.get(path)]
+        changed += [
+            path
+            for path, value in parts.containers.items()
+            if isinstance(value, tuple) and value is not self.initial.containers.get(path)
+        ]
         if changed:
             raise ScriptError(
-                f"a step adds, replaces or removes {list_names(changed)} in the state: create all modules, optimizers and objects "
-                "in setup(), and keep only tensors, numbers, strings, lists and dicts in other entries"
+                f"a step adds, replaces or removes {list_names(changed)} in the state: create all "
+                "modules, optimizers and objects in setup(), and keep only tensors, numbers, "
+                "strings, lists and dicts in other entries"
             )
         return parts
 
@@ -210,7 +294,9 @@ class RankState:
         weights, buffers, own = self.describe()
         decoder = RankDecoder(state.private, Rank.world.device, RankEncoder(own).objects)
         private = decoder.value
-        tensors = state.weights | {name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)}
+        tensors = state.weights | {
+            name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)
+        }
         check_shapes(weights | buffers | own["buffers"], tensors | private["buffers"], "setup()")
         for prefix, module in self.modules.items():
             load_entries(module, prefix, tensors, private["extra"])
@@ -222,7 +308,9 @@ class RankState:
         for path, flags in self.flags.items():
             flags.load_changes(private["changed_flags"][path])
         pending_gradients.restore(self.named_parameters(), private["gradients"])
-        for average, syncs_buffers in zip(self.rank.averages, private["syncs_buffers"], strict=True):
+        for average, syncs_buffers in zip(
+            self.rank.averages, private["syncs_buffers"], strict=True
+        ):
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])
@@ -255,7 +343,9 @@ class RankState:
 
 def outermost(modules: dict[str, nn.Module]) -> dict[str, nn.Module]:
     """Leaves out modules that are part of another module, such as `model_without_ddp`."""
-    inner = {id(part) for module in modules.values() for part in module.modules() if part is not module}
+    inner = {
+        id(part) for module in modules.values() for part in module.modules() if part is not module
+    }
     return {path: module for path, module in modules.items() if id(module) not in inner}
 
 

@@ -23,7 +23,17 @@ from convoy_worker.script.importing import short_name
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 TRAINING_TYPES = (torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler)
 # Types whose attributes are never searched for parts.
-NO_OBJECTS = (dict, list, tuple, deque, Tensor, type, enum.Enum, types.ModuleType, torch.utils.data.Dataset)
+NO_OBJECTS = (
+    dict,
+    list,
+    tuple,
+    deque,
+    Tensor,
+    type,
+    enum.Enum,
+    types.ModuleType,
+    torch.utils.data.Dataset,
+)
 
 
 class StateParts:
@@ -59,7 +69,9 @@ class StateParts:
                 continue
             if has_own_state(value):
                 self.add_object(join(path, key), value)
-            elif (self.container_paths is None or join(path, key) in self.container_paths) and is_container(value):
+            elif (
+                self.container_paths is None or join(path, key) in self.container_paths
+            ) and is_container(value):
                 self.add_container(join(path, key), value)
             else:
                 values[key] = value
@@ -80,7 +92,9 @@ class StateParts:
         """Adds the optimizers, schedulers and scalers that a module holds as attributes, which its
         `state_dict` omits. A script's trainer class may be such a module.
         """
-        attributes = {name: value for name, value in vars(module).items() if name not in MODULE_INTERNALS}
+        attributes = {
+            name: value for name, value in vars(module).items() if name not in MODULE_INTERNALS
+        }
         self.add_instances(path, attributes, TRAINING_TYPES)
         for name, value in attributes.items():
             if isinstance(value, dict | list | tuple) and len(value) <= MAX_ENTRIES:
@@ -89,7 +103,11 @@ class StateParts:
     def add_instances(self, path: str, container: Any, classes: tuple[type, ...]) -> None:
         for key, value in items_of(container):
             # Skip Lightning's optimizer wrapper, which has no state of its own.
-            if isinstance(value, classes) and id(value) not in self.seen and not hasattr(value, "_to_lightning_optimizer"):
+            if (
+                isinstance(value, classes)
+                and id(value) not in self.seen
+                and not hasattr(value, "_to_lightning_optimizer")
+            ):
                 self.add_object(join(path, key), value)
 
 
@@ -110,7 +128,9 @@ def has_own_state(value: Any) -> bool:
 def is_container(value: Any) -> bool:
     if is_plain_object(value):
         return True
-    return isinstance(value, dict | list | tuple) and any(has_own_state(item) or is_container(item) for _, item in items_of(value))
+    return isinstance(value, dict | list | tuple) and any(
+        has_own_state(item) or is_container(item) for _, item in items_of(value)
+    )
 
 
 def is_plain_object(value: Any) -> bool:
@@ -120,7 +140,9 @@ def is_plain_object(value: Any) -> bool:
     """
     if isinstance(value, NAMESPACES):
         return True
-    return is_script_object(value) or (has_attributes(value) and any(map(holds_weights, vars(value).values())))
+    return is_script_object(value) or (
+        has_attributes(value) and any(map(holds_weights, vars(value).values()))
+    )
 
 
 def is_script_object(value: Any) -> bool:
@@ -149,4 +171,8 @@ def is_optimizer(value: Any) -> bool:
 
 
 def is_scheduler(value: Any) -> bool:
-    return not is_optimizer(value) and not isinstance(value, nn.Module) and is_optimizer(getattr(value, "optimizer", None))
+    return (
+        not is_optimizer(value)
+        and not isinstance(value, nn.Module)
+        and is_optimizer(getattr(value, "optimizer", None))
+    )

@@ -25,14 +25,23 @@ class StateValues:
 
     def __init__(self, initial: StateParts, global_ids: Container[int]) -> None:
         """`global_ids` identifies the objects that all of a worker's ranks share."""
-        self.initial: Values = {path: {key: copy_if_plain(value) for key, value in values.items()} for path, values in initial.values.items()}
+        self.initial: Values = {
+            path: {key: copy_if_plain(value) for key, value in values.items()}
+            for path, values in initial.values.items()
+        }
         self.originals = Originals(initial.values, global_ids)
 
     def describe(self, parts: StateParts) -> dict[str, Any]:
         self.originals.note_replaced(parts.values)
         return {
-            "values": {path: changed_entries(self.initial[path], values) for path, values in parts.values.items()},
-            "removed": {path: [key for key in self.initial[path] if key not in values] for path, values in parts.values.items()},
+            "values": {
+                path: changed_entries(self.initial[path], values)
+                for path, values in parts.values.items()
+            },
+            "removed": {
+                path: [key for key in self.initial[path] if key not in values]
+                for path, values in parts.values.items()
+            },
             "replaced": set(self.originals.replaced),
         }
 
@@ -42,9 +51,18 @@ class StateValues:
             initial = self.initial[path]
             # Start from the initial entries, overlay the saved ones, and copy the result into the
             # objects that `setup()` created.
-            values = {key: copy_if_plain(value) for key, value in initial.items() if key not in described["removed"][path]}
-            values.update((key, with_types_of(initial.get(key), value)) for key, value in described["values"][path].items())
-            values = {key: self.originals.refill((path, key), value) for key, value in values.items()}
+            values = {
+                key: copy_if_plain(value)
+                for key, value in initial.items()
+                if key not in described["removed"][path]
+            }
+            values.update(
+                (key, with_types_of(initial.get(key), value))
+                for key, value in described["values"][path].items()
+            )
+            values = {
+                key: self.originals.refill((path, key), value) for key, value in values.items()
+            }
             if not isinstance(container, tuple):
                 set_entries(container, list(parts.values[path]), values)
 
@@ -62,7 +80,11 @@ def set_entries(container: Any, present_keys: list[Any], values: dict[Any, Any])
 
 
 def changed_entries(initial: dict[Any, Any], values: dict[Any, Any]) -> dict[Any, Any]:
-    return {key: value for key, value in values.items() if key not in initial or not is_unchanged(initial[key], value)}
+    return {
+        key: value
+        for key, value in values.items()
+        if key not in initial or not is_unchanged(initial[key], value)
+    }
 
 
 def is_unchanged(initial: Any, value: Any) -> bool:
@@ -80,7 +102,10 @@ def is_unchanged(initial: Any, value: Any) -> bool:
 def is_data(value: Any) -> bool:
     """Whether `value` is saved. Anything else, such as a function, is treated as a constant."""
     numpy = sys.modules.get("numpy")
-    return isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque, *([numpy.ndarray] if numpy else [])))
+    return isinstance(
+        value,
+        (*JSON_TYPES, Tensor, dict, list, tuple, set, deque, *([numpy.ndarray] if numpy else [])),
+    )
 
 
 def is_plain(value: Any) -> bool:
@@ -104,6 +129,11 @@ def with_types_of(template: Any, value: Any) -> Any:
         for key, item in value.items():
             result[key] = with_types_of(template.get(key), item)
         return result
-    if isinstance(template, tuple) and isinstance(value, tuple) and hasattr(template, "_make") and len(template) == len(value):
+    if (
+        isinstance(template, tuple)
+        and isinstance(value, tuple)
+        and hasattr(template, "_make")
+        and len(template) == len(value)
+    ):
         return template._make(value)
     return value

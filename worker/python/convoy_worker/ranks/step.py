@@ -46,5 +46,10 @@ def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
         return loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown)
     if isinstance(loss, Tensor) and loss.numel() == 1:
         return loss.detach().float().reshape(()), None
-    found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
-    raise ScriptError(f"step() must return its loss as a scalar or one value per sample, a dict of such values, or None, not {found}")
+    found = (
+        f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+    )
+    raise ScriptError(
+        "step() must return its loss as a scalar or one value per sample, a dict of such values, "
+        f"or None, not {found}"
+    )

@@ -45,7 +45,11 @@ class Attributes:
 
     def walk(self) -> Iterator[tuple[str, Any]]:
         """Yields each object once, under its shortest path from the first root that reaches it."""
-        names = [(f"{name}.{key}", value) for name, module in self.modules.items() for key, value in public_items(module)]
+        names = [
+            (f"{name}.{key}", value)
+            for name, module in self.modules.items()
+            for key, value in public_items(module)
+        ]
         ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
         # Storing the objects keeps them alive, so that their ids are not reused during the walk.
         seen: dict[int, Any] = dict.fromkeys(self.skipped_ids)
@@ -58,7 +62,11 @@ class Attributes:
                     # Plain values are yielded under every path, since equal ones are often the same
                     # object.
                     yield path, value
-                elif id(value) not in seen and not issubclass(type(value), ignored) and not str(type(value).__module__).startswith("convoy_worker"):
+                elif (
+                    id(value) not in seen
+                    and not issubclass(type(value), ignored)
+                    and not str(type(value).__module__).startswith("convoy_worker")
+                ):
                     seen[id(value)] = value
                     yield path, value
                     queue.extend((path + suffix, child) for suffix, child in self.children(value))
@@ -67,18 +75,31 @@ class Attributes:
         """The objects that `value` refers to, each with the suffix that it adds to the path."""
         if isinstance(value, dict):
             entries = enumerate(itertools.islice(dict.items(value), MAX_ENTRIES))
-            return [(f"[{key if isinstance(key, PLAIN) else index!r}]", item) for index, (key, item) in entries]
+            return [
+                (f"[{key if isinstance(key, PLAIN) else index!r}]", item)
+                for index, (key, item) in entries
+            ]
         if isinstance(value, COLLECTIONS):
-            return [(f"[{index}]", item) for index, item in enumerate(itertools.islice(value, MAX_ENTRIES))]
+            return [
+                (f"[{index}]", item)
+                for index, item in enumerate(itertools.islice(value, MAX_ENTRIES))
+            ]
         return [(f".{name}", item) for name, item in self.members(value)]
 
     def members(self, value: Any) -> list[tuple[str, Any]]:
         if isinstance(value, torch.utils.data.ConcatDataset):
             # List all parts regardless of MAX_ENTRIES, since each may have its own random
             # generator.
-            return [*((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)), *public_items(value)]
+            return [
+                *((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)),
+                *public_items(value),
+            ]
         if isinstance(value, torch.nn.Module):
-            own = [(name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS and not is_derived(value, name)]
+            own = [
+                (name, item)
+                for name, item in vars(value).items()
+                if name not in MODULE_INTERNALS and not is_derived(value, name)
+            ]
             return [*value._modules.items(), *own]
         if isinstance(value, functools.partial):
             return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
@@ -89,13 +110,19 @@ class Attributes:
         if isinstance(value, types.FunctionType):
             # Skip empty cells, which have no contents. They compare equal to a new cell.
             cells = zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
-            closure = [(name, cell.cell_contents) for name, cell in cells if cell != types.CellType()]
+            closure = [
+                (name, cell.cell_contents) for name, cell in cells if cell != types.CellType()
+            ]
             return [*closure, ("__defaults__", value.__defaults__), *public_items(value)]
         return public_items(value)
 
     def snapshot(self, max_elements: int | None = MAX_ELEMENTS) -> Snapshot:
         """A short description of each value, by its path."""
-        return {path: description for path, value in self.walk() if (description := describe(value, max_elements)) is not None}
+        return {
+            path: description
+            for path, value in self.walk()
+            if (description := describe(value, max_elements)) is not None
+        }
 
 
 def global_ids(modules: Iterable[types.ModuleType]) -> set[int]:
@@ -107,7 +134,9 @@ def is_derived(module: torch.nn.Module, name: str) -> bool:
     """Whether `name` is a weight that spectral norm, weight norm or pruning recomputes in each
     forward pass.
     """
-    return bool(module._forward_pre_hooks) and (f"{name}_orig" in module._parameters or f"{name}_g" in module._parameters)
+    return bool(module._forward_pre_hooks) and (
+        f"{name}_orig" in module._parameters or f"{name}_g" in module._parameters
+    )
 
 
 def public_items(value: Any) -> list[tuple[str, Any]]:
@@ -119,9 +148,15 @@ def public_items(value: Any) -> list[tuple[str, Any]]:
 def describe(value: Any, max_elements: int | None) -> str | None:
     """A string for comparing values, or None if values of this type are not compared."""
     if isinstance(value, torch.Tensor):
-        is_readable = value.layout == torch.strided and not (value.is_meta or value.is_nested or value.is_quantized)
+        is_readable = value.layout == torch.strided and not (
+            value.is_meta or value.is_nested or value.is_quantized
+        )
         return digest([value.detach().reshape(-1)[:max_elements]]) if is_readable else None
-    if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray) and not value.dtype.hasobject:
+    if (
+        "numpy" in sys.modules
+        and isinstance(value, sys.modules["numpy"].ndarray)
+        and not value.dtype.hasobject
+    ):
         value = value.flat[:max_elements].tobytes()
     if isinstance(value, bytes):
         return hashlib.sha256(value[:max_elements]).hexdigest()

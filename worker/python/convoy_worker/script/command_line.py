@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 UNREAD_WARNING = (
-    "the script has not read its command line, so python.arguments has no effect. "
-    'Parse the arguments outside `if __name__ == "__main__":`, because Convoy skips that block unless python.main = true'
+    "the script has not read its command line, so python.arguments has no effect. Parse the "
+    'arguments outside `if __name__ == "__main__":`, because Convoy skips that block unless '
+    "python.main = true"
 )
 HYDRA_FOLDER = "hydra.run.dir="
 
@@ -19,12 +20,17 @@ def with_hydra_folder(arguments: list[str], script: Path) -> list[str]:
     would create one beside the script, which would be uploaded with the next job's code, and would
     fail in a sandbox.
     """
-    if b"hydra.main" not in script.read_bytes() or any(word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments):
+    if b"hydra.main" not in script.read_bytes() or any(
+        word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments
+    ):
         return arguments
     folder = tempfile.mkdtemp(prefix="convoy-hydra-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     # Hydra requires its `key=value` overrides to be adjacent, so insert this one before the first.
-    index = next((index for index, word in enumerate(arguments) if "=" in word and not word.startswith("-")), len(arguments))
+    index = next(
+        (index for index, word in enumerate(arguments) if "=" in word and not word.startswith("-")),
+        len(arguments),
+    )
     return [*arguments[:index], f"{HYDRA_FOLDER}'{folder}'", *arguments[index:]]
 
 

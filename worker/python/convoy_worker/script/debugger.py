@@ -33,7 +33,10 @@ class Debugger:
         try:
             commands = os.open(terminal, os.O_RDONLY)
         except OSError as error:
-            raise ScriptError(f"the debugger can't read the standard input ({error.strerror}): run this in a terminal, or pipe commands into it") from None
+            raise ScriptError(
+                f"the debugger can't read the standard input ({error.strerror}): run this in a "
+                "terminal, or pipe commands into it"
+            ) from None
         self.exits.callback(os.dup2, os.dup(0), 0)
         os.dup2(commands, 0)
         self.exits.enter_context(without_compilation())
@@ -79,7 +82,10 @@ class Debugger:
         self.has_ended = True
         if self.session.quitting:
             return
-        print(f"{subject} raised {''.join(traceback.format_exception_only(error)).strip()}", flush=True)
+        print(
+            f"{subject} raised {''.join(traceback.format_exception_only(error)).strip()}",
+            flush=True,
+        )
         pdb.post_mortem(until_job_code(error.__traceback__, self.script))
 
 
@@ -91,7 +97,11 @@ def until_job_code(first: types.TracebackType | None, script: Path) -> types.Tra
     while first:
         entries.append(first)
         first = first.tb_next
-    own = [index for index, entry in enumerate(entries) if is_job_code(entry.tb_frame.f_code.co_filename, script)]
+    own = [
+        index
+        for index, entry in enumerate(entries)
+        if is_job_code(entry.tb_frame.f_code.co_filename, script)
+    ]
     chain = None
     for entry in reversed(entries[own[0] : own[-1] + 1] if own else entries):
         chain = types.TracebackType(chain, entry.tb_frame, entry.tb_lasti, entry.tb_lineno)

@@ -41,7 +41,9 @@ def calling_line(script: Path) -> str:
     frame = inspect.currentframe()
     while frame and not short_name(frame.f_code.co_filename, script):
         frame = frame.f_back
-    return f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}" if frame else script.name
+    return (
+        f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}" if frame else script.name
+    )
 
 
 @functools.cache
@@ -52,11 +54,15 @@ def short_name(file: str, script: Path) -> str | None:
 
 def is_code_in(file: str, folder: Path) -> bool:
     """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
-    is_installed = "/site-packages" in file or file.startswith((f"{sys.prefix}/lib", f"{sys.base_prefix}/lib"))
+    is_installed = "/site-packages" in file or file.startswith(
+        (f"{sys.prefix}/lib", f"{sys.base_prefix}/lib")
+    )
     return f"{file}/".startswith(f"{folder}/") and not is_installed
 
 
-def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> tuple[types.ModuleType, TrainerCall | None]:
+def import_script(
+    path: Path, argv: list[str], is_main: bool, on_gpu: bool
+) -> tuple[types.ModuleType, TrainerCall | None]:
     """Returns the module, and the script's call to start a Trainer if it made one. Such a call is
     intercepted, and ends the import.
     """
@@ -70,17 +76,24 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
         if not (is_job_code(folder, path) and Path(folder).is_dir()):
             # This tells Python to try the next path hook.
             raise ImportError
-        return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))
+        return machinery.FileFinder(
+            folder,
+            (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
+            (UncachedLoader, machinery.SOURCE_SUFFIXES),
+        )
 
     def refuse_training(*_: Any) -> None:
         if is_main:
             raise ScriptError(
-                f"{calling_line(path)} trains without a Trainer, but python.main requires a Hugging Face or Lightning Trainer; "
-                "port the training loop to Convoy, and remove python.main"
+                f"{calling_line(path)} trains without a Trainer, but python.main requires a Hugging"
+                " Face or Lightning Trainer; port the training loop to Convoy, and remove "
+                "python.main"
             )
         raise trains_at_import(path)
 
-    name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
+    name = (
+        path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
+    )
     if is_main:
         name = "__main__"
     loader = UncachedLoader(name, str(path))
@@ -98,4 +111,7 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
 
 
 def trains_at_import(path: Path) -> ScriptError:
-    return ScriptError(f'{path.name} trains while it is imported; move its training loop under `if __name__ == "__main__":`')
+    return ScriptError(
+        f"{path.name} trains while it is imported; move its training loop under `if __name__ == "
+        '"__main__":`'
+    )

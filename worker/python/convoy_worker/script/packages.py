@@ -27,10 +27,21 @@ def versions(script: Script) -> dict[str, str]:
     because it can differ between nodes, for example if only the first worker downloads weights.
     """
     modules = script.modules()
-    imported = {name for module in modules if str(module.__file__).endswith(".py") for name in imported_names(Path(str(module.__file__)))}
+    imported = {
+        name
+        for module in modules
+        if str(module.__file__).endswith(".py")
+        for name in imported_names(Path(str(module.__file__)))
+    }
     imported |= sys.modules.keys() & IF_LOADED
-    imported -= {*sys.stdlib_module_names, *ALWAYS, *(module.__name__.partition(".")[0] for module in modules)}
-    found = {name: f"{version}" for name in [*ALWAYS, *sorted(imported)] if (version := version_of(name))}
+    imported -= {
+        *sys.stdlib_module_names,
+        *ALWAYS,
+        *(module.__name__.partition(".")[0] for module in modules),
+    }
+    found = {
+        name: f"{version}" for name in [*ALWAYS, *sorted(imported)] if (version := version_of(name))
+    }
     return {"Python": f"{sys.version_info.major}.{sys.version_info.minor}", **found}
 
 

@@ -40,20 +40,39 @@ CONTRACT = {
     "summarize": ("metrics",),
 }
 # The "step" form has STEP_FUNCTIONS instead of MODEL_FUNCTIONS.
-STEP_FUNCTIONS = {"setup": (), "step": ("state", "batch", "progress"), "evaluate": ("state", "batch")}
+STEP_FUNCTIONS = {
+    "setup": (),
+    "step": ("state", "batch", "progress"),
+    "evaluate": ("state", "batch"),
+}
 MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
 SAMPLER_FUNCTION = {"sampler": ("dataset",)}
 REPORT_FUNCTION = {"report": ("model", "progress")}
 # What a script of each form must define, apart from its data.
 TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
 # Any one of these shows that a script was written for Convoy.
-PORTED_FUNCTIONS = ("model", "dataset", "loss", "optimizer", "step", "validation_dataset", "after_step")
+PORTED_FUNCTIONS = (
+    "model",
+    "dataset",
+    "loss",
+    "optimizer",
+    "step",
+    "validation_dataset",
+    "after_step",
+)
 # Arguments that Convoy fills in. All other extra arguments are set by `python.parameters`.
 PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
 class Script:
-    def __init__(self, path: Path, spec: dict[str, Any], provided: dict[str, Any], warning_log: WarningLog, adapt: "Adapt") -> None:
+    def __init__(
+        self,
+        path: Path,
+        spec: dict[str, Any],
+        provided: dict[str, Any],
+        warning_log: WarningLog,
+        adapt: "Adapt",
+    ) -> None:
         self.path = path
         python: dict[str, Any] = spec["python"]
         self.python = python
@@ -65,7 +84,11 @@ class Script:
         self.has_sampler: bool = python.get("sampler", False)
         self.contract: dict[str, tuple[str, ...]] = dict(CONTRACT)
         if self.form == "step":
-            self.contract = {name: arguments for name, arguments in CONTRACT.items() if name not in MODEL_FUNCTIONS} | STEP_FUNCTIONS
+            self.contract = {
+                name: arguments
+                for name, arguments in CONTRACT.items()
+                if name not in MODEL_FUNCTIONS
+            } | STEP_FUNCTIONS
         if self.has_sampler:
             self.contract.update(SAMPLER_FUNCTION)
         if python.get("report", False):
@@ -87,7 +110,9 @@ class Script:
         # Set by an adapter that has found a DataLoader for training.
         self.loader_batch_size: int | None = None
         # Takes a rank's state, and returns the first argument of `evaluate`.
-        self.select_evaluated: Callable[[dict[str, Any]], Any] = (lambda state: state) if self.form == "step" else (lambda state: state["model"])
+        self.select_evaluated: Callable[[dict[str, Any]], Any] = (
+            (lambda state: state) if self.form == "step" else (lambda state: state["model"])
+        )
         # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
         self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
         # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
@@ -105,17 +130,24 @@ class Script:
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
-        self.module, self.trainer_call = import_script(path, self.command_line, self.is_main, provided["device"].type != "cpu")
+        self.module, self.trainer_call = import_script(
+            path, self.command_line, self.is_main, provided["device"].type != "cpu"
+        )
         # A script with a Trainer was not written for Convoy, so its functions may have Convoy's
         # names by chance. Use only `report`.
         names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()
         members = vars(self.module).items()
-        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in names and is_function(value)}
+        self.functions: dict[str, Callable[..., Any]] = {
+            name: value for name, value in members if name in names and is_function(value)
+        }
         self.check_trainer()
         self.note_unused_functions()
         adapt(self)
         self.check_functions()
-        self.bound = {name: self.bind(function, len(self.contract[name])) for name, function in self.functions.items()}
+        self.bound = {
+            name: self.bind(function, len(self.contract[name]))
+            for name, function in self.functions.items()
+        }
         self.check_parameters()
 
     def check_trainer(self) -> None:
@@ -123,17 +155,29 @@ class Script:
             need("python.main", True)
             raise ScriptError(f"{trains_at_import(self.path)}, or set python.main = true")
         if self.trainer_call:
-            self.warnings.append(f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none of the code after that call")
+            self.warnings.append(
+                f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none of "
+                "the code after that call"
+            )
         elif self.is_main:
-            raise ScriptError(f"{self.path.name} ended without calling train() or fit() of a Trainer: check python.arguments for a flag such as --do_train")
+            raise ScriptError(
+                f"{self.path.name} ended without calling train() or fit() of a Trainer: check "
+                "python.arguments for a flag such as --do_train"
+            )
         elif self.may_need_main():
             need("python.main", True)
 
     def may_need_main(self) -> bool:
         """Whether the script seems to start a Trainer, and has not been ported to Convoy."""
-        is_ported = self.has_data or self.parameters or any(self.defines([name]) for name in PORTED_FUNCTIONS)
+        is_ported = (
+            self.has_data
+            or self.parameters
+            or any(self.defines([name]) for name in PORTED_FUNCTIONS)
+        )
         files = [Path(str(module.__file__)) for module in self.modules()]
-        return not is_ported and starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
+        return not is_ported and starts_a_trainer(
+            [file.read_bytes() for file in files if file.suffix == ".py"]
+        )
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -146,19 +190,29 @@ class Script:
         """
         if "report" not in self.contract and self.defines_report():
             need("python.report", True)
-            self.warnings.append("Convoy does not call report(); to enable it, set python.report = true")
+            self.warnings.append(
+                "Convoy does not call report(); to enable it, set python.report = true"
+            )
         if self.is_main:
             return
-        if self.form == "loss" and self.defines(TRAINING_FUNCTIONS["step"]) and not self.defines(TRAINING_FUNCTIONS["loss"]):
+        if (
+            self.form == "loss"
+            and self.defines(TRAINING_FUNCTIONS["step"])
+            and not self.defines(TRAINING_FUNCTIONS["loss"])
+        ):
             need("python.form", "step")
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
-            self.warnings.append("Convoy does not call sampler(); to enable it, set python.sampler = true")
+            self.warnings.append(
+                "Convoy does not call sampler(); to enable it, set python.sampler = true"
+            )
 
     def defines_report(self) -> bool:
         """The name is common, so `report` counts only if its second argument is `progress`."""
         function: Any = vars(self.module).get("report")
-        return accepts(function, REPORT_FUNCTION["report"]) and list(inspect.signature(function).parameters)[1:2] == ["progress"]
+        return accepts(function, REPORT_FUNCTION["report"]) and list(
+            inspect.signature(function).parameters
+        )[1:2] == ["progress"]
 
     def schedule_settings(self) -> list[object]:
         """The values that a scheduler may depend on. Existing checkpoints store a digest of the
@@ -174,16 +228,25 @@ class Script:
         """Registers the arguments of `function` after the first `positional` as parameters, and
         returns a function that fills them in.
         """
-        named = [a for a in list(inspect.signature(function).parameters.values())[positional:] if a.kind in (a.POSITIONAL_OR_KEYWORD, a.KEYWORD_ONLY)]
+        named = [
+            a
+            for a in list(inspect.signature(function).parameters.values())[positional:]
+            if a.kind in (a.POSITIONAL_OR_KEYWORD, a.KEYWORD_ONLY)
+        ]
         for argument in named:
             if argument.name not in (*PROVIDED, *self.provided):
                 default = as_json(argument.default)
                 # `convoy new` writes defaults into the spec, where they apply to all functions. So
                 # record none if two functions have different defaults.
-                self.defaults[argument.name] = default if self.defaults.get(argument.name, default) == default else None
+                self.defaults[argument.name] = (
+                    default if self.defaults.get(argument.name, default) == default else None
+                )
 
         def bound(*arguments: Any) -> Any:
-            return function(*arguments, **{argument.name: self.value_of(argument, function) for argument in named})
+            return function(
+                *arguments,
+                **{argument.name: self.value_of(argument, function) for argument in named},
+            )
 
         return bound
 
@@ -196,49 +259,121 @@ class Script:
             # keep its type.
             value = self.parameters[name]
             if isinstance(value, list | dict):
-                return argument.default if value == as_json(argument.default) else copy.deepcopy(value)
+                return (
+                    argument.default if value == as_json(argument.default) else copy.deepcopy(value)
+                )
             return value
         if argument.default is not argument.empty:
             return argument.default
         subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
         if name in PROVIDED:
-            raise ScriptError(f"{subject}, which is not known yet when Convoy calls this function; remove the argument")
-        raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
+            raise ScriptError(
+                f"{subject}, which is not known yet when Convoy calls this function; remove the "
+                "argument"
+            )
+        raise ScriptError(
+            f"{subject}: give the argument a default, or pass `--set "
+            f"python.parameters.{name}=VALUE`"
+        )
 
     def check_functions(self) -> None:
-        required = [name for name in ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report") if name in self.contract]
+        required = [
+            name
+            for name in (
+                "model",
+                "setup",
+                "dataset",
+                "loss",
+                "step",
+                "optimizer",
+                "sampler",
+                "report",
+            )
+            if name in self.contract
+        ]
         if self.has_data:
             required.remove("dataset")
-        if missing := [f"{name}({', '.join(self.contract[name])})" for name in required if name not in self.functions]:
-            other_form = next((form for form, functions in TRAINING_FUNCTIONS.items() if form != self.form and self.defines(functions)), None)
-            cure = f'to use the functions that it already defines, set python.form = "{other_form}"' if other_form else "see docs/reference/python.md"
+        if missing := [
+            f"{name}({', '.join(self.contract[name])})"
+            for name in required
+            if name not in self.functions
+        ]:
+            other_form = next(
+                (
+                    form
+                    for form, functions in TRAINING_FUNCTIONS.items()
+                    if form != self.form and self.defines(functions)
+                ),
+                None,
+            )
+            cure = (
+                f'to use the functions that it already defines, set python.form = "{other_form}"'
+                if other_form
+                else "see docs/reference/python.md"
+            )
             if self.may_need_main():
                 cure = "to use its Trainer instead, set python.main = true"
             raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
-        if self.has_data and (unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]):
-            raise ScriptError(f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one of them")
+        if self.has_data and (
+            unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]
+        ):
+            raise ScriptError(
+                f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one "
+                "of them"
+            )
         for name, function in self.functions.items():
             if not accepts(function, self.contract[name]):
-                raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(self.contract[name])})")
+                raise ScriptError(
+                    f"{self.path.name}: {name}() must take the arguments "
+                    f"({', '.join(self.contract[name])})"
+                )
         if not self.is_main:
             self.warn_of_similar_names()
 
     def warn_of_similar_names(self) -> None:
         for name, value in vars(self.module).items():
-            similar = difflib.get_close_matches(name, [known for known in self.contract if known not in self.functions], n=1, cutoff=0.75)
-            if similar and name not in self.contract and inspect.isfunction(value) and value.__module__ == self.module.__name__:
+            similar = difflib.get_close_matches(
+                name,
+                [known for known in self.contract if known not in self.functions],
+                n=1,
+                cutoff=0.75,
+            )
+            if (
+                similar
+                and name not in self.contract
+                and inspect.isfunction(value)
+                and value.__module__ == self.module.__name__
+            ):
                 self.warnings.append(f"Convoy does not call {name}(); did you mean {similar[0]}()?")
 
     def check_parameters(self) -> None:
         for name in self.parameters:
             if name not in self.defaults:
-                known = f"its parameters are {', '.join(sorted(self.defaults))}" if self.defaults else "it has no parameters"
-                raise ScriptError(f"python.parameters.{name} is not a parameter of any function in {self.path.name}; {known}")
+                known = (
+                    f"its parameters are {', '.join(sorted(self.defaults))}"
+                    if self.defaults
+                    else "it has no parameters"
+                )
+                raise ScriptError(
+                    f"python.parameters.{name} is not a parameter of any function in "
+                    f"{self.path.name}; {known}"
+                )
 
     def modules(self) -> list[types.ModuleType]:
         """The imported modules of the job's code, beginning with the script."""
-        modules = [module for _, module in sorted(sys.modules.items()) if type(module) is types.ModuleType and module is not self.module]
-        return [self.module, *(module for module in modules if is_job_code(str(vars(module).get("__file__")), self.path))]
+        modules = [
+            module
+            for _, module in sorted(sys.modules.items())
+            if type(module) is types.ModuleType and module is not self.module
+        ]
+        return [
+            self.module,
+            *(
+                module
+                for module in modules
+                if is_job_code(str(vars(module).get("__file__")), self.path)
+            ),
+        ]
 
 
 # Adds the functions that a framework supplies to a script that has just been imported.

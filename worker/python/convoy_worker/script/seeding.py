@@ -37,14 +37,23 @@ class Seeder:
         self.find_again()
 
     def find_again(self) -> None:
-        self.found = {path: value for path, value in self.attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
+        self.found = {
+            path: value
+            for path, value in self.attributes.walk()
+            if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))
+        }
 
     def seed(self, *place: object) -> None:
         """Seeds all generators for `place`, such as ("shard", step, shard)."""
 
         def derive(name: str) -> int:
-            key = (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
-            return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(), "little")
+            key = (
+                (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
+            )
+            return int.from_bytes(
+                hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(),
+                "little",
+            )
 
         torch.default_generator.manual_seed(derive("torch"))
         # This is False in a forked loader process, which must not touch the GPU.
@@ -67,9 +76,20 @@ class Seeder:
 
     def states(self) -> Snapshot:
         """A digest of each generator's state, apart from those of CUDA and OpenCV."""
-        generators = {"torch": torch.default_generator, "random": random, "numpy": numpy_random, **self.found}
-        readable = [(name, generator) for name, generator in generators.items() if generator and not isinstance(generator, random.SystemRandom)]
-        return {name: hashlib.sha256(state_of(generator)).hexdigest() for name, generator in readable}
+        generators = {
+            "torch": torch.default_generator,
+            "random": random,
+            "numpy": numpy_random,
+            **self.found,
+        }
+        readable = [
+            (name, generator)
+            for name, generator in generators.items()
+            if generator and not isinstance(generator, random.SystemRandom)
+        ]
+        return {
+            name: hashlib.sha256(state_of(generator)).hexdigest() for name, generator in readable
+        }
 
     @contextlib.contextmanager
     def keeping_generators(self) -> Iterator[None]:
@@ -90,14 +110,20 @@ def state_of(generator: Any) -> bytes:
         return bytes(generator.get_state().tolist())
     if hasattr(generator, "getstate"):
         return json.dumps(generator.getstate()).encode()
-    state = generator.get_state(legacy=False) if hasattr(generator, "get_state") else generator.bit_generator.state
+    state = (
+        generator.get_state(legacy=False)
+        if hasattr(generator, "get_state")
+        else generator.bit_generator.state
+    )
     return json.dumps(state, default=lambda array: array.tolist()).encode()
 
 
 def save_generator(generator: Any) -> Callable[[], None]:
     """Returns a function that takes the generator back to its present state."""
     if hasattr(generator, "bit_generator") and not hasattr(generator, "get_state"):
-        return functools.partial(setattr, generator.bit_generator, "state", generator.bit_generator.state)
+        return functools.partial(
+            setattr, generator.bit_generator, "state", generator.bit_generator.state
+        )
     if hasattr(generator, "getstate"):
         return functools.partial(generator.setstate, generator.getstate())
     return functools.partial(generator.set_state, generator.get_state())

@@ -90,11 +90,14 @@ class Sources:
         if digest is None and package not in self.late_packages:
             self.late_packages.add(package)
             self.warn(
-                f"Convoy can't detect edits to {module.path}, because it is outside the job's code snapshot and is imported after startup; "
-                "import it at the top of the script"
+                f"Convoy can't detect edits to {module.path}, because it is outside the job's code "
+                "snapshot and is imported after startup; import it at the top of the script"
             )
         if digest not in (None, digest_of(source)):
-            problem = f"{module.path} has changed since this worker started, and the job has no saved copy of it; undo the edit, and resume the job"
+            problem = (
+                f"{module.path} has changed since this worker started, and the job has no saved "
+                "copy of it; undo the edit, and resume the job"
+            )
             # Also warn, because the script may catch the error.
             self.warn(problem)
             raise ScriptError(problem)
@@ -123,7 +126,11 @@ class Sources:
                 package = module.name.partition(".")[0]
                 parsed[package] += 1
                 if parsed[package] <= MAX_PARSED_IN_PACKAGE:
-                    pending.extend(found for name in imported_names(module, source) for found in find_modules(name))
+                    pending.extend(
+                        found
+                        for name in imported_names(module, source)
+                        for found in find_modules(name)
+                    )
         self.is_complete = True
 
     def outside_names(self) -> list[str]:
@@ -131,16 +138,27 @@ class Sources:
 
     def describe(self) -> dict[str, dict[str, int | bool]]:
         """Returns the `files` field of Rust's `ScriptFingerprint`."""
-        entries = [(file.name, Entry(file.digest, bool(state & USED))) for file, state in self.pins.states()]
-        entries += [(self.names[path] + OUTSIDE_SUFFIX, Entry(digest, True)) for path, digest in self.digests.items()]
+        entries = [
+            (file.name, Entry(file.digest, bool(state & USED)))
+            for file, state in self.pins.states()
+        ]
+        entries += [
+            (self.names[path] + OUTSIDE_SUFFIX, Entry(digest, True))
+            for path, digest in self.digests.items()
+        ]
         groups = collections.defaultdict(list)
         group_names = group([name for name, _ in entries])
         for name, entry in entries:
             groups[shorten(group_names[name])].append((name, entry))
         described: dict[str, dict[str, int | bool]] = {}
         for name, members in groups.items():
-            digest = digest_of(ascii(sorted((member, entry.digest) for member, entry in members)).encode())
-            described[name] = {"digest": int(digest, 16), "is_used": any(entry.is_used for _, entry in members)}
+            digest = digest_of(
+                ascii(sorted((member, entry.digest) for member, entry in members)).encode()
+            )
+            described[name] = {
+                "digest": int(digest, 16),
+                "is_used": any(entry.is_used for _, entry in members),
+            }
         return described
 
 
@@ -150,7 +168,11 @@ def group(names: list[str]) -> dict[str, str]:
     """
     groups = {name: name for name in names}
     # Ever coarser patterns: one folder's files with one suffix, a top-level folder, everything.
-    patterns: list[Callable[[PurePath], str]] = [lambda path: str(path.parent / f"*{path.suffix}"), lambda path: f"{path.parts[0]}/*", lambda _: "*"]
+    patterns: list[Callable[[PurePath], str]] = [
+        lambda path: str(path.parent / f"*{path.suffix}"),
+        lambda path: f"{path.parts[0]}/*",
+        lambda _: "*",
+    ]
     for pattern_of in patterns:
         members = collections.defaultdict(set)
         for name in sorted(set(groups.values())):
@@ -174,10 +196,16 @@ def digest_of(content: bytes) -> str:
 
 
 def is_installed(path: str) -> bool:
-    if path.startswith(os.path.dirname(os.__file__) + "/") or any(marker in path for marker in INSTALLED_MARKERS + GENERATED_MARKERS):
+    if path.startswith(os.path.dirname(os.__file__) + "/") or any(
+        marker in path for marker in INSTALLED_MARKERS + GENERATED_MARKERS
+    ):
         return True
     folders = (os.path.abspath(folder) for folder in sys.path if isinstance(folder, str))
-    return any(path.startswith(folder + "/") and path[len(folder) + 1 :].partition("/")[0] in installed_in(folder) for folder in folders)
+    return any(
+        path.startswith(folder + "/")
+        and path[len(folder) + 1 :].partition("/")[0] in installed_in(folder)
+        for folder in folders
+    )
 
 
 @functools.cache
@@ -188,12 +216,17 @@ def installed_in(folder: str) -> set[str]:
     names = {"torch", "torchgen"}
     with contextlib.suppress(OSError):
         for record in Path(folder).glob("*.dist-info/RECORD"):
-            names.update(line.partition(",")[0].partition("/")[0] for line in record.read_text(errors="replace").splitlines())
+            names.update(
+                line.partition(",")[0].partition("/")[0]
+                for line in record.read_text(errors="replace").splitlines()
+            )
     return names
 
 
 def imported_names(module: Module, source: bytes) -> Iterator[str]:
-    package = module.name if module.path.endswith("/__init__.py") else module.name.rpartition(".")[0]
+    package = (
+        module.name if module.path.endswith("/__init__.py") else module.name.rpartition(".")[0]
+    )
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.Import(names=aliases):
@@ -202,7 +235,11 @@ def imported_names(module: Module, source: bytes) -> Iterator[str]:
                 with contextlib.suppress(ImportError):
                     parent = importlib.util.resolve_name("." * level + (name or ""), package)
                     yield from (f"{parent}.{alias.name}" for alias in aliases)
-            case ast.Call(func=ast.Attribute(attr="import_module") | ast.Name(id="import_module" | "__import__"), args=[ast.Constant(value=str(literal)), *_]):
+            case ast.Call(
+                func=ast.Attribute(attr="import_module")
+                | ast.Name(id="import_module" | "__import__"),
+                args=[ast.Constant(value=str(literal)), *_],
+            ):
                 yield literal
 
 
@@ -222,5 +259,9 @@ def find_modules(name: str) -> Iterator[Module]:
     for folder in spec.submodule_search_locations or []:
         for depth in range(2, len(parts) + 1):
             stem = os.path.abspath(os.path.join(folder, *parts[1:depth]))
-            paths = (path for path in (f"{stem}/__init__.py", f"{stem}.py") if os.path.isfile(path) and not is_installed(path))
+            paths = (
+                path
+                for path in (f"{stem}/__init__.py", f"{stem}.py")
+                if os.path.isfile(path) and not is_installed(path)
+            )
             yield from (Module(".".join(parts[:depth]), path) for path in paths)

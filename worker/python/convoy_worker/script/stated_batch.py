@@ -11,8 +11,19 @@ from convoy_worker.script.script import Script
 
 # A larger value is assumed not to be a batch size.
 MAX_STATED = 2**16
-USES_DDP = re.compile(rb"DistributedSampler|DistributedDataParallel|init_process_group|strategy *= *.ddp")
-TRAINING_FUNCTIONS = ("dataset", "collate", "sampler", "optimizer", "loss", "model", "step", "setup")
+USES_DDP = re.compile(
+    rb"DistributedSampler|DistributedDataParallel|init_process_group|strategy *= *.ddp"
+)
+TRAINING_FUNCTIONS = (
+    "dataset",
+    "collate",
+    "sampler",
+    "optimizer",
+    "loss",
+    "model",
+    "step",
+    "setup",
+)
 
 
 def stated_batch(script: Script, data_shards: int) -> int | None:
@@ -40,5 +51,11 @@ def stated_value(script: Script, key: str) -> int | None:
         if argument := inspect.signature(script.functions[name]).parameters.get(key):
             candidates.append(script.parameters.get(key, argument.default))
     candidates += [value for name, value in vars(script.module).items() if name.lower() == key]
-    candidates += [vars(value).get(key) for value in vars(script.module).values() if isinstance(value, argparse.Namespace | types.SimpleNamespace)]
-    return next((value for value in candidates if type(value) is int and 0 < value <= MAX_STATED), None)
+    candidates += [
+        vars(value).get(key)
+        for value in vars(script.module).values()
+        if isinstance(value, argparse.Namespace | types.SimpleNamespace)
+    ]
+    return next(
+        (value for value in candidates if type(value) is int and 0 < value <= MAX_STATED), None
+    )

@@ -19,10 +19,21 @@ HUGGING_FACE_ARGUMENTS = "transformers.training_args"
 LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
 # These override the arguments of Lightning's Trainer, which would otherwise reject hardware that
 # this worker lacks, or start processes of its own.
-LIGHTNING_HARDWARE = {"accelerator": "cpu", "devices": 1, "num_nodes": 1, "strategy": "auto", "precision": None, "sync_batchnorm": False}
+LIGHTNING_HARDWARE = {
+    "accelerator": "cpu",
+    "devices": 1,
+    "num_nodes": 1,
+    "strategy": "auto",
+    "precision": None,
+    "sync_batchnorm": False,
+}
 SAVING_METHODS = ("save_model", "push_to_hub", "save_checkpoint")
 # The names of the calls that start training, by package.
-STARTING_CALLS = {"transformers": ("train",), "lightning": ("fit", "LightningCLI"), "pytorch_lightning": ("fit", "LightningCLI")}
+STARTING_CALLS = {
+    "transformers": ("train",),
+    "lightning": ("fit", "LightningCLI"),
+    "pytorch_lightning": ("fit", "LightningCLI"),
+}
 
 
 @dataclass
@@ -63,9 +74,15 @@ class Takeover:
         finally:
             sys.meta_path.remove(self)
 
-    def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> machinery.ModuleSpec | None:
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, _target: object = None, /
+    ) -> machinery.ModuleSpec | None:
         """An import hook. A library takes seconds to import, so patch it only on demand."""
-        spec = machinery.PathFinder.find_spec(name, path) if name in (HUGGING_FACE, HUGGING_FACE_ARGUMENTS, *LIGHTNING) else None
+        spec = (
+            machinery.PathFinder.find_spec(name, path)
+            if name in (HUGGING_FACE, HUGGING_FACE_ARGUMENTS, *LIGHTNING)
+            else None
+        )
         if spec and spec.loader:
             execute = spec.loader.exec_module
 
@@ -81,14 +98,22 @@ class Takeover:
             # Stop at the inner loop if possible, because `train` first runs `model_init` and
             # prepares the model.
             has_loop = hasattr(module.Trainer, "_inner_training_loop")
-            self.stop_at(module.Trainer, "_inner_training_loop" if has_loop else "train", is_lightning=False)
+            self.stop_at(
+                module.Trainer, "_inner_training_loop" if has_loop else "train", is_lightning=False
+            )
         elif name in LIGHTNING:
             self.stop_at(module.Trainer, "fit", is_lightning=True)
         if self.is_main and name == HUGGING_FACE_ARGUMENTS:
             # The library warns about Convoy's process group and suggests torchrun, so hide that
             # warning.
-            logging.getLogger(name).addFilter(lambda record: "process group is initialized" not in str(record.msg))
-            self.replace(module.TrainingArguments, "__post_init__", on_device(module.TrainingArguments.__post_init__, self.on_gpu))
+            logging.getLogger(name).addFilter(
+                lambda record: "process group is initialized" not in str(record.msg)
+            )
+            self.replace(
+                module.TrainingArguments,
+                "__post_init__",
+                on_device(module.TrainingArguments.__post_init__, self.on_gpu),
+            )
         elif self.is_main and name in LIGHTNING:
             self.replace(module.Trainer, "__init__", without_hardware(module.Trainer.__init__))
 
@@ -99,7 +124,13 @@ class Takeover:
             named = dict(signature(original).bind(*arguments, **options).arguments)
             trainer = named.pop("self")
             if self.call is None:
-                self.call = TrainerCall(is_lightning, trainer, named, vars(trainer).get("convoy_options", {}), self.calling_line())
+                self.call = TrainerCall(
+                    is_lightning,
+                    trainer,
+                    named,
+                    vars(trainer).get("convoy_options", {}),
+                    self.calling_line(),
+                )
                 # Block the saving methods too, because the script may catch the exception and go on
                 # to save an untrained model.
                 for name in SAVING_METHODS:
@@ -132,10 +163,16 @@ def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[
 
 def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
     """Wraps Lightning's `Trainer.__init__` to record its options and override its hardware."""
-    defaults = {name: parameter.default for name, parameter in signature(construct).parameters.items()}
+    defaults = {
+        name: parameter.default for name, parameter in signature(construct).parameters.items()
+    }
 
     def construct_on_cpu(trainer: Any, **options: Any) -> None:
-        trainer.convoy_options = {name: value for name, value in options.items() if name not in defaults or value != defaults[name]}
+        trainer.convoy_options = {
+            name: value
+            for name, value in options.items()
+            if name not in defaults or value != defaults[name]
+        }
         construct(trainer, **options | LIGHTNING_HARDWARE)
 
     return construct_on_cpu
@@ -148,9 +185,16 @@ def starts_a_trainer(sources: list[bytes]) -> bool:
     if b"__main__" not in sources[0]:
         return False
     nodes = [node for source in sources for node in ast.walk(ast.parse(source))]
-    imported = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
+    imported = {
+        alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names
+    }
     imported |= {node.module for node in nodes if isinstance(node, ast.ImportFrom) and node.module}
     packages = {name.partition(".")[0] for name in imported}
-    calls = {ast.unparse(node.func).rpartition(".")[2] for node in nodes if isinstance(node, ast.Call)}
+    calls = {
+        ast.unparse(node.func).rpartition(".")[2] for node in nodes if isinstance(node, ast.Call)
+    }
     has_trainer = any(b"Trainer" in source or b"LightningCLI" in source for source in sources)
-    return has_trainer and any(package in packages and calls.intersection(names) for package, names in STARTING_CALLS.items())
+    return has_trainer and any(
+        package in packages and calls.intersection(names)
+        for package, names in STARTING_CALLS.items()
+    )

@@ -36,12 +36,19 @@ class Encoder:
         if isinstance(value, Tensor):
             return self.encode_tensor(value, path)
         if isinstance(value, dict):
-            items = [[self.encode(key, path), self.encode(item, f"{path}.{key}")] for key, item in value.items()]
+            items = [
+                [self.encode(key, path), self.encode(item, f"{path}.{key}")]
+                for key, item in value.items()
+            ]
             return ["counter" if isinstance(value, Counter) else "dict", items]
         for kind in (list, tuple, set, deque):
             if isinstance(value, kind):
                 ordered = sorted(value, key=repr) if kind is set else value
-                return [kind.__name__, [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)], getattr(value, "maxlen", None)]
+                return [
+                    kind.__name__,
+                    [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)],
+                    getattr(value, "maxlen", None),
+                ]
         if isinstance(value, bytes):
             return ["bytes", value.hex()]
         numpy = sys.modules.get("numpy")
@@ -49,7 +56,9 @@ class Encoder:
             return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
         self.objects[path] = value
         # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
-        has_state = hasattr(value, "load_state_dict") and not isinstance(value, type | torch.optim.Optimizer)
+        has_state = hasattr(value, "load_state_dict") and not isinstance(
+            value, type | torch.optim.Optimizer
+        )
         return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
 
     def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
@@ -59,7 +68,14 @@ class Encoder:
         # Store the strides, because they select the kernel and so can change the result of an
         # update.
         strides = (tensor if tensor.is_contiguous() else torch.empty_like(tensor)).stride()
-        return ["tensor", name, str(tensor.dtype).removeprefix("torch."), tensor.shape, strides, tensor.is_cpu]
+        return [
+            "tensor",
+            name,
+            str(tensor.dtype).removeprefix("torch."),
+            tensor.shape,
+            strides,
+            tensor.is_cpu,
+        ]
 
 
 class Decoder:
@@ -79,7 +95,12 @@ class Decoder:
     def decode(self, encoded: Any) -> Any:
         match encoded:
             case ["tensor", name, dtype, shape, strides, is_cpu]:
-                tensor = torch.empty_strided(shape, strides, dtype=getattr(torch, dtype), device="cpu" if is_cpu else self.device)
+                tensor = torch.empty_strided(
+                    shape,
+                    strides,
+                    dtype=getattr(torch, dtype),
+                    device="cpu" if is_cpu else self.device,
+                )
                 return tensor.copy_(self.tensors[name].view(tensor.dtype).view(shape))
             case ["dict" | "counter" as kind, items]:
                 mapping = {self.decode(key): self.decode(item) for key, item in items}
@@ -92,10 +113,17 @@ class Decoder:
                 return bytes.fromhex(digits)
             case ["numpy", digits, dtype, shape]:
                 # Indexing with `()` turns a 0-dimensional array back into a scalar.
-                return sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype).reshape(shape)[()]
+                return (
+                    sys.modules["numpy"]
+                    .frombuffer(bytearray.fromhex(digits), dtype)
+                    .reshape(shape)[()]
+                )
             case ["object", path, state]:
                 if path not in self.objects:
-                    raise StateMismatch(f"{path} can't be stored without pickle: use only tensors, numbers, strings, lists and dicts")
+                    raise StateMismatch(
+                        f"{path} can't be stored without pickle: use only tensors, numbers, "
+                        "strings, lists and dicts"
+                    )
                 if state is not None:
                     self.object_states.append((self.objects[path], self.decode(state)))
                 return self.objects[path]

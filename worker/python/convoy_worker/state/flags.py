@@ -16,7 +16,10 @@ class Flags:
 
     def current(self) -> bytes:
         """One byte per module, followed by one byte per parameter."""
-        return bytes([module.training for module in self.modules] + [parameter.requires_grad for parameter in self.parameters])
+        return bytes(
+            [module.training for module in self.modules]
+            + [parameter.requires_grad for parameter in self.parameters]
+        )
 
     def save(self) -> None:
         """Records the current flags as those to restore. Call this at the end of a step."""

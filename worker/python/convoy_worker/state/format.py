@@ -26,7 +26,11 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
     # Start from the model's own state_dict, because it also carries the modules' version metadata.
     entries = model.state_dict()
     for name, value in entries.items():
-        entries[name] = tensors[MODEL_PREFIX + prefix + name] if isinstance(value, Tensor) else extra[prefix + name]
+        entries[name] = (
+            tensors[MODEL_PREFIX + prefix + name]
+            if isinstance(value, Tensor)
+            else extra[prefix + name]
+        )
         if isinstance(value, Tensor) and name.endswith("_extra_state"):
             entries[name] = entries[name].to(value.device, copy=True)
     model.load_state_dict(entries)
@@ -39,29 +43,48 @@ def check_version(tensors: Tensors, version: int) -> None:
     _, entries = json.loads(to_text(tensors[JSON_NAME]))
     stored = dict(entries)["version"]
     if stored > RANKS_VERSION:
-        raise StateMismatch(f"the saved state has format version {stored}, but this worker reads up to {RANKS_VERSION}: upgrade Convoy")
+        raise StateMismatch(
+            f"the saved state has format version {stored}, but this worker reads up to "
+            f"{RANKS_VERSION}: upgrade Convoy"
+        )
     if stored != version:
-        raise StateMismatch("the checkpoint was saved with a different python.form or python.ranks setting: use the original settings")
+        raise StateMismatch(
+            "the checkpoint was saved with a different python.form or python.ranks setting: use the"
+            " original settings"
+        )
 
 
 def check_dtypes(weights: Tensors) -> None:
     for name, tensor in weights.items():
         if tensor.dtype not in DTYPE_NAMES:
-            raise ScriptError(f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of {', '.join(map(str, DTYPE_NAMES))}")
+            raise ScriptError(
+                f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of "
+                f"{', '.join(map(str, DTYPE_NAMES))}"
+            )
 
 
 def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> None:
     if names := sorted(own.keys() ^ stored.keys()):
         raise StateMismatch(
-            f"state_dict keys differ between the saved state and the script's model ({list_names(names)}): create all parameters and buffers in {function}"
+            "state_dict keys differ between the saved state and the script's model "
+            f"({list_names(names)}): create all parameters and buffers in {function}"
         )
     for name, tensor in own.items():
         if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
-            raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the saved state, but {list(tensor.shape)} in the script's model")
+            raise StateMismatch(
+                f"{name} has the shape {list(stored[name].shape)} in the saved state, but "
+                f"{list(tensor.shape)} in the script's model"
+            )
 
 
 def check_order(own: list[str], stored: list[str]) -> None:
     if names := sorted(set(own) ^ set(stored)):
-        raise StateMismatch(f"the saved optimizer and the script's optimizer differ in {list_names(names)}: use the same optimizer class and parameters")
+        raise StateMismatch(
+            f"the saved optimizer and the script's optimizer differ in {list_names(names)}: use the"
+            " same optimizer class and parameters"
+        )
     if own != stored:
-        raise StateMismatch("the order of the optimizer's parameters differs between processes: collect them in a list, not in a set")
+        raise StateMismatch(
+            "the order of the optimizer's parameters differs between processes: collect them in a "
+            "list, not in a set"
+        )

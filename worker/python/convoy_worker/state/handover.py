@@ -10,7 +10,14 @@ import torch
 from torch import Tensor
 
 from convoy_worker.tensors.gpu import CHUNK_BYTES, word_chunks
-from convoy_worker.tensors.packing import WORD_BYTES, Tensors, pack, with_header, words_for, zero_words
+from convoy_worker.tensors.packing import (
+    WORD_BYTES,
+    Tensors,
+    pack,
+    with_header,
+    words_for,
+    zero_words,
+)
 
 
 class Handover:

@@ -18,7 +18,9 @@ from convoy_worker.script.script import Script
 
 # Scripts usually step these once per epoch, so stepping them per batch gets a warning.
 EPOCH_SCHEDULERS = (lr_scheduler.StepLR, lr_scheduler.MultiStepLR, lr_scheduler.ExponentialLR)
-SCHEDULER_FORM = '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
+SCHEDULER_FORM = (
+    '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
+)
 STEP_FORM_CURE = "define setup() and step() instead"
 
 
@@ -37,33 +39,52 @@ class Schedule:
         if self.monitor:
             self.scheduler.step(metrics[self.monitor])
         elif is_timm_scheduler(self.scheduler):
-            (self.scheduler.step if self.scheduler.t_in_epochs else self.scheduler.step_update)(completed)
+            (self.scheduler.step if self.scheduler.t_in_epochs else self.scheduler.step_update)(
+                completed
+            )
         else:
             self.scheduler.step()
 
 
 class Optimization:
-    def __init__(self, script: Script, model: nn.Module, steps: int, clip_norm: float | None) -> None:
+    def __init__(
+        self, script: Script, model: nn.Module, steps: int, clip_norm: float | None
+    ) -> None:
         result = script.call("optimizer", model, steps)
-        self.optimizer, schedulers = result if isinstance(result, tuple | list) and len(result) == 2 else (result, None)
+        self.optimizer, schedulers = (
+            result if isinstance(result, tuple | list) and len(result) == 2 else (result, None)
+        )
         if not hasattr(self.optimizer, "param_groups"):
-            raise ScriptError(f"optimizer() must return an optimizer, or an optimizer and a scheduler, not {type(self.optimizer).__name__}")
+            raise ScriptError(
+                "optimizer() must return an optimizer, or an optimizer and a scheduler, not "
+                f"{type(self.optimizer).__name__}"
+            )
         closure = inspect.signature(type(self.optimizer).step).parameters.get("closure")
         if closure and closure.default is closure.empty:
-            raise ScriptError(f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss once per step: {STEP_FORM_CURE}")
+            raise ScriptError(
+                f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss "
+                f"once per step: {STEP_FORM_CURE}"
+            )
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
-        self.schedules = [parse_schedule(entry, steps, script) for entry in entries if entry is not None]
+        self.schedules = [
+            parse_schedule(entry, steps, script) for entry in entries if entry is not None
+        ]
         self.clip_norm = clip_norm
         names = {id(parameter): name for name, parameter in model.named_parameters()}
         if any(id(parameter) not in names for parameter in self.parameters()):
             raise ScriptError(
-                "the optimizer has a parameter that the model lacks; "
-                "make the parameter an attribute of the model, so that it is saved in checkpoints and copied to new workers"
+                "the optimizer has a parameter that the model lacks; make the parameter an "
+                "attribute of the model, so that it is saved in checkpoints and copied to new "
+                "workers"
             )
         # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
         optimized = set(self.order)
-        self.trained = {name: p for name, p in model.named_parameters() if name in optimized and p.numel() and p.is_floating_point()}
+        self.trained = {
+            name: p
+            for name, p in model.named_parameters()
+            if name in optimized and p.numel() and p.is_floating_point()
+        }
         # Skipped steps and forks trigger this warning, which is harmless there.
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
 
@@ -83,7 +104,10 @@ class Optimization:
 
     def prepare_gradients(self) -> None:
         if len(self.parameters()) != len(self.order):
-            raise ScriptError("parameters were added to the optimizer during training: add them all at the start, and toggle their requires_grad instead")
+            raise ScriptError(
+                "parameters were added to the optimizer during training: add them all at the start,"
+                " and toggle their requires_grad instead"
+            )
         if self.clip_norm is not None:
             nn.utils.clip_grad_norm_(self.trained.values(), self.clip_norm)
         if isinstance(self.optimizer, torch.optim.SparseAdam):
@@ -96,7 +120,9 @@ class Optimization:
             schedule.advance(interval, completed, metrics)
 
     def state_dict(self) -> dict[str, Any]:
-        schedulers = [dict(sorted(schedule.scheduler.state_dict().items())) for schedule in self.schedules]
+        schedulers = [
+            dict(sorted(schedule.scheduler.state_dict().items())) for schedule in self.schedules
+        ]
         return {"optimizer": self.optimizer.state_dict(), "schedulers": schedulers}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -104,11 +130,16 @@ class Optimization:
         for schedule, scheduler_state in zip(self.schedules, state["schedulers"], strict=True):
             schedule.scheduler.load_state_dict(scheduler_state)
 
-    def load_with_own_schedule(self, state: dict[str, Any], steps: int, epochs: int, steps_per_epoch: int) -> None:
+    def load_with_own_schedule(
+        self, state: dict[str, Any], steps: int, epochs: int, steps_per_epoch: int
+    ) -> None:
         """For a fork: takes the optimizer's moments from `state`, but keeps this job's own
         hyperparameters, and replays its schedule through the completed `steps` and `epochs`.
         """
-        load_optimizer(self.optimizer, {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]})
+        load_optimizer(
+            self.optimizer,
+            {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]},
+        )
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
             epoch, within = divmod(step, steps_per_epoch)
@@ -143,22 +174,43 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     scheduler = options.get("scheduler")
     name = type(scheduler).__name__
     if hasattr(scheduler, "param_groups"):
-        raise ScriptError(f"optimizer() returns two optimizers, but only one is supported: use parameter groups, or {STEP_FORM_CURE}")
-    is_valid = options.keys() <= Schedule.__annotations__.keys() and options.get("interval", "step") in ("step", "epoch") and options.get("frequency", 1) > 0
+        raise ScriptError(
+            "optimizer() returns two optimizers, but only one is supported: use parameter groups, "
+            f"or {STEP_FORM_CURE}"
+        )
+    is_valid = (
+        options.keys() <= Schedule.__annotations__.keys()
+        and options.get("interval", "step") in ("step", "epoch")
+        and options.get("frequency", 1) > 0
+    )
     if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
-        raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). Return it directly or as {SCHEDULER_FORM}")
+        raise ScriptError(
+            "the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). "
+            f"Return it directly or as {SCHEDULER_FORM}"
+        )
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
         if scheduler.mode == "max" and (options.get("monitor") or "loss") == "loss":
-            raise ScriptError('ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}')
-        return Schedule(**{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"})
+            raise ScriptError(
+                'ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler":'
+                ' scheduler, "monitor": NAME_OF_A_METRIC}'
+            )
+        return Schedule(
+            **{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"}
+        )
     if name == "PlateauLRScheduler":
-        raise ScriptError("timm's PlateauLRScheduler does not save its whole state: use torch.optim.lr_scheduler.ReduceLROnPlateau")
+        raise ScriptError(
+            "timm's PlateauLRScheduler does not save its whole state: use "
+            "torch.optim.lr_scheduler.ReduceLROnPlateau"
+        )
     if getattr(scheduler, "t_in_epochs", False):
         options = {"interval": "epoch", **options}
     # A `T_max` far below the number of steps was probably meant in epochs.
-    if "interval" not in options and (isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2):
+    if "interval" not in options and (
+        isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2
+    ):
         script.warnings.append(
-            f'{name} advances after each step. If it counts epochs, return {{"scheduler": scheduler, "interval": "epoch"}}; otherwise set "interval": '
-            '"step" to silence this warning'
+            f'{name} advances after each step. If it counts epochs, return {{"scheduler": '
+            'scheduler, "interval": "epoch"}; otherwise set "interval": "step" to silence this '
+            "warning"
         )
     return Schedule(**{**options, "monitor": None})

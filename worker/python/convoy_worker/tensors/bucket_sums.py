@@ -33,17 +33,25 @@ class Rounding(NamedTuple):
 class BucketSums:
     """The sums for a list of parameters. It refers to them by index, and keeps no references."""
 
-    def __init__(self, parameters: list[Tensor], groups: list[int], device: torch.device, is_bitwise: bool) -> None:
+    def __init__(
+        self, parameters: list[Tensor], groups: list[int], device: torch.device, is_bitwise: bool
+    ) -> None:
         """`groups` has a number per parameter. Parameters of different groups share no bucket."""
         self.on_gpu: bool = device.type != "cpu"
         self.is_bitwise = is_bitwise
         sizes = [parameter.numel() for parameter in parameters]
         # Each parameter's offset in `sums` and its bucket, and the length of each bucket.
         offsets, self.bucket_of, lengths = convoy_native.bucket_layout(sizes, groups, self.on_gpu)
-        self.sums = torch.zeros(sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device)
+        self.sums = torch.zeros(
+            sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device
+        )
         # On a CPU, integer sums are converted to floats in place, so `floats` shares memory with
         # `sums`.
-        self.floats = torch.zeros_like(self.sums, dtype=torch.float32) if self.on_gpu and is_bitwise else self.sums.view(torch.float32)
+        self.floats = (
+            torch.zeros_like(self.sums, dtype=torch.float32)
+            if self.on_gpu and is_bitwise
+            else self.sums.view(torch.float32)
+        )
         self.buckets = self.sums.split(lengths)
         self.float_buckets = self.floats.split(lengths)
         # The indexes of the parameters in each bucket.
@@ -54,7 +62,11 @@ class BucketSums:
         for index, (parameter, offset) in enumerate(zip(parameters, offsets, strict=True)):
             self.members[self.bucket_of[index]].append(index)
             self.parts.append(self.sums[offset : offset + parameter.numel()])
-            self.views.append(self.floats.as_strided(parameter.shape, torch.empty_like(parameter).stride(), offset))
+            self.views.append(
+                self.floats.as_strided(
+                    parameter.shape, torch.empty_like(parameter).stride(), offset
+                )
+            )
 
     def in_layout(self, index: int, gradient: Tensor) -> Tensor:
         """Returns the gradient with the dtype and strides of its sum, copying only if needed."""
@@ -63,13 +75,17 @@ class BucketSums:
             return torch.empty_like(view).copy_(gradient.to_dense())
         return gradient
 
-    def add_one_on_cpu(self, index: int, gradient: Tensor, rounding: Rounding, is_first: bool) -> float:
+    def add_one_on_cpu(
+        self, index: int, gradient: Tensor, rounding: Rounding, is_first: bool
+    ) -> float:
         """Adds a gradient to its sum, or overwrites the sum if `is_first`. Returns the gradient's
         magnitude.
         """
         part = self.parts[index]
         scale_and_limit = (rounding.scales[index], rounding.limit) if self.is_bitwise else None
-        return convoy_native.add_gradient(gradient.as_strided(part.shape, (1,)), part, scale_and_limit, is_first)
+        return convoy_native.add_gradient(
+            gradient.as_strided(part.shape, (1,)), part, scale_and_limit, is_first
+        )
 
     def add_all_on_gpu(self, bucket: int, gradients: dict[int, Tensor], rounding: Rounding) -> None:
         values = list(gradients.values())
@@ -104,7 +120,9 @@ def magnitudes_of(tensors: list[Tensor]) -> list[float]:
         extremes = [torch.aminmax(tensor.detach()) for tensor in tensors]
         values = [max(-lowest.item(), highest.item()) for lowest, highest in extremes]
     else:
-        (values,) = read_vectors([torch.stack(torch._foreach_norm([tensor.detach() for tensor in tensors], math.inf))])
+        (values,) = read_vectors(
+            [torch.stack(torch._foreach_norm([tensor.detach() for tensor in tensors], math.inf))]
+        )
     # `abs` turns -0.0 into 0.0, because magnitudes are later compared by their bit patterns.
     return [math.inf if math.isnan(value) else abs(value) for value in values]
 

@@ -40,11 +40,17 @@ def flat_bytes(tensor: Tensor) -> Tensor:
 
 def is_expanded(tensor: Tensor) -> bool:
     """Whether the tensor is the result of `expand`. It can't be written to, so it is a constant."""
-    return any(stride == 0 and size > 1 for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return any(
+        stride == 0 and size > 1 for size, stride in zip(tensor.shape, tensor.stride(), strict=True)
+    )
 
 
 def from_bytes(data: bytearray, dtype: str, shape: list[int]) -> Tensor:
-    return torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape) if data else torch.empty(shape, dtype=DTYPES[dtype])
+    return (
+        torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape)
+        if data
+        else torch.empty(shape, dtype=DTYPES[dtype])
+    )
 
 
 def from_text(text: str) -> Tensor:
@@ -62,7 +68,9 @@ def digest(tensors: Iterable[Tensor]) -> str:
 
 def describe(tensors: Tensors) -> list[tuple[str, str, list[int]]]:
     """The name, dtype and shape of each tensor."""
-    return [(name, DTYPE_NAMES[tensor.dtype], list(tensor.shape)) for name, tensor in tensors.items()]
+    return [
+        (name, DTYPE_NAMES[tensor.dtype], list(tensor.shape)) for name, tensor in tensors.items()
+    ]
 
 
 def pack(tensors: Tensors) -> Tensor:
@@ -107,7 +115,11 @@ def words_for(byte_count: int) -> int:
 def pack_text(text: str) -> Tensor:
     """The text as words. It must not end with NUL."""
     data = text.encode(errors="replace")
-    return from_bytes(bytearray(data.ljust(words_for(len(data)) * WORD_BYTES, b"\0")), "I64", [words_for(len(data))])
+    return from_bytes(
+        bytearray(data.ljust(words_for(len(data)) * WORD_BYTES, b"\0")),
+        "I64",
+        [words_for(len(data))],
+    )
 
 
 def unpack_text(words: Tensor) -> str:

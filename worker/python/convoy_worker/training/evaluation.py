@@ -31,12 +31,24 @@ class Evaluation:
         if self.metrics is not None:
             script.provided["metrics"] = self.metrics
         if self.metrics is not None and "evaluate" not in script.functions:
-            raise ScriptError("the script defines metrics(), so it must also define evaluate(model, batch, metrics) to update them")
+            raise ScriptError(
+                "the script defines metrics(), so it must also define evaluate(model, batch, "
+                "metrics) to update them"
+            )
         # The metrics by name. A single metric or collection gets the name "".
-        self.named: dict[str, Any] = dict(self.metrics) if isinstance(self.metrics, dict) else {} if self.metrics is None else {"": self.metrics}
+        self.named: dict[str, Any] = (
+            dict(self.metrics)
+            if isinstance(self.metrics, dict)
+            else {}
+            if self.metrics is None
+            else {"": self.metrics}
+        )
         for metric in self.named.values():
             if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
-                raise ScriptError(f"metrics() must return a torchmetrics Metric or MetricCollection, or a dict of them, not {type(metric).__name__}")
+                raise ScriptError(
+                    "metrics() must return a torchmetrics Metric or MetricCollection, or a dict of "
+                    f"them, not {type(metric).__name__}"
+                )
             metric.to(device)
         self.begin()
 
@@ -67,18 +79,26 @@ class Evaluation:
                 # Of metrics that share state (a "compute group"), a collection updates only one.
                 # Calling values() copies the state to the others.
                 module.values()
-        return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
+        return [
+            module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)
+        ]
 
     def add(self, results: Any, first_sample: int, samples: int) -> None:
         """Adds what `evaluate` returned for a batch."""
         if not isinstance(results, Mapping | None):
-            raise ScriptError(f"evaluate() must return a dict of metrics or None, not {type(results).__name__}")
+            raise ScriptError(
+                f"evaluate() must return a dict of metrics or None, not {type(results).__name__}"
+            )
         if isinstance(results, BatchOutputs):
             self.outputs.append((first_sample, results.outputs))
         for name, value in (results or {}).items():
             # A value is either a (sum, count) pair or a mean over the batch's samples.
             is_pair = isinstance(value, tuple | list) and len(value) == 2
-            total, count = (as_number(name, value[0]), as_number(name, value[1])) if is_pair else (as_number(name, value) * samples, samples)
+            total, count = (
+                (as_number(name, value[0]), as_number(name, value[1]))
+                if is_pair
+                else (as_number(name, value) * samples, samples)
+            )
             self.sums.append((name, total, count))
 
     def enter_shard(self, shard: int | None) -> None:
@@ -95,7 +115,9 @@ class Evaluation:
         """Describes each result of the current shard, for comparisons."""
         digests = {name: repr((total, count)) for name, total, count in add_up(self.sums)}
         for index, metric in enumerate(self.all_metrics()):
-            digests[f"metric {index} ({type(metric).__name__})"] = digest(Encoder(copy_states(metric)).tensors.values())
+            digests[f"metric {index} ({type(metric).__name__})"] = digest(
+                Encoder(copy_states(metric)).tensors.values()
+            )
         return digests
 
     def export(self) -> Tensor:
@@ -105,21 +127,37 @@ class Evaluation:
 
     def merge(self, exports: list[Tensor]) -> dict[str, float]:
         """The metrics over the shards of all workers."""
-        shards = {shard: result for packed in exports for shard, result in Decoder(unpack(packed), self.device, {}).value.items()}
+        shards = {
+            shard: result
+            for packed in exports
+            for shard, result in Decoder(unpack(packed), self.device, {}).value.items()
+        }
         # Per shard, in shard order: its rows of sums, and its list with a state per metric.
         sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
         # The outputs of all batches, keyed by each batch's first sample.
         outputs = dict(batch for parts in shards.values() for batch in parts[2:])
-        results = {name: total / count if count else float("nan") for name, total, count in add_up([row for rows in sums for row in rows])}
+        results = {
+            name: total / count if count else float("nan")
+            for name, total, count in add_up([row for rows in sums for row in rows])
+        }
         for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
             merge_states(metric, metric_states)
-        summary = self.script.call("summarize", self.metrics) if "summarize" in self.script.functions else self.scalars()
+        summary = (
+            self.script.call("summarize", self.metrics)
+            if "summarize" in self.script.functions
+            else self.scalars()
+        )
         if outputs and self.script.summarize_outputs:
-            summary = self.script.summarize_outputs([outputs[first_sample] for first_sample in sorted(outputs)])
+            summary = self.script.summarize_outputs(
+                [outputs[first_sample] for first_sample in sorted(outputs)]
+            )
         results.update((name, as_number(name, value)) for name, value in summary.items())
         self.begin()
         # "Loss" and "Accuracy" are recognized in any case; other names are kept as they are.
-        return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}
+        return {
+            str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value
+            for name, value in results.items()
+        }
 
     def scalars(self) -> dict[str, Any]:
         """Computes the metrics and returns those that are a single number."""
@@ -127,17 +165,27 @@ class Evaluation:
         for name, metric in self.named.items():
             value = metric.compute()
             prefix = f"{name}." if len(self.named) > 1 else ""
-            results.update({prefix + key: item for key, item in value.items()} if isinstance(value, Mapping) else {name or type(metric).__name__: value})
+            results.update(
+                {prefix + key: item for key, item in value.items()}
+                if isinstance(value, Mapping)
+                else {name or type(metric).__name__: value}
+            )
         # Exclude the per-class results of mean average precision by name, because they look like
         # scalars if there is only one class.
-        return {name: value for name, value in results.items() if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))}
+        return {
+            name: value
+            for name, value in results.items()
+            if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))
+        }
 
 
 def as_number(name: str, value: Any) -> float:
     try:
         return float(value)
     except (TypeError, ValueError, RuntimeError):
-        raise ScriptError(f"the metric {name!r} must be one number or a (sum, count) pair, not {str(value)[:100]}") from None
+        raise ScriptError(
+            f"the metric {name!r} must be one number or a (sum, count) pair, not {str(value)[:100]}"
+        ) from None
 
 
 def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float]]:
@@ -150,7 +198,10 @@ def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float
 
 
 def copy_states(metric: Any) -> dict[str, Any]:
-    return {name: state.clone() if isinstance(state, Tensor) else list(state) for name, state in metric.metric_state.items()}
+    return {
+        name: state.clone() if isinstance(state, Tensor) else list(state)
+        for name, state in metric.metric_state.items()
+    }
 
 
 def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
@@ -164,4 +215,9 @@ def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
             setattr(metric, name, reduction(stacked) if reduction else stacked)
     # Mark the metric as updated, drop its cached result, and stop compute() from synchronizing
     # state that is already merged.
-    metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = len(states), None, False, False
+    metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = (
+        len(states),
+        None,
+        False,
+        False,
+    )

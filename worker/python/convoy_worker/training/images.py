@@ -17,7 +17,10 @@ MAX_FILE_BYTES = 8 << 20
 CHANNELS = (1, 3, 4)
 # The gap in pixels between the images of a batch in a grid.
 GAP = 2
-KINDS = "a tensor or array of the shape [H, W], [C, H, W], [H, W, C] or [N, C, H, W] with 1, 3 or 4 channels, a PIL image or a Matplotlib figure"
+KINDS = (
+    "a tensor or array of the shape [H, W], [C, H, W], [H, W, C] or [N, C, H, W] with 1, 3 or 4 "
+    "channels, a PIL image or a Matplotlib figure"
+)
 
 
 class ImageTooLarge(Exception):
@@ -25,7 +28,11 @@ class ImageTooLarge(Exception):
 
 
 def encode(name: str, image: Any) -> bytes:
-    file = encode_figure(image) if hasattr(image, "savefig") else encode_pixels(as_grid(as_bytes(as_batch(name, image))))
+    file = (
+        encode_figure(image)
+        if hasattr(image, "savefig")
+        else encode_pixels(as_grid(as_bytes(as_batch(name, image))))
+    )
     if len(file) > MAX_FILE_BYTES:
         raise ImageTooLarge(f"its file is larger than {MAX_FILE_BYTES >> 20} MiB")
     return file
@@ -53,12 +60,18 @@ def as_batch(name: str, image: Any) -> Tensor:
     if hasattr(image, "convert") and hasattr(image, "tobytes"):
         check_size(image.width, image.height)
         content = bytearray(image.convert("RGB").tobytes())
-        return torch.frombuffer(content, dtype=torch.uint8).view(1, image.height, image.width, 3).permute(0, 3, 1, 2)
+        return (
+            torch.frombuffer(content, dtype=torch.uint8)
+            .view(1, image.height, image.width, 3)
+            .permute(0, 3, 1, 2)
+        )
     if not isinstance(image, Tensor) and hasattr(image, "__array__"):
         # Copy the array, since it may have negative strides, which torch does not support.
         image = torch.from_numpy(image.__array__().copy())
     if not isinstance(image, Tensor):
-        raise ScriptError(f"report() returns a {type(image).__name__} as {name!r}, but an image must be {KINDS}")
+        raise ScriptError(
+            f"report() returns a {type(image).__name__} as {name!r}, but an image must be {KINDS}"
+        )
     batch = image.detach().cpu()
     if batch.ndim in (2, 3):
         # Add leading dimensions of size 1, up to four dimensions.
@@ -67,7 +80,10 @@ def as_batch(name: str, image: Any) -> Tensor:
         # The channels are last.
         batch = batch.permute(0, 3, 1, 2)
     if batch.ndim != 4 or batch.shape[1] not in CHANNELS or not batch.numel():
-        raise ScriptError(f"report() returns an array of shape {list(image.shape)} as {name!r}, but an image must be {KINDS}")
+        raise ScriptError(
+            f"report() returns an array of shape {list(image.shape)} as {name!r}, but an image must"
+            f" be {KINDS}"
+        )
     # Drop an alpha channel, and repeat a grey one.
     return batch[:, :3].expand(-1, 3, -1, -1)
 

@@ -18,7 +18,10 @@ MAX_NAME_BYTES = 64
 RESERVED_NAMES = ("loss", "learning_rate")
 # The name prefix of all training curves.
 PREFIX = "train/"
-NAME_WARNING = f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} printable bytes"
+NAME_WARNING = (
+    f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} "
+    "printable bytes"
+)
 
 
 class ShardValues:
@@ -37,7 +40,10 @@ class ShardValues:
             if name is None:
                 warn(NAME_WARNING)
             elif number is None:
-                warn(f"a logged {describe(value)} is not recorded; only a number or a 1-D tensor, which is averaged, can be logged")
+                warn(
+                    f"a logged {describe(value)} is not recorded; only a number or a 1-D tensor, "
+                    "which is averaged, can be logged"
+                )
             elif isinstance(number, Tensor):
                 # Insert a placeholder, which keeps the names in order.
                 self.values[name] = 0.0
@@ -70,7 +76,10 @@ def as_scalar(value: Any) -> float | Tensor | None:
     if isinstance(value, Real):
         return float(value)
     if not isinstance(value, Tensor):
-        is_numpy_number = getattr(value, "size", None) == 1 and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf"
+        is_numpy_number = (
+            getattr(value, "size", None) == 1
+            and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf"
+        )
         return float(value.item()) if is_numpy_number else None
     if value.is_complex() or (value.numel() != 1 and (value.ndim != 1 or not len(value))):
         return None
@@ -82,11 +91,19 @@ def as_scalar(value: Any) -> float | Tensor | None:
 
 
 def describe(value: Any) -> str:
-    return f"tensor with {value.ndim} dimensions" if isinstance(value, Tensor) else type(value).__name__
+    return (
+        f"tensor with {value.ndim} dimensions"
+        if isinstance(value, Tensor)
+        else type(value).__name__
+    )
 
 
-def read_with_values(vectors: list[Tensor], shards: list[ShardValues]) -> tuple[list[list[Any]], list[list[tuple[str, float]]]]:
+def read_with_values(
+    vectors: list[Tensor], shards: list[ShardValues]
+) -> tuple[list[list[Any]], list[list[tuple[str, float]]]]:
     """Reads `vectors` and the values of each shard with one wait for the GPU."""
     lists = read_vectors([*vectors, *(vector for shard in shards for vector in shard.unread)])
     unread = iter(lists[len(vectors) :])
-    return lists[: len(vectors)], [shard.complete([next(unread) for _ in shard.unread]) for shard in shards]
+    return lists[: len(vectors)], [
+        shard.complete([next(unread) for _ in shard.unread]) for shard in shards
+    ]

@@ -19,20 +19,35 @@ def build_model(script: Script) -> nn.Module:
         model = model.module
     if not isinstance(model, nn.Module):
         raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
-    if lazy := [name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)]:
-        raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model() to initialise its lazy layers")
-    if not script.has_ranks and any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
+    if lazy := [
+        name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)
+    ]:
+        raise ScriptError(
+            f"the shape of {list_names(lazy)} is not known yet: call the model once in model() to "
+            "initialise its lazy layers"
+        )
+    if not script.has_ranks and any(
+        isinstance(module, nn.SyncBatchNorm) for module in model.modules()
+    ):
         need("python.ranks", True)
-        script.warnings.append("SyncBatchNorm sees only one data shard, like plain BatchNorm; to use whole-batch statistics, set python.ranks = true")
+        script.warnings.append(
+            "SyncBatchNorm sees only one data shard, like plain BatchNorm; to use whole-batch "
+            "statistics, set python.ranks = true"
+        )
     enter_training_mode(script, model)
     return model
 
 
 def enter_training_mode(script: Script, model: nn.Module) -> None:
     """Calls `train()`, unless only some parts of the model, such as a teacher, are in eval mode."""
-    in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
+    in_eval_mode = [
+        f"model.{name}" for name, module in model.named_modules() if not module.training
+    ]
     if model.training and in_eval_mode:
-        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, call .train() on the model before returning it")
+        script.warnings.append(
+            f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, call "
+            ".train() on the model before returning it"
+        )
     else:
         model.train()
 
@@ -48,7 +63,10 @@ def split_result(returned: Any) -> tuple[Any, Mapping[Any, Any]]:
         return returned, {}
     if "loss" not in returned:
         names = list_names(map(repr, returned)) or "no entries"
-        raise ScriptError(f'loss() returns a dict with {names}, but needs the entry "loss" to train on, as in {{"loss": sum(terms.values()), **terms}}')
+        raise ScriptError(
+            f'loss() returns a dict with {names}, but needs the entry "loss" to train on, as in '
+            '{"loss": sum(terms.values()), **terms}'
+        )
     return returned["loss"], returned
 
 
@@ -56,9 +74,21 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
     """Returns the mean loss of a batch, and the per-sample results if `loss` has one value per
     sample. If `samples` is given, such a loss must have that many values.
     """
-    if isinstance(loss, Tensor) and loss.ndim == 1 and len(loss) > 0 and samples in (None, len(loss)):
+    if (
+        isinstance(loss, Tensor)
+        and loss.ndim == 1
+        and len(loss) > 0
+        and samples in (None, len(loss))
+    ):
         return loss.float().mean(), sample_results(loss)
     if not isinstance(loss, Tensor) or loss.numel() != 1:
-        found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
-        raise ScriptError(f"loss() must return a scalar tensor (the batch mean) or one loss per sample, not {found}")
+        found = (
+            f"a tensor of shape {list(loss.shape)}"
+            if isinstance(loss, Tensor)
+            else type(loss).__name__
+        )
+        raise ScriptError(
+            "loss() must return a scalar tensor (the batch mean) or one loss per sample, not "
+            f"{found}"
+        )
     return loss.float().reshape(()), None

@@ -62,7 +62,14 @@ class Replica(ABC):
     # Set for one step of `convoy replay --pdb`.
     debugger: "Debugger | None" = None
 
-    def __init__(self, spec: dict[str, Any], on_gpu: bool, classes: int | None, data_shards: int, adapt: Adapt) -> None:
+    def __init__(
+        self,
+        spec: dict[str, Any],
+        on_gpu: bool,
+        classes: int | None,
+        data_shards: int,
+        adapt: Adapt,
+    ) -> None:
         """Imports the script and opens its datasets. `classes` is given only if the data comes from
         Convoy's own readers instead.
         """
@@ -79,19 +86,33 @@ class Replica(ABC):
         if on_gpu:
             torch.cuda.init()
         self.seeder = Seeder(self.training["seed"])
-        provided = {"epochs": self.training["epochs"], "global_batch": self.training["global_batch"], "device": self.device}
+        provided = {
+            "epochs": self.training["epochs"],
+            "global_batch": self.training["global_batch"],
+            "device": self.device,
+        }
         path = Path(self.python["script"]).absolute()
         self.warning_log = WarningLog()
         self.join_world(path)
         self.seeder.seed("import")
         self.sources = Sources(self.warning_log.warn)
-        self.script = Script(path, spec, provided | ({"classes": classes} if classes else {}), self.warning_log, adapt)
+        self.script = Script(
+            path,
+            spec,
+            provided | ({"classes": classes} if classes else {}),
+            self.warning_log,
+            adapt,
+        )
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
         self.sampler: Sampler | None = None
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
-        if (self.script.has_ranks or self.sampler) and not self.script.is_main and (stated := stated_batch(self.script, data_shards)):
+        if (
+            (self.script.has_ranks or self.sampler)
+            and not self.script.is_main
+            and (stated := stated_batch(self.script, data_shards))
+        ):
             # Such scripts tend to rely on their batch size, so even a trial run needs it. Round it
             # up to a multiple of the number of data shards.
             need("training.global_batch", stated + -stated % data_shards)
@@ -141,7 +162,9 @@ class Replica(ABC):
         """Makes later steps compute only the first data shard, as a single-process trial does."""
 
     @abstractmethod
-    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+    def run_in_eval_mode(
+        self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]
+    ) -> Any:
         """Calls `function` with the first argument of the script's `evaluate`. Leaves the buffers
         and flags unchanged.
         """
@@ -152,9 +175,14 @@ class Replica(ABC):
 
     def sample_counts(self) -> list[int]:
         """The numbers of training and validation samples. A sampler decides the first, if any."""
-        return [self.sampler.draws if self.sampler else self.datasets.samples, self.datasets.validation_samples]
+        return [
+            self.sampler.draws if self.sampler else self.datasets.samples,
+            self.datasets.validation_samples,
+        ]
 
-    def build(self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None) -> list[Tensor]:
+    def build(
+        self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None
+    ) -> list[Tensor]:
         """Builds everything else. Returns the tensors that every step all-reduces."""
         script = self.script
         datasets = self.datasets
@@ -172,13 +200,25 @@ class Replica(ABC):
         if self.is_bitwise and self.device.type != "cpu":
             prefer_native_roi_align()
         modules = script.modules()
-        self.attributes = Attributes({**roots, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
+        self.attributes = Attributes(
+            {**roots, "dataset": datasets.training, "validation_dataset": datasets.validation},
+            modules,
+        )
         self.attributes.skipped_ids.update(map(id, script.ignored_objects))
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
-        script.warnings.extend(fork_warnings(Attributes({"dataset": datasets.training, "validation_dataset": datasets.validation}, modules)))
-        self.loader = Loader(SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes)
+        script.warnings.extend(
+            fork_warnings(
+                Attributes(
+                    {"dataset": datasets.training, "validation_dataset": datasets.validation},
+                    modules,
+                )
+            )
+        )
+        self.loader = Loader(
+            SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes
+        )
         self.handover = Handover(self.device)
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
@@ -219,7 +259,11 @@ class Replica(ABC):
         return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
 
     def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:
-        return self.debugger.examining_exceptions(subject) if self.debugger else contextlib.nullcontext()
+        return (
+            self.debugger.examining_exceptions(subject)
+            if self.debugger
+            else contextlib.nullcontext()
+        )
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
@@ -227,7 +271,9 @@ class Replica(ABC):
     def progress(self, step: int) -> Progress:
         length = self.steps_per_epoch
         ends_epoch = (step + 1) % length == 0 or step + 1 == self.steps
-        return Progress(step, step // length, ends_epoch, self.steps, length, self.training["epochs"])
+        return Progress(
+            step, step // length, ends_epoch, self.steps, length, self.training["epochs"]
+        )
 
     def autocast(self) -> contextlib.AbstractContextManager[Any]:
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
@@ -241,7 +287,9 @@ class Replica(ABC):
         """Adds a validation batch to the evaluation."""
         batch = self.fetch(source)
         self.evaluation.enter_shard(shard)
-        results = self.run_in_eval_mode(lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample))
+        results = self.run_in_eval_mode(
+            lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample)
+        )
         self.evaluation.add(results, first_sample, samples)
 
     def report(self, steps: int) -> None:
@@ -251,7 +299,9 @@ class Replica(ABC):
             with torch.no_grad(), self.autocast():
                 return self.script.call("report", model, self.progress(max(steps - 1, 0)))
 
-        save_images(self.run_in_eval_mode(call_report, 0, ("report",)), steps, self.warning_log.warn_once)
+        save_images(
+            self.run_in_eval_mode(call_report, 0, ("report",)), steps, self.warning_log.warn_once
+        )
 
     def call_evaluate(self, model: Any, batch: Any) -> Any:
         script = self.script
@@ -270,8 +320,14 @@ class Replica(ABC):
     def check_monitors(self, names: list[str]) -> None:
         for monitor in self.monitors():
             if monitor not in names:
-                cure = f'set its "monitor" to one of {", ".join(names)}' if names else "define validation_dataset()"
-                raise ScriptError(f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}")
+                cure = (
+                    f'set its "monitor" to one of {", ".join(names)}'
+                    if names
+                    else "define validation_dataset()"
+                )
+                raise ScriptError(
+                    f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}"
+                )
 
 
 def mean_of(loss: Any) -> Any:

@@ -21,13 +21,26 @@ MAX_NAME_BYTES = 64
 def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
     """An image that exceeds a limit or can't be written causes only a warning."""
     if not isinstance(returned, Mapping | None):
-        raise ScriptError(f'report() must return a dict of images, such as {{"samples": tensor}}, or None, not {type(returned).__name__}')
+        raise ScriptError(
+            'report() must return a dict of images, such as {"samples": tensor}, or None, not '
+            f"{type(returned).__name__}"
+        )
     images = list((returned or {}).items())
     if len(images) > MAX_IMAGES:
-        warn(f"report() returns more than {MAX_IMAGES} images, and only the first are saved: stack related images into one batch under a single name")
+        warn(
+            f"report() returns more than {MAX_IMAGES} images, and only the first are saved: stack "
+            "related images into one batch under a single name"
+        )
     for name, image in images[:MAX_IMAGES]:
-        if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
-            raise ScriptError(f"report() returns an image named {name!r:.100}, but a name must be a string of 1 to {MAX_NAME_BYTES} printable bytes")
+        if not (
+            isinstance(name, str)
+            and name.isprintable()
+            and 0 < len(name.encode()) <= MAX_NAME_BYTES
+        ):
+            raise ScriptError(
+                f"report() returns an image named {name!r:.100}, but a name must be a string of 1 "
+                f"to {MAX_NAME_BYTES} printable bytes"
+            )
         try:
             write_whole(image_path(name, steps), encode(name, image))
         except ImageTooLarge as error:
@@ -43,7 +56,9 @@ def save_model_files(script: Script) -> None:
             script.save_model_files(OUTPUT_FOLDER)
             script.save_model_files = None
         except OSError as error:
-            script.warn_once(f"the model's configuration could not be saved in {OUTPUT_FOLDER}: {error.strerror}")
+            script.warn_once(
+                f"the model's configuration could not be saved in {OUTPUT_FOLDER}: {error.strerror}"
+            )
 
 
 def image_path(name: str, steps: int) -> Path:

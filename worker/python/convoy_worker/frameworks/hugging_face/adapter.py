@@ -45,7 +45,10 @@ def adapt(script: Script, call: TrainerCall) -> None:
     if call.trainer.eval_dataset is not None:
         loader = call.trainer.get_eval_dataloader()
         Recipe(script).check_validation_batch(call.trainer.args.per_device_eval_batch_size)
-        script.functions.update(validation_dataset=lambda: loader.dataset, validation_collate=lambda samples: loader.collate_fn(samples))
+        script.functions.update(
+            validation_dataset=lambda: loader.dataset,
+            validation_collate=lambda samples: loader.collate_fn(samples),
+        )
         script.functions["evaluate"] = adapter.evaluate
         script.summarize_outputs = adapter.compute_metrics if call.trainer.compute_metrics else None
     script.save_model_files = adapter.save_model_files
@@ -72,22 +75,36 @@ class Adapter:
         # Capture logged values. Patch the base class, so that a subclass's override still runs.
         transformers.Trainer.log = lambda _trainer, values, *_, **__: self.logged.update(values)
         if isinstance(self.train_loader.dataset, data.IterableDataset):
-            raise ScriptError("the Trainer's train_dataset is streamed, but workers load samples by index: load it without streaming=True")
+            raise ScriptError(
+                "the Trainer's train_dataset is streamed, but workers load samples by index: load "
+                "it without streaming=True"
+            )
         sampler = sampler_of(self.train_loader)
-        if not isinstance(sampler, data.RandomSampler) or len(sampler) != len(self.train_loader.dataset) or sampler.replacement:
+        if (
+            not isinstance(sampler, data.RandomSampler)
+            or len(sampler) != len(self.train_loader.dataset)
+            or sampler.replacement
+        ):
             need("python.sampler", True)
             if not script.has_sampler:
-                script.warnings.append(f"the Trainer's {type(sampler).__name__} is not used; to use it, set python.sampler = true")
+                script.warnings.append(
+                    f"the Trainer's {type(sampler).__name__} is not used; to use it, set "
+                    "python.sampler = true"
+                )
         state_recipe(Recipe(script), self.trainer, self.train_loader)
         if not isinstance(self.trainer.model, transformers.PreTrainedModel):
             script.warnings.append(
-                f"{type(self.trainer.model).__name__} is not a PreTrainedModel: load the trained weights with load_state_dict(), not from_pretrained()"
+                f"{type(self.trainer.model).__name__} is not a PreTrainedModel: load the trained "
+                "weights with load_state_dict(), not from_pretrained()"
             )
 
     def model(self) -> Any:
         model = self.trainer.model
         # Older versions of the Trainer do this only in their loop.
-        if vars(self.trainer.args).get("gradient_checkpointing") and not model.is_gradient_checkpointing:
+        if (
+            vars(self.trainer.args).get("gradient_checkpointing")
+            and not model.is_gradient_checkpointing
+        ):
             model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
         if dtype := AUTOCAST_TYPES.get(self.script.training["precision"]):
             # Disable the cast cache: a weight that was cast in a pass without gradients would stay
@@ -108,16 +125,27 @@ class Adapter:
         # reached through a global Trainer.
         self.script.ignored_objects.append(trainer.lr_scheduler)
         if callable(getattr(trainer.optimizer, "train", None)):
-            raise ScriptError(f"{type(trainer.optimizer).__name__} is not supported because it changes the weights for each evaluation: choose another --optim")
+            raise ScriptError(
+                f"{type(trainer.optimizer).__name__} is not supported because it changes the "
+                "weights for each evaluation: choose another --optim"
+            )
         if type(trainer.lr_scheduler).__name__ == "GreedyLR":
-            raise ScriptError("Convoy does not support GreedyLR: choose another --lr_scheduler_type, such as reduce_lr_on_plateau")
+            raise ScriptError(
+                "Convoy does not support GreedyLR: choose another --lr_scheduler_type, such as "
+                "reduce_lr_on_plateau"
+            )
         if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
-            return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "monitor": metric_name(trainer.args.metric_for_best_model or "loss")}
+            return trainer.optimizer, {
+                "scheduler": trainer.lr_scheduler,
+                "monitor": metric_name(trainer.args.metric_for_best_model or "loss"),
+            }
         return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
 
     def set_position(self, steps: int) -> None:
         """Updates the Trainer's progress, which a subclass may use to schedule its loss."""
-        steps_per_pass = math.ceil(len(self.train_loader.dataset) / self.script.training["global_batch"])
+        steps_per_pass = math.ceil(
+            len(self.train_loader.dataset) / self.script.training["global_batch"]
+        )
         self.trainer.state.global_step = steps
         self.trainer.state.epoch = steps / steps_per_pass
 
@@ -131,9 +159,15 @@ class Adapter:
         # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
         # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
         # the loss divides by that count.
-        scale = trainer.args.gradient_accumulation_steps if sums_accumulated_losses(trainer, items) else 1
+        scale = (
+            trainer.args.gradient_accumulation_steps
+            if sums_accumulated_losses(trainer, items)
+            else 1
+        )
         with self.in_full_precision(), trainer.compute_loss_context_manager():
-            loss = trainer.compute_loss(model, inputs, num_items_in_batch=None if items is None else items * scale)
+            loss = trainer.compute_loss(
+                model, inputs, num_items_in_batch=None if items is None else items * scale
+            )
         return self.logged | {"loss": loss * scale}
 
     def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
@@ -144,7 +178,9 @@ class Adapter:
     def predict(self, model: Any, batch: Any) -> Mapping[str, Any]:
         trainer = self.trainer
         # The third argument is `prediction_loss_only`.
-        loss, predictions, labels = trainer.prediction_step(model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys)
+        loss, predictions, labels = trainer.prediction_step(
+            model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys
+        )
         means = {} if loss is None else {"loss": loss}
         if predictions is None or labels is None:
             return means
@@ -158,10 +194,17 @@ class Adapter:
         for batch_predictions, batch_labels in outputs:
             predictions.add(batch_predictions)
             labels.add(batch_labels)
-        metrics = self.trainer.compute_metrics(transformers.EvalPrediction(predictions=predictions.get_arrays(), label_ids=labels.get_arrays()))
+        metrics = self.trainer.compute_metrics(
+            transformers.EvalPrediction(
+                predictions=predictions.get_arrays(), label_ids=labels.get_arrays()
+            )
+        )
         numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
         if others := [name for name, value in metrics.items() if not is_number(value)]:
-            self.script.warn_once(f"these results of compute_metrics are not scalars, so they are not recorded: {', '.join(others)}")
+            self.script.warn_once(
+                "these results of compute_metrics are not scalars, so they are not recorded: "
+                f"{', '.join(others)}"
+            )
         return numbers
 
     def save_model_files(self, folder: Path) -> None:
@@ -174,7 +217,9 @@ class Adapter:
             if model.can_generate():
                 # Avoid `save_pretrained`, which raises an error for settings that `generate` only
                 # warns about.
-                model.generation_config.to_json_file(folder / transformers.utils.GENERATION_CONFIG_NAME)
+                model.generation_config.to_json_file(
+                    folder / transformers.utils.GENERATION_CONFIG_NAME
+                )
         processor = self.trainer.processing_class
         if processor is None:
             processor = getattr(self.trainer.data_collator, "tokenizer", None)
@@ -189,7 +234,9 @@ def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
     stated = getattr(trainer, "loss_is_scaled_for_ga", None)
     if stated is not None:
         return stated
-    return trainer.compute_loss_func is not None or (trainer.model_accepts_loss_kwargs and items is not None)
+    return trainer.compute_loss_func is not None or (
+        trainer.model_accepts_loss_kwargs and items is not None
+    )
 
 
 def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:
@@ -203,7 +250,10 @@ def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:
 def set_generation_options(trainer: Any) -> None:
     """Does the work of `Seq2SeqTrainer.evaluate`, which is not run."""
     if isinstance(trainer, transformers.Seq2SeqTrainer):
-        options = {"max_length": trainer.args.generation_max_length, "num_beams": trainer.args.generation_num_beams}
+        options = {
+            "max_length": trainer.args.generation_max_length,
+            "num_beams": trainer.args.generation_num_beams,
+        }
         trainer._gen_kwargs = {name: value for name, value in options.items() if value is not None}
 
 
@@ -219,17 +269,26 @@ def remove_collator_seed(collator: Any) -> None:
 def check_supported(script: Script, call: TrainerCall) -> None:
     trainer = call.trainer
     if script.has_ranks:
-        raise ScriptError('python.ranks is not supported with a Hugging Face Trainer: set python.ranks = false and python.form = "loss"')
+        raise ScriptError(
+            "python.ranks is not supported with a Hugging Face Trainer: set python.ranks = false "
+            'and python.form = "loss"'
+        )
     if call.arguments.get("resume_from_checkpoint"):
         raise ScriptError(
-            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}. "
-            "Remove resume_from_checkpoint or choose an empty --output_dir. To start from the checkpoint's weights, load the model from that folder"
+            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint "
+            f"{call.arguments['resume_from_checkpoint']}. Remove resume_from_checkpoint or choose "
+            "an empty --output_dir. To start from the checkpoint's weights, load the model from "
+            "that folder"
         )
     if isinstance(trainer.eval_dataset, dict):
-        raise ScriptError("the Trainer has several evaluation sets, but Convoy supports only one: pass one of them as eval_dataset")
+        raise ScriptError(
+            "the Trainer has several evaluation sets, but Convoy supports only one: pass one of "
+            "them as eval_dataset"
+        )
     if trainer.args.batch_eval_metrics:
         raise ScriptError(
-            "batch_eval_metrics is not supported, since each worker sees only some batches: turn it off, and compute metrics on all predictions at once"
+            "batch_eval_metrics is not supported, since each worker sees only some batches: turn it"
+            " off, and compute metrics on all predictions at once"
         )
 
 

@@ -23,53 +23,110 @@ UNUSED_ARGUMENTS = (
     "push_to_hub",
     "torch_compile",
 )
-UNUSED_METHODS = ("training_step", "evaluate", "evaluation_loop", "save_model", "_maybe_log_save_evaluate", "_save_checkpoint")
+UNUSED_METHODS = (
+    "training_step",
+    "evaluate",
+    "evaluation_loop",
+    "save_model",
+    "_maybe_log_save_evaluate",
+    "_save_checkpoint",
+)
 # Callbacks that Convoy's own features replace.
-REPLACED_CALLBACKS = ("DefaultFlowCallback", "EarlyStoppingCallback", "NotebookProgressCallback", "PrinterCallback", "ProgressCallback")
+REPLACED_CALLBACKS = (
+    "DefaultFlowCallback",
+    "EarlyStoppingCallback",
+    "NotebookProgressCallback",
+    "PrinterCallback",
+    "ProgressCallback",
+)
 
 
 def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     arguments = trainer.args
     accumulation = arguments.gradient_accumulation_steps
-    size = getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
-    recipe.state_batch(size, accumulation, 1, trainer.model, may_split=sampler_of(loader) is not loader.batch_sampler)
+    size = (
+        getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
+    )
+    recipe.state_batch(
+        size,
+        accumulation,
+        1,
+        trainer.model,
+        may_split=sampler_of(loader) is not loader.batch_sampler,
+    )
     recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
     batches = batch_count(loader) or len(loader.dataset) / size
     steps_per_pass = math.ceil(batches / accumulation)
-    steps = arguments.max_steps if arguments.max_steps > 0 else math.ceil(arguments.num_train_epochs * steps_per_pass)
+    steps = (
+        arguments.max_steps
+        if arguments.max_steps > 0
+        else math.ceil(arguments.num_train_epochs * steps_per_pass)
+    )
     recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
     # Only suggest the seed. The script has already used it, so a different seed in the spec is not
     # a conflict.
     need("training.seed", arguments.seed)
     precisions = {"bf16": arguments.bf16, "f16": arguments.fp16}
-    recipe.state_optional("training.precision", next((name for name, is_on in precisions.items() if is_on), None))
+    recipe.state_optional(
+        "training.precision", next((name for name, is_on in precisions.items() if is_on), None)
+    )
     clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
     recipe.state_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
     if arguments.metric_for_best_model and trainer.eval_dataset is not None:
-        recipe.state_ranking(metric_name(arguments.metric_for_best_model), arguments.greater_is_better)
+        recipe.state_ranking(
+            metric_name(arguments.metric_for_best_model), arguments.greater_is_better
+        )
     state_callbacks(recipe, trainer.callback_handler.callbacks)
-    recipe.list_unused("these TrainingArguments have no effect", [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)])
-    base = transformers.Seq2SeqTrainer if isinstance(trainer, transformers.Seq2SeqTrainer) else transformers.Trainer
-    overridden = [name for name in UNUSED_METHODS if getattr(type(trainer), name, None) is not getattr(base, name, None)]
+    recipe.list_unused(
+        "these TrainingArguments have no effect",
+        [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)],
+    )
+    base = (
+        transformers.Seq2SeqTrainer
+        if isinstance(trainer, transformers.Seq2SeqTrainer)
+        else transformers.Trainer
+    )
+    overridden = [
+        name
+        for name in UNUSED_METHODS
+        if getattr(type(trainer), name, None) is not getattr(base, name, None)
+    ]
     recipe.list_unused(f"these methods of {type(trainer).__name__} are not run", overridden)
     if arguments.load_best_model_at_end:
-        recipe.script.notes.append("load_best_model_at_end has no effect: use `convoy fetch --best` to get the best model")
+        recipe.script.notes.append(
+            "load_best_model_at_end has no effect: use `convoy fetch --best` to get the best model"
+        )
 
 
 def evaluation_interval(arguments: Any, steps: int) -> int | None:
     if arguments.eval_strategy != "steps":
         return None
     # A value below 1 is a fraction of all steps.
-    return math.ceil(arguments.eval_steps * steps) if arguments.eval_steps < 1 else int(arguments.eval_steps)
+    return (
+        math.ceil(arguments.eval_steps * steps)
+        if arguments.eval_steps < 1
+        else int(arguments.eval_steps)
+    )
 
 
 def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
-    stopper = next((callback for callback in callbacks if isinstance(callback, transformers.EarlyStoppingCallback)), None)
+    stopper = next(
+        (
+            callback
+            for callback in callbacks
+            if isinstance(callback, transformers.EarlyStoppingCallback)
+        ),
+        None,
+    )
     recipe.state_optional("training.patience", stopper.early_stopping_patience if stopper else None)
     if stopper and stopper.early_stopping_threshold:
-        recipe.script.warnings.append("early_stopping_threshold has no effect: any improvement counts")
+        recipe.script.warnings.append(
+            "early_stopping_threshold has no effect: any improvement counts"
+        )
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
-    recipe.list_unused("Convoy logs to MLflow and W&B only with --track, and these callbacks are not run", unused)
+    recipe.list_unused(
+        "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run", unused
+    )
 
 
 def metric_name(name: str) -> str:

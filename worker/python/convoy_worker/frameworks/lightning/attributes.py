@@ -14,7 +14,13 @@ from torch import Tensor, nn
 from convoy_worker.frameworks.lightning.trainer import lightning_package
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.ranks.originals import CONTAINER_TYPES, is_array
-from convoy_worker.ranks.state_parts import StateParts, has_own_state, is_optimizer, is_script_object, items_of
+from convoy_worker.ranks.state_parts import (
+    StateParts,
+    has_own_state,
+    is_optimizer,
+    is_script_object,
+    items_of,
+)
 from convoy_worker.ranks.state_values import StateValues
 from convoy_worker.state.encoding import JSON_TYPES
 
@@ -28,32 +34,58 @@ class ModuleAttributes:
 
     def __init__(self, module: Any, global_ids: set[int]) -> None:
         self.attributes: dict[str, Any] = vars(module)
-        self.excluded = {*vars(lightning_package(module).LightningModule()), "_hparams", "_hparams_initial"}
+        self.excluded = {
+            *vars(lightning_package(module).LightningModule()),
+            "_hparams",
+            "_hparams_initial",
+        }
         self.excluded.update(name for name, value in self.attributes.items() if is_long(value))
         own = self.own_attributes()
         # `initial` holds the storable attributes as of `setup()`, and `initial_arrays` copies of
         # the tensors and arrays among them.
         self.initial = {name: value for name, value in own.items() if is_storable(value)}
-        self.initial_arrays = {name: copy_of(value) for name, value in self.initial.items() if isinstance(value, Tensor) or is_array(value)}
+        self.initial_arrays = {
+            name: copy_of(value)
+            for name, value in self.initial.items()
+            if isinstance(value, Tensor) or is_array(value)
+        }
         self.values = StateValues(StateParts(self.initial), global_ids)
         # Objects that the rank's state can save directly, such as those with their own
         # `state_dict()`.
-        self.objects = {name: value for name, value in own.items() if (has_own_state(value) or is_script_object(value)) and not is_optimizer(value)}
+        self.objects = {
+            name: value
+            for name, value in own.items()
+            if (has_own_state(value) or is_script_object(value)) and not is_optimizer(value)
+        }
 
     def own_attributes(self) -> dict[str, Any]:
-        return {name: self.attributes[name] for name in sorted(self.attributes) if name not in self.excluded}
+        return {
+            name: self.attributes[name]
+            for name in sorted(self.attributes)
+            if name not in self.excluded
+        }
 
     def storable(self) -> dict[str, Any]:
-        storable = {name: value for name, value in self.own_attributes().items() if is_storable(value)}
-        return {name: value for name, value in storable.items() if name in self.initial or may_be_added(value)}
+        storable = {
+            name: value for name, value in self.own_attributes().items() if is_storable(value)
+        }
+        return {
+            name: value
+            for name, value in storable.items()
+            if name in self.initial or may_be_added(value)
+        }
 
     def saved_names(self) -> set[str]:
-        return {*self.storable(), *(name for name, value in self.objects.items() if self.attributes.get(name) is value)}
+        return {
+            *self.storable(),
+            *(name for name, value in self.objects.items() if self.attributes.get(name) is value),
+        }
 
     def state_dict(self) -> dict[str, Any]:
         if names := [name for name, value in self.initial.items() if not is_storable(value)]:
             raise ScriptError(
-                f"a step puts an object into self.{names[0]}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
+                f"a step puts an object into self.{names[0]}, which can't be stored in a "
+                "checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
         described = self.values.describe(StateParts(self.initial | self.storable()))
         # The attributes that are to be saved, by name. The path "" is the top-level container.
@@ -62,7 +94,11 @@ class ModuleAttributes:
         # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
         # parameters.
         for name, initial in self.initial_arrays.items():
-            if changed[name] is self.initial[name] and changed[name].shape == initial.shape and (changed[name] == initial).all():
+            if (
+                changed[name] is self.initial[name]
+                and changed[name].shape == initial.shape
+                and (changed[name] == initial).all()
+            ):
                 del changed[name]
         return described
 
@@ -76,7 +112,13 @@ class ModuleAttributes:
         # ones. An attribute that remains is overwritten only if it was saved.
         for name in self.storable():
             del self.attributes[name]
-        self.attributes.update({name: value for name, value in entries.items() if name in changed or name not in self.attributes})
+        self.attributes.update(
+            {
+                name: value
+                for name, value in entries.items()
+                if name in changed or name not in self.attributes
+            }
+        )
 
 
 def copy_of(array: Any) -> Any:
@@ -85,7 +127,13 @@ def copy_of(array: Any) -> Any:
 
 def is_long(value: Any) -> bool:
     parts = vars(value).values() if is_script_object(value) else [value]
-    sized = [part for part in parts if isinstance(part, CONTAINER_TYPES) or is_array(part) or (isinstance(part, Tensor) and part.ndim)]
+    sized = [
+        part
+        for part in parts
+        if isinstance(part, CONTAINER_TYPES)
+        or is_array(part)
+        or (isinstance(part, Tensor) and part.ndim)
+    ]
     return any(len(part) > MAX_INITIAL_LENGTH for part in sized)
 
 

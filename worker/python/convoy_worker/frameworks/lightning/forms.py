@@ -26,10 +26,20 @@ def adapt(script: Script) -> None:
     if script.has_sampler:
         functions.setdefault("sampler", adapter.sampler)
     if not script.has_data:
-        functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
+        functions.update(
+            dataset=lambda: adapter.train_loader.dataset,
+            validation_dataset=adapter.validation_dataset,
+        )
         functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
-        functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
+        functions.setdefault(
+            "validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples)
+        )
     if "evaluate" not in functions:
         if "metrics" in functions or "summarize" in functions:
-            raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
-        functions.update(evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize)
+            raise ScriptError(
+                "metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep"
+                " the metrics in the LightningModule"
+            )
+        functions.update(
+            evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize
+        )

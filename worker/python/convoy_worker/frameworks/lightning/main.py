@@ -37,47 +37,67 @@ class MainAdapter(Adapter):
     def check_rank_read(self, name: str) -> None:
         if self.trainer.world_size > 1:
             self.script.warn_once(
-                f"the script reads {name}, which is always 0 in Convoy, although world_size is {self.trainer.world_size}. "
-                "If the script selects samples by rank, only rank 0's samples are used; give Convoy the whole dataset"
+                f"the script reads {name}, which is always 0 in Convoy, although world_size is "
+                f"{self.trainer.world_size}. If the script selects samples by rank, only rank 0's "
+                "samples are used; give Convoy the whole dataset"
             )
 
     def find_sources(self) -> None:
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
-                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint; remove ckpt_path. To start from its weights, use load_from_checkpoint()"
+                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint; remove "
+                "ckpt_path. To start from its weights, use load_from_checkpoint()"
             )
         module = uncompiled(arguments["model"])
         if module is not arguments["model"]:
-            self.script.warnings.append("torch.compile of the whole LightningModule has no effect: compile its submodules instead, as in self.net.compile()")
+            self.script.warnings.append(
+                "torch.compile of the whole LightningModule has no effect: compile its submodules "
+                "instead, as in self.net.compile()"
+            )
         if not module.automatic_optimization:
             need("python.form", "step")
         if self.call.options.get("sync_batchnorm"):
             need("python.ranks", True)
             self.syncs_batch_norm = self.script.has_ranks
             if not self.script.has_ranks:
-                self.script.warnings.append("sync_batchnorm has no effect unless you set python.ranks = true")
+                self.script.warnings.append(
+                    "sync_batchnorm has no effect unless you set python.ranks = true"
+                )
         # Each rank needs a module of its own, and the script has built only one.
-        self.build_module = (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
+        self.build_module = (
+            (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
+        )
         training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
         self.build_data = lambda: arguments.get("datamodule") if training is None else training
-        self.build_validation = lambda: only_loader(arguments.get("val_dataloaders"), "val_dataloaders")
+        self.build_validation = lambda: only_loader(
+            arguments.get("val_dataloaders"), "val_dataloaders"
+        )
 
     def read_training_loader(self, loader: Any) -> None:
         super().read_training_loader(loader)
-        steps_per_pass = LightningRecipe(Recipe(self.script), self.call, uncompiled(self.call.arguments["model"])).state(loader)
+        steps_per_pass = LightningRecipe(
+            Recipe(self.script), self.call, uncompiled(self.call.arguments["model"])
+        ).state(loader)
         if "steps" in self.script.training and self.script.form == "loss":
             self.steps_per_pass = steps_per_pass
 
     def validation_dataset(self) -> Any:
-        Recipe(self.script).check_validation_batch(getattr(self.validation_loader, "batch_size", None))
+        Recipe(self.script).check_validation_batch(
+            getattr(self.validation_loader, "batch_size", None)
+        )
         return super().validation_dataset()
 
     def epoch_progress(self, progress: Any) -> Any:
         length = self.steps_per_pass
         if length is None:
             return progress
-        return dataclasses.replace(progress, epoch=progress.step // length, ends_epoch=(progress.step + 1) % length == 0, steps_per_epoch=length)
+        return dataclasses.replace(
+            progress,
+            epoch=progress.step // length,
+            ends_epoch=(progress.step + 1) % length == 0,
+            steps_per_epoch=length,
+        )
 
     def model(self, steps_per_epoch: int) -> Any:
         module = super().model(self.steps_per_pass or steps_per_epoch)
@@ -99,7 +119,10 @@ class MainAdapter(Adapter):
                 options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))
                 if period % evaluation_steps:
                     actual = options["frequency"] * evaluation_steps
-                    self.script.warn_once(f"ReduceLROnPlateau steps only after an evaluation, so it advances every {actual} steps instead of every {period}")
+                    self.script.warn_once(
+                        "ReduceLROnPlateau steps only after an evaluation, so it advances every "
+                        f"{actual} steps instead of every {period}"
+                    )
             elif self.steps_per_pass:
                 options.update(interval="step", frequency=period)
         return optimizer, schedulers
@@ -108,6 +131,12 @@ class MainAdapter(Adapter):
 def only_loader(given: Any, name: str) -> Any:
     """Unwraps an argument of `fit()` to a DataLoader, a LightningDataModule or None."""
     loaders = as_list(given)
-    if len(loaders) > 1 or any(not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader") for loader in loaders):
-        raise ScriptError(f"the argument {name} of fit() must be one DataLoader; combine several datasets with ConcatDataset or StackDataset")
+    if len(loaders) > 1 or any(
+        not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader")
+        for loader in loaders
+    ):
+        raise ScriptError(
+            f"the argument {name} of fit() must be one DataLoader; combine several datasets with "
+            "ConcatDataset or StackDataset"
+        )
     return next(iter(loaders), None)

@@ -42,9 +42,13 @@ class ManualOptimization:
 
         wrap = lightning_package(module).core.optimizer.LightningOptimizer._to_lightning_optimizer
         trainer.optimizers = optimizers
-        trainer.lr_scheduler_configs = [SimpleNamespace(scheduler=scheduler) for scheduler in schedulers]
+        trainer.lr_scheduler_configs = [
+            SimpleNamespace(scheduler=scheduler) for scheduler in schedulers
+        ]
         trainer.strategy.backward = backward
-        trainer.strategy._lightning_optimizers = [wrap(optimizer, trainer.strategy) for optimizer in optimizers]
+        trainer.strategy._lightning_optimizers = [
+            wrap(optimizer, trainer.strategy) for optimizer in optimizers
+        ]
         module.on_fit_start()
         module.on_train_start()
         attributes = ModuleAttributes(module, global_ids(self.adapter.script.modules()))
@@ -71,7 +75,9 @@ class ManualOptimization:
         self.adapter.enter(module, progress, training=True)
         module.trainer.global_step = state["global_step"]
         metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
-        module.trainer.callback_metrics = metrics | (dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {})
+        module.trainer.callback_metrics = metrics | (
+            dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {}
+        )
         # This is the first step of a new epoch.
         if state["started_epochs"] <= progress.epoch:
             start_epoch(module, state["started_epochs"] > 0, progress)
@@ -88,7 +94,11 @@ class ManualOptimization:
 
 def logged_loss(values: dict[str, Any]) -> Any:
     """The logged value named "loss", or else the first whose name contains that word."""
-    losses = {name: value for name, value in values.items() if "loss" in name.lower() and isinstance(value, Tensor | Real)}
+    losses = {
+        name: value
+        for name, value in values.items()
+        if "loss" in name.lower() and isinstance(value, Tensor | Real)
+    }
     loss = losses.get("loss", next(iter(losses.values()), None))
     return loss.float().mean() if isinstance(loss, Tensor) else loss
 
@@ -113,7 +123,17 @@ def parse_optimizers(configured: Any) -> tuple[list[Any], list[Any]]:
         schedulers = as_list(entries[1])
     else:
         optimizers = [entry["optimizer"] if isinstance(entry, dict) else entry for entry in entries]
-        schedulers = [entry["lr_scheduler"] for entry in entries if isinstance(entry, dict) and "lr_scheduler" in entry]
+        schedulers = [
+            entry["lr_scheduler"]
+            for entry in entries
+            if isinstance(entry, dict) and "lr_scheduler" in entry
+        ]
     if not all(isinstance(optimizer, torch.optim.Optimizer) for optimizer in optimizers):
-        raise ScriptError("configure_optimizers() must return optimizers, two lists of optimizers and schedulers, or dicts with the key 'optimizer'")
-    return optimizers, [scheduler["scheduler"] if isinstance(scheduler, dict) else scheduler for scheduler in schedulers]
+        raise ScriptError(
+            "configure_optimizers() must return optimizers, two lists of optimizers and schedulers,"
+            " or dicts with the key 'optimizer'"
+        )
+    return optimizers, [
+        scheduler["scheduler"] if isinstance(scheduler, dict) else scheduler
+        for scheduler in schedulers
+    ]

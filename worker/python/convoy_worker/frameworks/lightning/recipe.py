@@ -18,11 +18,29 @@ from convoy_worker.script.takeover import TrainerCall
 PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
 # Options that cause no warning: they are either read directly here, or only control how the Trainer
 # logs, saves and uses its hardware.
-HANDLED_OPTIONS = frozenset({
-    "accelerator", "accumulate_grad_batches", "benchmark", "callbacks", "check_val_every_n_epoch", "default_root_dir", "deterministic", "devices",
-    "enable_checkpointing", "enable_model_summary", "enable_progress_bar", "inference_mode", "log_every_n_steps", "max_epochs", "num_nodes",
-    "num_sanity_val_steps", "strategy", "sync_batchnorm", "use_distributed_sampler",
-})  # fmt: skip
+HANDLED_OPTIONS = frozenset(
+    {
+        "accelerator",
+        "accumulate_grad_batches",
+        "benchmark",
+        "callbacks",
+        "check_val_every_n_epoch",
+        "default_root_dir",
+        "deterministic",
+        "devices",
+        "enable_checkpointing",
+        "enable_model_summary",
+        "enable_progress_bar",
+        "inference_mode",
+        "log_every_n_steps",
+        "max_epochs",
+        "num_nodes",
+        "num_sanity_val_steps",
+        "strategy",
+        "sync_batchnorm",
+        "use_distributed_sampler",
+    }
+)
 # Lightning's default number of epochs if neither max_epochs nor max_steps is set.
 DEFAULT_EPOCHS = 1000
 
@@ -33,7 +51,9 @@ class LightningRecipe:
         self.call = call
         self.module = module
         # Options are removed as they are handled. Any that remain are reported as having no effect.
-        self.options = {name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS}
+        self.options = {
+            name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS
+        }
 
     def state(self, loader: Any) -> int | None:
         """States the whole recipe. Returns the number of steps per Trainer epoch, if known."""
@@ -41,8 +61,16 @@ class LightningRecipe:
         self.state_length(steps_per_pass)
         self.state_update()
         self.state_callbacks()
-        unused = [name for name, value in self.options.items() if not (name == "logger" and value is False)]
-        self.recipe.list_unused("Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer have no effect", unused)
+        unused = [
+            name
+            for name, value in self.options.items()
+            if not (name == "logger" and value is False)
+        ]
+        self.recipe.list_unused(
+            "Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer "
+            "have no effect",
+            unused,
+        )
         return steps_per_pass
 
     def state_batch(self, loader: Any) -> int | None:
@@ -50,7 +78,13 @@ class LightningRecipe:
         accumulation = self.call.trainer.accumulate_grad_batches
         devices = devices_per_node(self.call) * node_count(self.call)
         if size:
-            self.recipe.state_batch(size, accumulation, devices, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
+            self.recipe.state_batch(
+                size,
+                accumulation,
+                devices,
+                self.module,
+                may_split=type(loader.batch_sampler) is data.BatchSampler,
+            )
         else:
             # The batch size is unknown. Each batch of the sampler becomes one data shard (a part of
             # a step's batch), so the shards' size determines the global batch.
@@ -69,14 +103,21 @@ class LightningRecipe:
         epochs = self.call.options.get("max_epochs", -1)
         if epochs == -1 and not limits:
             epochs = DEFAULT_EPOCHS
-            self.recipe.script.notes.append(f"the Trainer sets no usable max_epochs or max_steps, so training defaults to {DEFAULT_EPOCHS} epochs")
+            self.recipe.script.notes.append(
+                "the Trainer sets no usable max_epochs or max_steps, so training defaults to "
+                f"{DEFAULT_EPOCHS} epochs"
+            )
         if steps_per_pass is None and not limits:
             self.recipe.state("training.epochs", epochs)
             return
         if steps_per_pass and epochs != -1:
             limits.append(epochs * steps_per_pass)
         steps = min(limits)
-        interval = self.evaluation_interval(steps_per_pass or steps) if self.module.automatic_optimization else None
+        interval = (
+            self.evaluation_interval(steps_per_pass or steps)
+            if self.module.automatic_optimization
+            else None
+        )
         if steps_per_pass:
             self.recipe.state_length(steps, steps_per_pass, interval)
         else:
@@ -89,7 +130,11 @@ class LightningRecipe:
             return None
         del self.options["val_check_interval"]
         # A float is a fraction of an epoch, and an int is a number of batches.
-        steps = int(interval * steps_per_pass) if isinstance(interval, float) else interval // self.call.trainer.accumulate_grad_batches
+        steps = (
+            int(interval * steps_per_pass)
+            if isinstance(interval, float)
+            else interval // self.call.trainer.accumulate_grad_batches
+        )
         return max(steps, 1)
 
     def state_update(self) -> None:
@@ -97,7 +142,9 @@ class LightningRecipe:
         if precision in ("32", "32-true"):
             self.recipe.state_optional("training.precision", None)
             self.options.pop("precision", None)
-        elif precision in PRECISIONS and (self.module.automatic_optimization or PRECISIONS[precision] != "f16"):
+        elif precision in PRECISIONS and (
+            self.module.automatic_optimization or PRECISIONS[precision] != "f16"
+        ):
             self.recipe.state("training.precision", PRECISIONS[precision])
             del self.options["precision"]
         if self.options.get("gradient_clip_algorithm", "norm") == "norm":
@@ -108,34 +155,76 @@ class LightningRecipe:
     def state_callbacks(self) -> None:
         kinds = lightning_package(self.module).callbacks
         callbacks = self.call.trainer.callbacks
-        monitoring = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint) and callback.monitor]
-        of_validation = [callback for callback in monitoring if self.is_validation_metric(callback.monitor)]
+        monitoring = [
+            callback
+            for callback in callbacks
+            if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint)
+            and callback.monitor
+        ]
+        of_validation = [
+            callback for callback in monitoring if self.is_validation_metric(callback.monitor)
+        ]
         of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
-        self.recipe.list_unused("only validation metrics can select the best epoch or trigger early stopping, so these are ignored", of_training)
-        stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
+        self.recipe.list_unused(
+            "only validation metrics can select the best epoch or trigger early stopping, so these "
+            "are ignored",
+            of_training,
+        )
+        stoppers = [
+            callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)
+        ]
         # A job ranks its epochs by a single metric, both for early stopping and for the best
         # checkpoint.
-        rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
+        rankings = list(
+            dict.fromkeys(
+                (callback.monitor, callback.mode) for callback in stoppers + of_validation
+            )
+        )
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
-        self.recipe.list_unused("only the first monitored metric selects the best epoch, so these are ignored", [monitor for monitor, _ in rankings[1:]])
+        self.recipe.list_unused(
+            "only the first monitored metric selects the best epoch, so these are ignored",
+            [monitor for monitor, _ in rankings[1:]],
+        )
         if not stoppers:
             self.recipe.state_optional("training.patience", None)
         for stopper in stoppers[:1]:
             # The stopper's patience counts validation runs. Convoy evaluates after every epoch, so
             # convert it to epochs.
-            self.recipe.state("training.patience", max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1))
-            thresholds = [name for name in ("min_delta", "stopping_threshold", "divergence_threshold") if getattr(stopper, name)]
+            self.recipe.state(
+                "training.patience",
+                max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1),
+            )
+            thresholds = [
+                name
+                for name in ("min_delta", "stopping_threshold", "divergence_threshold")
+                if getattr(stopper, name)
+            ]
             self.recipe.list_unused("these arguments of EarlyStopping have no effect", thresholds)
-        replaced = (kinds.EarlyStopping, kinds.ModelCheckpoint, kinds.ProgressBar, kinds.ModelSummary, kinds.LearningRateMonitor)
-        unused = class_names([callback for callback in callbacks if not isinstance(callback, replaced)])
-        self.recipe.list_unused("these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"])
+        replaced = (
+            kinds.EarlyStopping,
+            kinds.ModelCheckpoint,
+            kinds.ProgressBar,
+            kinds.ModelSummary,
+            kinds.LearningRateMonitor,
+        )
+        unused = class_names(
+            [callback for callback in callbacks if not isinstance(callback, replaced)]
+        )
+        self.recipe.list_unused(
+            "these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"]
+        )
 
     def is_validation_metric(self, name: str) -> bool:
         """Guesses from the name, since the metrics that validation logs are not known yet."""
-        has_validation = type(self.module).validation_step is not lightning_package(self.module).LightningModule.validation_step
+        has_validation = (
+            type(self.module).validation_step
+            is not lightning_package(self.module).LightningModule.validation_step
+        )
         is_of_training = re.search(r"(?<![a-z])train", name.lower())
-        return has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
+        return (
+            has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
+        )
 
 
 def devices_per_node(call: TrainerCall) -> int:

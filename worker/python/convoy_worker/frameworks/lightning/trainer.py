@@ -38,7 +38,9 @@ class Strategy(SimpleNamespace):
             return tensor
         name = "avg" if reduce_op == "mean" else reduce_op or "sum"
         result = tensor.detach().clone()
-        dist.all_reduce(result, getattr(dist.ReduceOp, name.upper()) if isinstance(name, str) else name)
+        dist.all_reduce(
+            result, getattr(dist.ReduceOp, name.upper()) if isinstance(name, str) else name
+        )
         return result
 
     def broadcast(self, value: Any, src: int = 0) -> Any:
@@ -54,7 +56,11 @@ class Strategy(SimpleNamespace):
 
 def lightning_package(module: Any) -> Any:
     """`lightning.pytorch` or `pytorch_lightning`, whichever the module is from."""
-    packages = [sys.modules[name] for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules]
+    packages = [
+        sys.modules[name]
+        for name in ("lightning.pytorch", "pytorch_lightning")
+        if name in sys.modules
+    ]
     return next(package for package in packages if isinstance(module, package.LightningModule))
 
 

@@ -13,7 +13,16 @@ from convoy_worker.script.attributes import MODULE_INTERNALS, Attributes, Snapsh
 
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
 # Logged names that Convoy treats as the validation loss.
-LOSS_NAMES = ("val_loss", "val/loss", "valid_loss", "valid/loss", "validation_loss", "validation/loss", "loss_val", "loss/val")
+LOSS_NAMES = (
+    "val_loss",
+    "val/loss",
+    "valid_loss",
+    "valid/loss",
+    "validation_loss",
+    "validation/loss",
+    "loss_val",
+    "loss/val",
+)
 
 
 class Records(Metric):
@@ -39,7 +48,13 @@ def metric_name(logged_name: str) -> str:
 
 
 def own_attributes(module: Any) -> Snapshot:
-    return Attributes({f"self.{name}": value for name, value in vars(module).items() if name not in MODULE_INTERNALS}).snapshot()
+    return Attributes(
+        {
+            f"self.{name}": value
+            for name, value in vars(module).items()
+            if name not in MODULE_INTERNALS
+        }
+    ).snapshot()
 
 
 def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
@@ -49,15 +64,31 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
 
     def state() -> list[Any]:
         # A summary that changes if the hook changes a learning rate, weight or buffer.
-        rates = [group.get("lr") for optimizer in module.trainer.optimizers for group in optimizer.param_groups]
-        return [rates, *((tensor._version, tensor.requires_grad) for tensor in (*module.parameters(), *module.buffers()))]
+        rates = [
+            group.get("lr")
+            for optimizer in module.trainer.optimizers
+            for group in optimizer.param_groups
+        ]
+        return [
+            rates,
+            *(
+                (tensor._version, tensor.requires_grad)
+                for tensor in (*module.parameters(), *module.buffers())
+            ),
+        ]
 
     lists = [collected for _, collected in records.batches]
     names = sorted({name for collected in lists for name in collected if collected[name]})
-    state_before, attributes, modes = state(), own_attributes(module), [(child, child.training) for child in module.modules()]
+    state_before, attributes, modes = (
+        state(),
+        own_attributes(module),
+        [(child, child.training) for child in module.modules()],
+    )
     updates = {path: metric.update_count for path, metric in metrics.items()}
     # Give the module each list with the items of all batches, for the duration of the hook.
-    vars(module).update({name: [item for collected in lists for item in collected.get(name, ())] for name in names})
+    vars(module).update(
+        {name: [item for collected in lists for item in collected.get(name, ())] for name in names}
+    )
     with torch.no_grad():
         module.eval()
         module.on_validation_epoch_end()
@@ -66,8 +97,13 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
     for child, mode in modes:
         child.training = mode
     if state() != state_before:
-        raise ScriptError("on_validation_epoch_end must not change the model or the learning rate; use after_step(model, progress) or a scheduler")
-    updated = [f"self.{path}" for path, metric in metrics.items() if metric.update_count > updates[path]]
+        raise ScriptError(
+            "on_validation_epoch_end must not change the model or the learning rate; use "
+            "after_step(model, progress) or a scheduler"
+        )
+    updated = [
+        f"self.{path}" for path, metric in metrics.items() if metric.update_count > updates[path]
+    ]
     return differences(attributes, own_attributes(module)) + updated
 
 
@@ -82,7 +118,9 @@ def reduce_logged(logged: list[Any], metrics: dict[str, Any]) -> dict[str, Any]:
         if reduction == "metric":
             results[name] = metrics[last].compute()
         elif reduction == "mean":
-            results[name] = sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs)
+            results[name] = sum(value * weight for value, weight in pairs) / sum(
+                weight for _, weight in pairs
+            )
         else:
             results[name] = REDUCTIONS[reduction]([value for value, _ in pairs])
     return results
