@@ -8,7 +8,7 @@ import inspect
 import sys
 from pathlib import Path
 
-SCRIPT = "script/script.py"
+SCRIPT = "script/contract.py"
 
 
 def top_level(file, name):

@@ -15,7 +15,7 @@ SHARD_SIZE = 2
 DRAWS = RANKS * SHARD_SIZE
 DATASET = range(1000)
 
-Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"))
+Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"), print)
 Rank(0, []).activate()
 
 

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from convoy_worker import patches
 from convoy_worker.distributed import gradient_average, sync_batch_norm
 from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.distributed.process_group import outside_graphs, refuse
@@ -96,10 +97,9 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
 
 def install() -> None:
     """Patches torch to use Convoy's versions. Call before importing the script."""
-    nn.parallel.DistributedDataParallel = DistributedDataParallel
-    nn.parallel.distributed.DistributedDataParallel = DistributedDataParallel
-    nn.SyncBatchNorm.forward = outside_graphs(sync_batch_norm.forward)
-    torch.autograd.backward = gradient_average.backward
+    patches.DATA_PARALLEL.replace(DistributedDataParallel)
+    patches.SYNC_BATCH_NORM.replace(outside_graphs(sync_batch_norm.forward))
+    patches.BACKWARD.replace(gradient_average.backward)
 
 
 def unwrapped(module: nn.Module) -> nn.Module:

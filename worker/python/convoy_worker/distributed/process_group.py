@@ -15,24 +15,14 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from convoy_worker import patches
 from convoy_worker.distributed.exchanges import AllReduce, Barrier, Broadcast, Gather
 from convoy_worker.distributed.rank import Rank, World
-from convoy_worker.loss.collectives import COLLECTIVES
 from convoy_worker.process.errors import NodeError, ScriptError
 from convoy_worker.script.importing import calling_line
 
 BACKEND = "convoy"
-POINT_TO_POINT = (
-    "send",
-    "recv",
-    "isend",
-    "irecv",
-    "batch_isend_irecv",
-    "send_object_list",
-    "recv_object_list",
-)
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
-SUBGROUPS = ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "init_device_mesh")
 
 
 class ShardGroup(dist.ProcessGroup):
@@ -191,7 +181,7 @@ def do_nothing(*_arguments: Any, **_options: Any) -> None:
     """Replaces process group setup and teardown, which Convoy does itself."""
 
 
-def join_world(world: World, warn: Callable[[str], None]) -> None:
+def join_world(world: World) -> None:
     """Initialises and patches `torch.distributed`. Call this before importing the script, which may
     import the functions by name.
     """
@@ -216,69 +206,64 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     )
     dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
     stop_folding_ranks()
-    torch_get_rank = dist.get_rank
+    patch_functions(importing)
+
+
+def patch_functions(importing: Rank) -> None:
+    """Replaces the functions of `torch.distributed`. None of them may enter a compiled graph."""
+
+    def refusing(cure: str) -> Callable[[str, Any], Any]:
+        return lambda name, _original: outside_graphs(functools.partial(refuse, f"{name}()", cure))
+
+    def monitored_barrier(*_arguments: Any, **_options: Any) -> None:
+        Barrier("barrier").send()
+
+    patches.COLLECTIVES.wrap(lambda _name, original: outside_graphs(original))
+    patches.BARRIER.wrap(lambda _name, original: outside_graphs(original))
+    patches.RANK.wrap(lambda _name, original: outside_graphs(watching_rank(original, importing)))
+    patches.MONITORED_BARRIER.replace(outside_graphs(monitored_barrier))
+    patches.GROUP_SETUP.replace(outside_graphs(do_nothing))
+    patches.NEW_GROUP.replace(outside_graphs(new_group))
+    patches.POINT_TO_POINT.wrap(refusing("use broadcast or all_gather"))
+    patches.SUBGROUPS.wrap(refusing("every collective must include all ranks"))
+
+
+def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callable[..., int]:
+    """Wraps `get_rank`, to warn if the script calls it while the rank `importing` is current."""
+    worker_pid = os.getpid()
 
     def get_rank(group: Any = None) -> int:
-        # Warn only about calls from the job's code, for which `calling_line` includes a line
-        # number. Libraries call this just to decide whether to log.
-        if (
-            Rank.current is importing
-            and os.getpid() == worker
-            and ":" in (line := calling_line(world.script))
-        ):
-            warn(
-                f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
-                "datasets; call get_rank() in setup(), sampler() or a step"
-            )
+        if Rank.current is importing and os.getpid() == worker_pid:
+            line = calling_line(Rank.world.script)
+            # Warn only about calls from the job's code, which have a line number. Libraries call
+            # this just to decide whether to log.
+            if ":" in line:
+                Rank.world.warn(
+                    f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
+                    "datasets; call get_rank() in setup(), sampler() or a step"
+                )
         return torch_get_rank(group)
 
-    worker = os.getpid()
-    replacements: dict[str, Any] = {
-        "get_rank": get_rank,
-        "new_group": new_group,
-        "init_process_group": do_nothing,
-        "destroy_process_group": do_nothing,
-    }
-    # These stay torch's own functions, and are only wrapped in `outside_graphs` below.
-    replacements.update(
-        {name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)}
-    )
-    replacements["monitored_barrier"] = lambda *_arguments, **_options: Barrier("barrier").send()
-    replacements.update(
-        {
-            name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather")
-            for name in POINT_TO_POINT
-        }
-    )
-    replacements.update(
-        {
-            name: functools.partial(refuse, f"{name}()", "every collective must include all ranks")
-            for name in SUBGROUPS
-        }
-    )
-    for name, function in replacements.items():
-        setattr(dist, name, outside_graphs(function))
+    return get_rank
 
 
 def stop_folding_ranks() -> None:
     """Stops torch.compile from treating the result of `dist.get_rank` as a constant."""
     from torch._dynamo import trace_rules
 
-    trace_rules.manual_torch_name_rule_map.pop("torch.distributed.get_rank", None)
+    for rules in patches.RANK_IN_DYNAMO.values():
+        rules.pop("torch.distributed.get_rank", None)
     trace_rules.get_torch_obj_rule_map.cache_clear()
 
 
-def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], None]) -> None:
+def warn_of_global_ranks(modules: list[types.ModuleType]) -> None:
     """Warns of globals that seem to hold a rank which the job's code read while being imported."""
+    if Rank.world.size == 1:
+        return
     for module in modules:
         for name, value in vars(module).items():
-            if (
-                RANK_NAME.fullmatch(name)
-                and type(value) is int
-                and value == 0
-                and Rank.world.size > 1
-            ):
-                warn(
+            if RANK_NAME.fullmatch(name) and type(value) is int and value == 0:
+                Rank.world.warn(
                     f"{module.__name__}.{name} is 0 for all ranks, since they share the script's "
                     "globals; call get_rank() wherever the rank matters"
                 )

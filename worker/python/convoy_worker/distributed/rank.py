@@ -8,8 +8,7 @@ run several of them.
 
 import contextlib
 import os
-import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import torch
 from torch import Tensor
 
+from convoy_worker import patches
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank_globals import RankGlobals
 from convoy_worker.process.errors import ScriptError
@@ -36,6 +36,7 @@ class World:
     device: torch.device
     is_bitwise: bool
     script: Path
+    warn: Callable[[str], None]
     # The gradient buffers: one for each `GradientAverage` that a rank creates, in order of
     # creation.
     sums: list[BucketSums] = field(default_factory=list)
@@ -91,13 +92,10 @@ class Rank:
         Rank.current = self
         Rank.world.globals.bind(self.globals)
         os.environ["RANK"] = str(self.index)
-        if accelerate := sys.modules.get("accelerate.state"):
-            # accelerate reads the rank only once per process, so update its cached value.
-            for shared in filter(
-                None,
-                [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state],
-            ):
-                shared["process_index"] = self.index
+        for shared_state in patches.ACCELERATE_RANK.values():
+            # It is empty until the script creates an Accelerator.
+            if shared_state:
+                shared_state["process_index"] = self.index
 
     @contextlib.contextmanager
     def activated(self) -> Iterator["Rank"]:

@@ -59,10 +59,6 @@ class Recipe:
         """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
         self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
 
-    def list_unused(self, problem: str, subjects: list[str]) -> None:
-        if subjects:
-            self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
-
     def state_batch(
         self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool
     ) -> None:

@@ -17,28 +17,10 @@ from typing import Any
 
 import torch
 
+from convoy_worker import patches
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.importing import is_job_code
 
-COLLECTIVES = (
-    "all_gather",
-    "all_gather_into_tensor",
-    "all_gather_object",
-    "all_reduce",
-    "all_reduce_coalesced",
-    "all_to_all",
-    "all_to_all_single",
-    "broadcast",
-    "broadcast_object_list",
-    "gather",
-    "gather_object",
-    "reduce",
-    "reduce_scatter",
-    "reduce_scatter_tensor",
-    "scatter",
-    "scatter_object_list",
-)
-# This function is watched too, because most code skips its collective if the world size is 1.
 WORLD_SIZE = "get_world_size"
 MAX_WARNINGS = 10
 
@@ -61,9 +43,8 @@ class CollectiveCheck:
         self.warned: set[str] = set()
         # With a single shard, the shard is the whole batch, so there is nothing to warn about.
         if data_shards > 1 and torch.distributed.is_available():
-            for name in (*COLLECTIVES, WORLD_SIZE):
-                if function := getattr(torch.distributed, name, None):
-                    setattr(torch.distributed, name, self.watched(name, function))
+            patches.COLLECTIVES.wrap(self.watched)
+            patches.WORLD_SIZE.wrap(self.watched)
 
     def watched(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         def note_call() -> None:

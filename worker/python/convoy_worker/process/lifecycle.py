@@ -20,8 +20,8 @@ import convoy_native
 
 from convoy_worker.process.errors import NodeError
 from convoy_worker.process.pins import redirect_reads
+from convoy_worker.process.versions import OTHER_PYTHON_CURE, TORCH
 
-MIN_TORCH = (2, 5)
 # The working directory and environment at startup, before the script can change them.
 START_FOLDER, START_ENVIRONMENT = os.getcwd(), dict(os.environ)
 # The worker handles these signals itself. Batch schedulers send them to every process of a job.
@@ -95,24 +95,16 @@ def importing_torch() -> Iterator[None]:
 
 
 def require_torch(on_gpu: bool) -> None:
-    cure = (
-        "or choose another Python with --python. On a cluster node, set `python` in the agent's "
-        "configuration instead"
-    )
     if importlib.util.find_spec("torch") is None:
         raise NodeError(
-            f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, {cure}"
+            f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, "
+            f"{OTHER_PYTHON_CURE}"
         )
     with importing_torch():
         import torch
-
-    if torch.__version__ < MIN_TORCH:
-        raise NodeError(
-            f"{sys.executable} has torch {torch.__version__}, but Convoy needs "
-            f"{MIN_TORCH[0]}.{MIN_TORCH[1]} or newer: upgrade it, {cure}"
-        )
+    TORCH.require(torch.__version__)
     if on_gpu and not torch.cuda.is_available():
         raise NodeError(
             f"torch {torch.__version__} in {sys.executable} finds no GPU: install a build for this "
-            f"node's CUDA driver, {cure}"
+            f"node's CUDA driver, {OTHER_PYTHON_CURE}"
         )

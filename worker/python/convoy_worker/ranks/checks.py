@@ -8,22 +8,20 @@ outside its state. *Drift* means the unsaved attributes that have changed since 
 
 import contextlib
 import re
-from collections.abc import Iterator
 from typing import Any
-
-from torch import Tensor
 
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.diagnostics.checks import GPU_CURE, Checks, Probe, hash_of
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
-from convoy_worker.distributed.rank import RankObserver
 from convoy_worker.process.errors import ConvoyError, ScriptError, list_names, noting
 from convoy_worker.ranks.inspection import RankInspection
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.memory import Activations, plan_memory
-from convoy_worker.ranks.replica import RankReplica, Work
+from convoy_worker.ranks.observers import AttentionSearch, GlobalWatch, observed
+from convoy_worker.ranks.replica import RankReplica
 from convoy_worker.ranks.snapshot import RANK_PREFIX
+from convoy_worker.ranks.step import Work
 from convoy_worker.script.attributes import (
     Attributes,
     Snapshot,
@@ -33,7 +31,6 @@ from convoy_worker.script.attributes import (
 )
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.state.format import MODEL_PREFIX
-from convoy_worker.tensors.kernel_settings import may_have_fused_attention
 
 # The two ranks that are used to test running several ranks on one worker.
 PAIR = (0, 1)
@@ -375,36 +372,3 @@ class RankChecks(Checks):
 def model_attribute_of(path: str) -> str | None:
     found = MODEL_ATTRIBUTE.match(path)
     return found[1] if found else None
-
-
-@contextlib.contextmanager
-def observed(local: LocalRank, observer: RankObserver) -> Iterator[None]:
-    local.rank.observer = observer
-    try:
-        yield
-    finally:
-        local.rank.observer = RankObserver()
-
-
-class AttentionSearch(RankObserver):
-    def __init__(self, is_needed: bool) -> None:
-        self.is_needed = is_needed
-        self.is_found = False
-
-    def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
-        self.is_found |= self.is_needed and any(map(may_have_fused_attention, losses))
-        return contextlib.nullcontext()
-
-
-class GlobalWatch(RankObserver):
-    """Finds the globals that other ranks change while one rank waits in a collective."""
-
-    def __init__(self, attributes: Attributes) -> None:
-        self.attributes = attributes
-        self.changed: list[str] = []
-
-    @contextlib.contextmanager
-    def around_wait(self) -> Iterator[None]:
-        before = self.attributes.snapshot()
-        yield
-        self.changed += differences(before, self.attributes.snapshot())

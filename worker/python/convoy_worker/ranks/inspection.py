@@ -17,8 +17,8 @@ from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, Shard
 from convoy_worker.diagnostics.observer import Observer, is_finite
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import RankObserver
-from convoy_worker.ranks.replica import RankReplica, Work, are_weights_finite
-from convoy_worker.ranks.step import StepResult
+from convoy_worker.ranks.replica import RankReplica, are_weights_finite
+from convoy_worker.ranks.step import StepResult, Work
 from convoy_worker.tensors.compilation import without_compilation
 
 

@@ -11,7 +11,7 @@ import functools
 import math
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -25,14 +25,15 @@ from convoy_worker.distributed import data_parallel, pending_gradients
 from convoy_worker.distributed.lockstep import Lockstep, Task
 from convoy_worker.distributed.peers import GroupPeers, MissingRank, Peers
 from convoy_worker.distributed.process_group import join_world, warn_of_global_ranks
-from convoy_worker.distributed.rank import Call, Rank, World
+from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.heap import Heap
+from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import load_with_own_schedules
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update
-from convoy_worker.ranks.step import RankProgress, StepResult, parse_result
+from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
 from convoy_worker.script.importing import calling_line
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.tensors.bucket_sums import magnitudes_of
@@ -55,34 +56,10 @@ PENDING_NOTE = (
 )
 
 
-class Work(NamedTuple):
-    """A batch for a rank. A check may give a rank the batch and the seed of another shard."""
-
-    local: LocalRank
-    batch: Any
-    shard: int
-    samples: int
-
-
-class TrainedStep(NamedTuple):
-    """The results of a step. The first three fields have one entry per rank of this worker: its
-    loss, its logged values and, if known, its per-sample results.
-    """
-
-    losses: list[float]
-    logged: list[list[tuple[str, float]]]
-    samples: list[tuple[list[Any], ...]]
-    are_weights_finite: bool
-    learning_rate: float
-    # Digests of what rank 0 contributed to each collective, if they were requested.
-    trace: list[str]
-
-
 class RankReplica(Replica):
     def join_world(self, script: Path) -> None:
-        join_world(
-            World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn
-        )
+        warn = self.warning_log.warn
+        join_world(World(self.data_shards, self.device, self.is_bitwise, script, warn))
         data_parallel.install()
         if self.is_bitwise:
             # Otherwise TorchScript would optimise a function after its first calls, changing its
@@ -91,7 +68,7 @@ class RankReplica(Replica):
 
     def adapt_script(self) -> None:
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
-        warn_of_global_ranks(self.script.modules(), self.warning_log.warn)
+        warn_of_global_ranks(self.script.modules())
         register_optimizer_step_pre_hook(self.before_update)
         register_optimizer_step_post_hook(after_update)
 
@@ -376,14 +353,7 @@ class RankReplica(Replica):
             module.eval()
         local.seeder.seed(*seed)
         work = functools.partial(function, self.script.select_evaluated(local.state.root))
-        try:
-            (results,) = EvaluationLockstep(
-                [Task(local.rank, local.seeder, work)],
-                Peers([shard], self.device),
-                self.script.warnings,
-            ).run()
-        except MissingRank as error:
-            raise ScriptError(str(error)) from None
+        results = run_alone(Task(local.rank, local.seeder, work), self.warning_log.warn_once)
         # Call `train` instead of setting the flag, because a module may override `train` and
         # `eval`.
         for module, mode in modes:
@@ -392,26 +362,6 @@ class RankReplica(Replica):
 
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
         self.ranks.snapshot.metrics = dict(sorted(metrics.items()))
-
-
-class EvaluationLockstep(Lockstep):
-    """Runs an evaluation on one rank alone, and warns about collectives in it. Ranks can't
-    communicate then, because they have different numbers of validation batches.
-    """
-
-    def __init__(self, tasks: list[Task], peers: Peers, warnings: list[str]) -> None:
-        super().__init__(tasks, peers)
-        self.warnings = warnings
-
-    def send(self, call: Call) -> Any:
-        warning = (
-            f"in an evaluation, the collective in {call.line} does not communicate: it acts as if "
-            "all ranks had this rank's batch. Convoy merges the results of evaluate() across "
-            "ranks itself"
-        )
-        if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
-            self.warnings.append(warning)
-        return super().send(call)
 
 
 def after_update(optimizer: Any, *_: Any) -> None:

@@ -1,6 +1,4 @@
-"""The types that a script with `python.ranks` exchanges with Convoy in each step: the `progress`
-argument, and the parsed result of `step()`.
-"""
+"""What goes into a step of a script with `python.ranks`, and what comes out of it."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -12,6 +10,7 @@ from torch import Tensor
 
 from convoy_worker.data.samples import SampleResults
 from convoy_worker.process.errors import ScriptError
+from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.training.logged_values import ShardValues
 from convoy_worker.training.replica import Progress
 
@@ -20,6 +19,29 @@ from convoy_worker.training.replica import Progress
 class RankProgress(Progress):
     # The metrics of the latest evaluation; empty before the first.
     metrics: dict[str, float]
+
+
+class Work(NamedTuple):
+    """A batch for a rank. A check may give a rank the batch and the seed of another shard."""
+
+    local: LocalRank
+    batch: Any
+    shard: int
+    samples: int
+
+
+class TrainedStep(NamedTuple):
+    """The results of a step. The first three fields have one entry per rank of this worker: its
+    loss, its logged values and, if known, its per-sample results.
+    """
+
+    losses: list[float]
+    logged: list[list[tuple[str, float]]]
+    samples: list[tuple[list[Any], ...]]
+    are_weights_finite: bool
+    learning_rate: float
+    # Digests of what rank 0 contributed to each collective, if they were requested.
+    trace: list[str]
 
 
 class StepResult(NamedTuple):

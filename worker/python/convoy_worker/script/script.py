@@ -1,9 +1,7 @@
-"""Imports the user's script, checks that it defines the functions that Convoy needs (its
-*contract*), and calls them with their parameters filled in.
+"""Imports the user's script, checks it against its contract (see `contract`), and calls its
+functions with their parameters filled in.
 
-A script has one of two *forms*. In the "loss" form it defines `model()`, `loss()` and
-`optimizer()`; in the "step" form, `setup()` and `step()`. For Lightning and Hugging Face scripts,
-an *adapter* supplies these functions instead.
+For Lightning and Hugging Face scripts, an *adapter* supplies these functions instead.
 """
 
 import copy
@@ -16,52 +14,24 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from torch import nn
-
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.command_line import CommandLine, with_hydra_folder
+from convoy_worker.script.contract import (
+    CONTRACT,
+    PORTED_FUNCTIONS,
+    PROVIDED,
+    REPORT_FUNCTION,
+    SAMPLER_FUNCTION,
+    STEP_FUNCTIONS,
+    TRAINING_FUNCTIONS,
+    accepts,
+    contract_for,
+    is_function,
+)
 from convoy_worker.script.importing import import_script, is_job_code, trains_at_import
 from convoy_worker.script.takeover import starts_a_trainer
-
-# The functions of the "loss" form, with their positional arguments.
-CONTRACT = {
-    "model": (),
-    "dataset": (),
-    "loss": ("model", "batch", "progress"),
-    "optimizer": ("model", "steps"),
-    "collate": ("samples",),
-    "after_step": ("model", "progress"),
-    "validation_dataset": (),
-    "validation_collate": ("samples",),
-    "evaluate": ("model", "batch"),
-    "metrics": (),
-    "summarize": ("metrics",),
-}
-# The "step" form has STEP_FUNCTIONS instead of MODEL_FUNCTIONS.
-STEP_FUNCTIONS = {
-    "setup": (),
-    "step": ("state", "batch", "progress"),
-    "evaluate": ("state", "batch"),
-}
-MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
-SAMPLER_FUNCTION = {"sampler": ("dataset",)}
-REPORT_FUNCTION = {"report": ("model", "progress")}
-# What a script of each form must define, apart from its data.
-TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
-# Any one of these shows that a script was written for Convoy.
-PORTED_FUNCTIONS = (
-    "model",
-    "dataset",
-    "loss",
-    "optimizer",
-    "step",
-    "validation_dataset",
-    "after_step",
-)
-# Arguments that Convoy fills in. All other extra arguments are set by `python.parameters`.
-PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
 class Script:
@@ -82,17 +52,7 @@ class Script:
         self.form: str = python.get("form", "loss")
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
         self.has_sampler: bool = python.get("sampler", False)
-        self.contract: dict[str, tuple[str, ...]] = dict(CONTRACT)
-        if self.form == "step":
-            self.contract = {
-                name: arguments
-                for name, arguments in CONTRACT.items()
-                if name not in MODEL_FUNCTIONS
-            } | STEP_FUNCTIONS
-        if self.has_sampler:
-            self.contract.update(SAMPLER_FUNCTION)
-        if python.get("report", False):
-            self.contract.update(REPORT_FUNCTION)
+        self.contract = contract_for(python)
         # The number of classes is provided only if the spec has a [data] table.
         self.has_data = "classes" in provided
         # The default of each parameter, or None if it has none that the spec could hold.
@@ -178,6 +138,11 @@ class Script:
         return not is_ported and starts_a_trainer(
             [file.read_bytes() for file in files if file.suffix == ".py"]
         )
+
+    def warn_of(self, problem: str, subjects: list[str]) -> None:
+        """Warns once that these subjects have this problem, unless there are none."""
+        if subjects:
+            self.warn_once(f"{problem}: {', '.join(subjects)}")
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -378,22 +343,6 @@ class Script:
 
 # Adds the functions that a framework supplies to a script that has just been imported.
 Adapt = Callable[[Script], None]
-
-
-def is_function(value: object) -> bool:
-    """Excludes modules: a global such as `model = Net()` is callable, but is not a function."""
-    return callable(value) and not isinstance(value, nn.Module)
-
-
-def accepts(value: Any, arguments: tuple[str, ...]) -> bool:
-    """Whether `value` is a function that takes this many positional arguments."""
-    if not is_function(value):
-        return False
-    try:
-        inspect.signature(value).bind_partial(*arguments)
-    except (TypeError, ValueError):
-        return False
-    return True
 
 
 def as_json(value: object) -> Any:

@@ -17,8 +17,9 @@ import types
 from collections.abc import Callable, Iterator
 from importlib import machinery
 from pathlib import Path, PurePath
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from convoy_worker import patches
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.pins import USED, Pins
 
@@ -63,7 +64,10 @@ class Sources:
         self.names: dict[str, str] = {}
         self.is_complete = False
         self.late_packages: set[str] = set()
-        cached_code = machinery.SourceFileLoader.get_code
+        patches.SOURCE_LOADER.wrap(lambda _name, original: self.watching_imports(original))
+
+    def watching_imports(self, cached_code: Callable[..., Any]) -> Callable[..., Any]:
+        """Wraps `SourceFileLoader.get_code`."""
 
         def get_code(loader: machinery.SourceFileLoader, name: str) -> types.CodeType | None:
             if is_installed(os.path.abspath(loader.path)):
@@ -74,7 +78,7 @@ class Sources:
             self.on_import(Module(name, os.path.abspath(loader.path)), source)
             return loader.source_to_code(source, loader.path)
 
-        machinery.SourceFileLoader.get_code = get_code  # type: ignore[method-assign, assignment]
+        return get_code
 
     def on_import(self, module: Module, source: bytes) -> None:
         if not self.is_complete:

@@ -12,13 +12,17 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from importlib import machinery
 from inspect import signature
-from typing import Any
+from typing import Any, NoReturn
 
-HUGGING_FACE = "transformers.trainer"
-HUGGING_FACE_ARGUMENTS = "transformers.training_args"
-LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
-# These override the arguments of Lightning's Trainer, which would otherwise reject hardware that
-# this worker lacks, or start processes of its own.
+from convoy_worker import patches
+from convoy_worker.patches import Patch
+
+PATCHED_MODULES = (
+    *patches.HUGGING_FACE_TRAINING.modules,
+    *patches.HUGGING_FACE_DEVICE.modules,
+    *patches.LIGHTNING_TRAINING.modules,
+)
+# These override the arguments of Lightning's Trainer.
 LIGHTNING_HARDWARE = {
     "accelerator": "cpu",
     "devices": 1,
@@ -27,7 +31,6 @@ LIGHTNING_HARDWARE = {
     "precision": None,
     "sync_batchnorm": False,
 }
-SAVING_METHODS = ("save_model", "push_to_hub", "save_checkpoint")
 # The names of the calls that start training, by package.
 STARTING_CALLS = {
     "transformers": ("train",),
@@ -58,14 +61,17 @@ class Takeover:
         self.on_gpu = on_gpu
         self.calling_line = calling_line
         self.call: TrainerCall | None = None
-        self.patches = contextlib.ExitStack()
+        self.undo = contextlib.ExitStack()
 
     @contextlib.contextmanager
     def intercepting(self) -> Iterator[None]:
         """Patches the Trainers within the block. Afterwards, `call` is set if one was started."""
         sys.meta_path.insert(0, self)
         try:
-            with self.patches:
+            with self.undo:
+                for name in PATCHED_MODULES:
+                    if name in sys.modules:
+                        self.patch(name)
                 yield
         except BaseException:
             # The script may have caught `TakenOver`, and raised something else.
@@ -78,81 +84,73 @@ class Takeover:
         self, name: str, path: Sequence[str] | None, _target: object = None, /
     ) -> machinery.ModuleSpec | None:
         """An import hook. A library takes seconds to import, so patch it only on demand."""
-        spec = (
-            machinery.PathFinder.find_spec(name, path)
-            if name in (HUGGING_FACE, HUGGING_FACE_ARGUMENTS, *LIGHTNING)
-            else None
-        )
+        if name not in PATCHED_MODULES:
+            return None
+        spec = machinery.PathFinder.find_spec(name, path)
         if spec and spec.loader:
             execute = spec.loader.exec_module
 
             def execute_and_patch(module: types.ModuleType) -> None:
                 execute(module)
-                self.patch(name, module)
+                self.patch(name)
 
             vars(spec.loader)["exec_module"] = execute_and_patch
         return spec
 
-    def patch(self, name: str, module: Any) -> None:
-        if name == HUGGING_FACE:
-            # Stop at the inner loop if possible, because `train` first runs `model_init` and
-            # prepares the model.
-            has_loop = hasattr(module.Trainer, "_inner_training_loop")
-            self.stop_at(
-                module.Trainer, "_inner_training_loop" if has_loop else "train", is_lightning=False
-            )
-        elif name in LIGHTNING:
-            self.stop_at(module.Trainer, "fit", is_lightning=True)
-        if self.is_main and name == HUGGING_FACE_ARGUMENTS:
-            # The library warns about Convoy's process group and suggests torchrun, so hide that
-            # warning.
-            logging.getLogger(name).addFilter(
-                lambda record: "process group is initialized" not in str(record.msg)
-            )
-            self.replace(
-                module.TrainingArguments,
-                "__post_init__",
-                on_device(module.TrainingArguments.__post_init__, self.on_gpu),
-            )
-        elif self.is_main and name in LIGHTNING:
-            self.replace(module.Trainer, "__init__", without_hardware(module.Trainer.__init__))
+    def patch(self, module: str) -> None:
+        """Applies those patches that concern `module`."""
+        stop_hugging_face = functools.partial(self.stop_at, is_lightning=False)
+        stop_lightning = functools.partial(self.stop_at, is_lightning=True)
+        if patches.HUGGING_FACE_TRAINING.values():
+            self.apply(patches.HUGGING_FACE_TRAINING, stop_hugging_face, module)
+        else:
+            self.apply(patches.HUGGING_FACE_TRAIN, stop_hugging_face, module)
+        self.apply(patches.LIGHTNING_TRAINING, stop_lightning, module)
+        if not self.is_main:
+            return
+        if module in patches.HUGGING_FACE_DEVICE.modules:
+            logging.getLogger(module).addFilter(is_not_about_process_group)
+        if module in patches.LIGHTNING_HARDWARE.modules:
+            # An older Trainer would fail on the overridden arguments, before the adapter's check.
+            package = sys.modules[module.partition(".")[0]]
+            patches.LIGHTNING_HARDWARE.library.require(getattr(package, "__version__", ""))
+        select_device = functools.partial(on_device, on_gpu=self.on_gpu)
+        self.apply(patches.HUGGING_FACE_DEVICE, select_device, module)
+        self.apply(patches.LIGHTNING_HARDWARE, without_hardware, module)
 
-    def stop_at(self, trainer_type: Any, method: str, is_lightning: bool) -> None:
-        original = getattr(trainer_type, method)
+    def apply(self, patch: Patch, wrapper: Callable[[Any], Any], module: str | None = None) -> None:
+        def wrap(_name: str, original: Any) -> Any:
+            return functools.wraps(original)(wrapper(original))
 
-        def take_over(*arguments: Any, **options: Any) -> None:
+        self.undo.enter_context(patch.wrap(wrap, module))
+
+    def stop_at(self, original: Callable[..., Any], is_lightning: bool) -> Callable[..., NoReturn]:
+        """Returns a function that records a call of `original`, and stops the script."""
+
+        def take_over(*arguments: Any, **options: Any) -> NoReturn:
             named = dict(signature(original).bind(*arguments, **options).arguments)
             trainer = named.pop("self")
             if self.call is None:
-                self.call = TrainerCall(
-                    is_lightning,
-                    trainer,
-                    named,
-                    vars(trainer).get("convoy_options", {}),
-                    self.calling_line(),
-                )
-                # Block the saving methods too, because the script may catch the exception and go on
-                # to save an untrained model.
-                for name in SAVING_METHODS:
-                    if hasattr(trainer_type, name):
-                        self.replace(trainer_type, name, stop)
+                trainer_options = vars(trainer).get("convoy_options", {})
+                line = self.calling_line()
+                self.call = TrainerCall(is_lightning, trainer, named, trainer_options, line)
+                saving = patches.LIGHTNING_SAVING if is_lightning else patches.HUGGING_FACE_SAVING
+                self.apply(saving, lambda _original: stop)
             raise TakenOver
 
-        def stop(*_arguments: Any, **_options: Any) -> None:
+        def stop(*_arguments: Any, **_options: Any) -> NoReturn:
             raise TakenOver
 
-        self.replace(trainer_type, method, take_over)
+        return take_over
 
-    def replace(self, owner: Any, name: str, function: Callable[..., Any]) -> None:
-        original = getattr(owner, name)
-        self.patches.callback(setattr, owner, name, original)
-        setattr(owner, name, functools.wraps(original)(function))
+
+def is_not_about_process_group(record: logging.LogRecord) -> bool:
+    """transformers warns about Convoy's process group, and suggests torchrun."""
+    return "process group is initialized" not in str(record.msg)
 
 
 def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[[Any], None]:
-    """Wraps `TrainingArguments.__post_init__` to select this worker's device. The Trainer moves
-    batches to that device, and without a GPU the arguments reject bf16 unless `use_cpu` is set.
-    """
+    """Wraps `TrainingArguments.__post_init__` to select this worker's device."""
 
     def check_for_worker(arguments: Any) -> None:
         arguments.use_cpu = not on_gpu

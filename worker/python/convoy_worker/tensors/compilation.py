@@ -11,10 +11,13 @@ Second, a function that exceeds the recompile limit would silently run uncompile
 
 import contextlib
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import torch
 from torch import Tensor
+
+from convoy_worker import patches
 
 # Dynamo's limit on all graphs of one function.
 MAX_GRAPHS = 256
@@ -54,10 +57,13 @@ def prefer_native_roi_align() -> None:
     needs hundreds of GB for Mask R-CNN's mask targets. Only the backward pass of the native kernel
     is nondeterministic, so inputs without a gradient can use that.
     """
-    module: Any = sys.modules.get("torchvision.ops.roi_align")
-    in_python = getattr(getattr(module, "_roi_align", None), "__wrapped__", None)
+    patches.ROI_ALIGN.wrap(lambda _name, original: native_without_gradient(original))
+
+
+def native_without_gradient(deterministic: Callable[..., Tensor]) -> Callable[..., Tensor]:
+    in_python = getattr(deterministic, "__wrapped__", None)
     if in_python is None or not hasattr(torch.ops.torchvision, "roi_align"):
-        return
+        return deterministic
     compiled = torch.compile(in_python, dynamic=True)
 
     def roi_align(features: Tensor, *arguments: Any) -> Tensor:
@@ -65,4 +71,4 @@ def prefer_native_roi_align() -> None:
         kernel = compiled if needs_gradient else torch.ops.torchvision.roi_align
         return kernel(features, *arguments)
 
-    module._roi_align = roi_align
+    return roi_align

@@ -7,6 +7,7 @@ part of the batch), for `python.ranks`.
 """
 
 import contextlib
+import platform
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from convoy_worker.data.loading import Batch, Loader, Request
 from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
+from convoy_worker.process import versions
 from convoy_worker.process.errors import ConvoyError, ScriptError
 from convoy_worker.process.lifecycle import importing_torch
 from convoy_worker.process.needed_keys import need
@@ -103,6 +105,8 @@ class Replica(ABC):
             self.warning_log,
             adapt,
         )
+        self.script.notes += versions.PYTHON.notes(platform.python_version())
+        self.script.notes += versions.TORCH.notes(torch.__version__)
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
         self.sampler: Sampler | None = None

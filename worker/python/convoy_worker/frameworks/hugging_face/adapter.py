@@ -17,6 +17,7 @@ from accelerate.utils import convert_outputs_to_fp32
 from torch.utils import data
 from transformers.trainer_pt_utils import EvalLoopContainer
 
+from convoy_worker import patches
 from convoy_worker.frameworks.hugging_face.recipe import metric_name, state_recipe
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import ScriptError
@@ -72,8 +73,9 @@ class Adapter:
         vars(script.module)["data_collator()"] = self.train_loader.collate_fn
         script.ignored_objects.append(self.trainer.state)
         self.logged: dict[str, Any] = {}
-        # Capture logged values. Patch the base class, so that a subclass's override still runs.
-        transformers.Trainer.log = lambda _trainer, values, *_, **__: self.logged.update(values)
+        patches.HUGGING_FACE_LOG.replace(
+            lambda _trainer, values, *_, **__: self.logged.update(values)
+        )
         if isinstance(self.train_loader.dataset, data.IterableDataset):
             raise ScriptError(
                 "the Trainer's train_dataset is streamed, but workers load samples by index: load "

@@ -77,7 +77,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
             metric_name(arguments.metric_for_best_model), arguments.greater_is_better
         )
     state_callbacks(recipe, trainer.callback_handler.callbacks)
-    recipe.list_unused(
+    recipe.script.warn_of(
         "these TrainingArguments have no effect",
         [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)],
     )
@@ -91,7 +91,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         for name in UNUSED_METHODS
         if getattr(type(trainer), name, None) is not getattr(base, name, None)
     ]
-    recipe.list_unused(f"these methods of {type(trainer).__name__} are not run", overridden)
+    recipe.script.warn_of(f"these methods of {type(trainer).__name__} are not run", overridden)
     if arguments.load_best_model_at_end:
         recipe.script.notes.append(
             "load_best_model_at_end has no effect: use `convoy fetch --best` to get the best model"
@@ -124,7 +124,7 @@ def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
             "early_stopping_threshold has no effect: any improvement counts"
         )
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
-    recipe.list_unused(
+    recipe.script.warn_of(
         "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run", unused
     )
 

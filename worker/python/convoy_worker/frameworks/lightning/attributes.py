@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.ranks.originals import CONTAINER_TYPES, is_array
 from convoy_worker.ranks.state_parts import (

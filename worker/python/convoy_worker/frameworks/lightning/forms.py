@@ -26,14 +26,10 @@ def adapt(script: Script) -> None:
     if script.has_sampler:
         functions.setdefault("sampler", adapter.sampler)
     if not script.has_data:
-        functions.update(
-            dataset=lambda: adapter.train_loader.dataset,
-            validation_dataset=adapter.validation_dataset,
-        )
-        functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
-        functions.setdefault(
-            "validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples)
-        )
+        functions["dataset"] = lambda: adapter.training_split.dataset
+        functions["validation_dataset"] = adapter.validation_dataset
+        functions["collate"] = lambda samples: adapter.training_split.collate(samples)
+        functions.setdefault("validation_collate", adapter.validation_collate)
     if "evaluate" not in functions:
         if "metrics" in functions or "summarize" in functions:
             raise ScriptError(

@@ -9,7 +9,9 @@ from typing import Any
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 from torch.utils import data
 
-from convoy_worker.frameworks.lightning.adapter import Adapter, as_list
+from convoy_worker.frameworks.lightning.adapter import Adapter
+from convoy_worker.frameworks.lightning.discovery import Builders
+from convoy_worker.frameworks.lightning.hooks import as_list
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
 from convoy_worker.frameworks.recipe import Recipe
 from convoy_worker.process.errors import ScriptError
@@ -17,6 +19,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.loss_form import uncompiled
+from convoy_worker.training.replica import Progress
 
 
 class MainAdapter(Adapter):
@@ -42,7 +45,7 @@ class MainAdapter(Adapter):
                 "samples are used; give Convoy the whole dataset"
             )
 
-    def find_sources(self) -> None:
+    def find_builders(self) -> Builders:
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
@@ -57,21 +60,26 @@ class MainAdapter(Adapter):
             )
         if not module.automatic_optimization:
             need("python.form", "step")
-        if self.call.options.get("sync_batchnorm"):
+        asks_for_sync = bool(self.call.options.get("sync_batchnorm"))
+        if asks_for_sync:
             need("python.ranks", True)
-            self.syncs_batch_norm = self.script.has_ranks
             if not self.script.has_ranks:
                 self.script.warnings.append(
                     "sync_batchnorm has no effect unless you set python.ranks = true"
                 )
-        # Each rank needs a module of its own, and the script has built only one.
-        self.build_module = (
-            (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
-        )
+
+        def build_module() -> Any:
+            # Each rank needs a module of its own, and the script has built only one.
+            return copy.deepcopy(module) if self.script.has_ranks else module
+
         training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
-        self.build_data = lambda: arguments.get("datamodule") if training is None else training
-        self.build_validation = lambda: only_loader(
-            arguments.get("val_dataloaders"), "val_dataloaders"
+        return Builders(
+            module=build_module,
+            data=lambda: arguments.get("datamodule") if training is None else training,
+            validation_data=lambda: only_loader(
+                arguments.get("val_dataloaders"), "val_dataloaders"
+            ),
+            syncs_batch_norm=asks_for_sync and self.script.has_ranks,
         )
 
     def read_training_loader(self, loader: Any) -> None:
@@ -83,12 +91,12 @@ class MainAdapter(Adapter):
             self.steps_per_pass = steps_per_pass
 
     def validation_dataset(self) -> Any:
-        Recipe(self.script).check_validation_batch(
-            getattr(self.validation_loader, "batch_size", None)
-        )
+        split = self.validation_split
+        if split and split.loader is not None:
+            Recipe(self.script).check_validation_batch(split.loader.batch_size)
         return super().validation_dataset()
 
-    def epoch_progress(self, progress: Any) -> Any:
+    def epoch_progress(self, progress: Progress) -> Progress:
         length = self.steps_per_pass
         if length is None:
             return progress

@@ -12,11 +12,11 @@ import torch
 from torch import Tensor
 
 from convoy_worker.distributed.gradient_average import GradientAverage
-from convoy_worker.frameworks.lightning.adapter import Adapter, as_list, call_step
+from convoy_worker.frameworks.lightning.adapter import Adapter
 from convoy_worker.frameworks.lightning.attributes import ModuleAttributes
-from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.frameworks.lightning.hooks import call_step, lightning_package
+from convoy_worker.frameworks.lightning.optimizers import parse_manual
 from convoy_worker.frameworks.lightning.validation import LOSS_NAMES
-from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.attributes import global_ids
 from convoy_worker.training.loss_form import enter_training_mode
 
@@ -29,7 +29,7 @@ class ManualOptimization:
     def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
         module = self.adapter.model(steps_per_epoch).to(device)
         enter_training_mode(self.adapter.script, module)
-        optimizers, schedulers = parse_optimizers(module.configure_optimizers())
+        optimizers, schedulers = parse_manual(module.configure_optimizers())
         trainer = module.trainer
         # Don't overlap the reduction with the backward pass, since each pass may reach only some of
         # the networks. As in Lightning, buffers are not synchronized between ranks.
@@ -64,7 +64,7 @@ class ManualOptimization:
         }
 
     def step(self, state: dict[str, Any], batch: Any, progress: Any) -> dict[str, Any]:
-        with self.adapter.collecting_values() as values:
+        with self.adapter.logs.collecting_values() as values:
             output = self.run_hooks(state, batch, progress)
         loss = output.get("loss") if isinstance(output, dict) else output
         return values | {"loss": logged_loss(values) if loss is None else loss}
@@ -113,27 +113,3 @@ def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:
         module.on_train_epoch_end()
         trainer.current_epoch = progress.epoch
     module.on_train_epoch_start()
-
-
-def parse_optimizers(configured: Any) -> tuple[list[Any], list[Any]]:
-    """The optimizers and the schedulers in any result of `configure_optimizers()`."""
-    entries = as_list(configured)
-    if len(entries) == 2 and isinstance(entries[0], list | tuple):
-        optimizers = list(entries[0])
-        schedulers = as_list(entries[1])
-    else:
-        optimizers = [entry["optimizer"] if isinstance(entry, dict) else entry for entry in entries]
-        schedulers = [
-            entry["lr_scheduler"]
-            for entry in entries
-            if isinstance(entry, dict) and "lr_scheduler" in entry
-        ]
-    if not all(isinstance(optimizer, torch.optim.Optimizer) for optimizer in optimizers):
-        raise ScriptError(
-            "configure_optimizers() must return optimizers, two lists of optimizers and schedulers,"
-            " or dicts with the key 'optimizer'"
-        )
-    return optimizers, [
-        scheduler["scheduler"] if isinstance(scheduler, dict) else scheduler
-        for scheduler in schedulers
-    ]

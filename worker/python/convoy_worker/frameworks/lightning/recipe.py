@@ -10,7 +10,7 @@ from typing import Any
 
 from torch.utils import data
 
-from convoy_worker.frameworks.lightning.trainer import lightning_package
+from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
 from convoy_worker.script.takeover import TrainerCall
@@ -66,7 +66,7 @@ class LightningRecipe:
             for name, value in self.options.items()
             if not (name == "logger" and value is False)
         ]
-        self.recipe.list_unused(
+        self.recipe.script.warn_of(
             "Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer "
             "have no effect",
             unused,
@@ -165,7 +165,7 @@ class LightningRecipe:
             callback for callback in monitoring if self.is_validation_metric(callback.monitor)
         ]
         of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
-        self.recipe.list_unused(
+        self.recipe.script.warn_of(
             "only validation metrics can select the best epoch or trigger early stopping, so these "
             "are ignored",
             of_training,
@@ -182,7 +182,7 @@ class LightningRecipe:
         )
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
-        self.recipe.list_unused(
+        self.recipe.script.warn_of(
             "only the first monitored metric selects the best epoch, so these are ignored",
             [monitor for monitor, _ in rankings[1:]],
         )
@@ -200,7 +200,9 @@ class LightningRecipe:
                 for name in ("min_delta", "stopping_threshold", "divergence_threshold")
                 if getattr(stopper, name)
             ]
-            self.recipe.list_unused("these arguments of EarlyStopping have no effect", thresholds)
+            self.recipe.script.warn_of(
+                "these arguments of EarlyStopping have no effect", thresholds
+            )
         replaced = (
             kinds.EarlyStopping,
             kinds.ModelCheckpoint,
@@ -211,7 +213,7 @@ class LightningRecipe:
         unused = class_names(
             [callback for callback in callbacks if not isinstance(callback, replaced)]
         )
-        self.recipe.list_unused(
+        self.recipe.script.warn_of(
             "these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"]
         )
 

@@ -1,9 +1,7 @@
-"""Builds the stand-in for Lightning's Trainer and Strategy that each rank's LightningModule sees as
-`self.trainer`, when a job uses `python.ranks`.
-"""
+"""The stand-ins for Lightning's Trainer and Strategy, which a module sees as `self.trainer`."""
 
 import contextlib
-import sys
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,10 +10,49 @@ import torch.distributed as dist
 from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.lightning.hooks import lightning_package
+from convoy_worker.process.errors import ScriptError
+
+
+class Trainer(SimpleNamespace):
+    """A stand-in for Lightning's Trainer, which hooks see as `self.trainer`. Nothing in it depends
+    on the number of workers. It reports one device, unless the script sets the number of devices or
+    uses ranks.
+    """
+
+    world_size = num_devices = num_nodes = accumulate_grad_batches = 1
+    is_global_zero = training = True
+    validating = sanity_checking = testing = predicting = fast_dev_run = False
+    logger = progress_bar_callback = None
+    loggers = callbacks = ()
+    on_rank_read: Callable[[str], None] | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("global_rank", "local_rank", "node_rank"):
+            if self.on_rank_read:
+                self.on_rank_read(name)
+            return 0
+        if name in ("current_epoch", "global_step"):
+            raise ScriptError(
+                f"{name} is unknown while data is being loaded; to get the epoch, add a "
+                "set_epoch(epoch) method to the dataset"
+            )
+        raise AttributeError(
+            f"self.trainer.{name} is not available here, since Convoy runs no Trainer; pass the "
+            "value to your class's constructor"
+        )
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "should_stop":
+            raise ScriptError(
+                "self.trainer.should_stop can't stop a job; for early stopping, set "
+                "training.patience"
+            )
+        super().__setattr__(name, value)
 
 
 class Strategy(SimpleNamespace):
-    """A stand-in for Lightning's Strategy. Its collectives communicate only during training. In
+    """The Strategy of one rank. Its collectives communicate only during training. In
     validation, each rank runs alone, and `on_validation_epoch_end` already sees all results.
     """
 
@@ -54,20 +91,12 @@ class Strategy(SimpleNamespace):
         return optimizer.step(closure=closure, **options)
 
 
-def lightning_package(module: Any) -> Any:
-    """`lightning.pytorch` or `pytorch_lightning`, whichever the module is from."""
-    packages = [
-        sys.modules[name]
-        for name in ("lightning.pytorch", "pytorch_lightning")
-        if name in sys.modules
-    ]
-    return next(package for package in packages if isinstance(module, package.LightningModule))
-
-
 def rank_trainer(shared: Any, module: Any) -> Any:
     """Copies `shared`, the trainer that the data module sees, and adapts it to the current rank."""
     package = lightning_package(module)
     logger = package.loggers.logger.DummyLogger()
+    # Lightning 2.1.0 has only the older name.
+    precision_type = getattr(package.plugins, "Precision", None) or package.plugins.PrecisionPlugin
     trainer = type(shared)(**vars(shared))
     vars(trainer).update(
         model=module,
@@ -82,6 +111,6 @@ def rank_trainer(shared: Any, module: Any) -> Any:
         loggers=[logger],
         gradient_clip_val=None,
         gradient_clip_algorithm=None,
-        precision_plugin=package.plugins.Precision(),
+        precision_plugin=precision_type(),
     )
     return trainer

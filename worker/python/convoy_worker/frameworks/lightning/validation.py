@@ -3,12 +3,12 @@ process had seen all batches.
 """
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torchmetrics import Metric
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import ScriptError, list_names
 from convoy_worker.script.attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
 
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
@@ -25,6 +25,18 @@ LOSS_NAMES = (
 )
 
 
+class LoggedValue(NamedTuple):
+    """One call of `self.log` during validation."""
+
+    name: str
+    # "mean", "metric", or a key of REDUCTIONS.
+    reduction: str
+    # A number, or for "metric" the path of that metric in the module.
+    value: Any
+    # The batch size, if it is known.
+    weight: int | None
+
+
 class Records(Metric):
     """Holds what each validation step logged and collected. It is a Metric so that Convoy merges it
     across workers like any other.
@@ -32,12 +44,19 @@ class Records(Metric):
 
     __hash__ = object.__hash__  # Metric's own hash fails on nested lists.
 
+    # For each batch: what it logged, and what it added to each list attribute.
+    batches: list[tuple[list[LoggedValue], dict[str, list[Any]]]]
+
     def __init__(self) -> None:
         super().__init__()
         self.add_state("batches", default=[], dist_reduce_fx=None)
 
-    def update(self, logged: list[Any], collected: dict[str, list[Any]]) -> None:
+    def update(self, logged: list[LoggedValue], collected: dict[str, list[Any]]) -> None:
         self.batches.append((logged, collected))
+
+    def logged_values(self) -> list[LoggedValue]:
+        # Values that came from another worker are plain tuples.
+        return [LoggedValue(*value) for logged, _ in self.batches for value in logged]
 
     def compute(self) -> None:
         """Unused: `Adapter.summarize` reads the state."""
@@ -48,79 +67,94 @@ def metric_name(logged_name: str) -> str:
 
 
 def own_attributes(module: Any) -> Snapshot:
-    return Attributes(
-        {
-            f"self.{name}": value
-            for name, value in vars(module).items()
-            if name not in MODULE_INTERNALS
-        }
-    ).snapshot()
+    attributes = vars(module).items()
+    roots = {f"self.{name}": value for name, value in attributes if name not in MODULE_INTERNALS}
+    return Attributes(roots).snapshot()
+
+
+def run_validation_step(
+    module: Any, step: Callable[[], None], checks_attributes: bool
+) -> dict[str, list[Any]]:
+    """Runs `step`. List attributes that start empty collect outputs for on_validation_epoch_end, so
+    this empties them again and returns their items. Changes to other attributes are an error.
+    """
+    before = own_attributes(module) if checks_attributes else None
+    empty_lists = [name for name, value in vars(module).items() if is_empty_list(value)]
+    step()
+    collected = {}
+    for name in empty_lists:
+        if not is_empty_list(getattr(module, name)):
+            collected[name] = getattr(module, name)
+        vars(module)[name] = []
+    if before and (changed := differences(before, own_attributes(module))):
+        raise ScriptError(
+            f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would "
+            "see only one worker's changes; use self.log, a torchmetrics Metric, or append to "
+            "a list attribute that starts empty"
+        )
+    return collected
+
+
+def is_empty_list(value: Any) -> bool:
+    return isinstance(value, list) and not value
 
 
 def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
     """Runs on_validation_epoch_end with the lists that all workers collected. Returns the names of
     the attributes that the hook changed.
     """
-
-    def state() -> list[Any]:
-        # A summary that changes if the hook changes a learning rate, weight or buffer.
-        rates = [
-            group.get("lr")
-            for optimizer in module.trainer.optimizers
-            for group in optimizer.param_groups
-        ]
-        return [
-            rates,
-            *(
-                (tensor._version, tensor.requires_grad)
-                for tensor in (*module.parameters(), *module.buffers())
-            ),
-        ]
-
-    lists = [collected for _, collected in records.batches]
-    names = sorted({name for collected in lists for name in collected if collected[name]})
-    state_before, attributes, modes = (
-        state(),
-        own_attributes(module),
-        [(child, child.training) for child in module.modules()],
-    )
+    lists: dict[str, list[Any]] = {}
+    for _, collected in records.batches:
+        for name, items in collected.items():
+            if items:
+                lists.setdefault(name, []).extend(items)
+    state = summarize_state(module)
+    attributes = own_attributes(module)
+    modes = [(child, child.training) for child in module.modules()]
     updates = {path: metric.update_count for path, metric in metrics.items()}
-    # Give the module each list with the items of all batches, for the duration of the hook.
-    vars(module).update(
-        {name: [item for collected in lists for item in collected.get(name, ())] for name in names}
-    )
+    vars(module).update(lists)
     with torch.no_grad():
         module.eval()
         module.on_validation_epoch_end()
         module.train()
-    vars(module).update({name: [] for name in names})
+    vars(module).update({name: [] for name in lists})
     for child, mode in modes:
         child.training = mode
-    if state() != state_before:
+    if summarize_state(module) != state:
         raise ScriptError(
             "on_validation_epoch_end must not change the model or the learning rate; use "
             "after_step(model, progress) or a scheduler"
         )
-    updated = [
-        f"self.{path}" for path, metric in metrics.items() if metric.update_count > updates[path]
-    ]
-    return differences(attributes, own_attributes(module)) + updated
+    changed = differences(attributes, own_attributes(module))
+    for path, metric in metrics.items():
+        if metric.update_count > updates[path]:
+            changed.append(f"self.{path}")
+    return changed
 
 
-def reduce_logged(logged: list[Any], metrics: dict[str, Any]) -> dict[str, Any]:
-    """Reduces `logged`, a list of (name, reduction, value, weight), to one value per name. For the
-    reduction "metric", the value is a key of `metrics`.
-    """
+def summarize_state(module: Any) -> list[Any]:
+    """A summary that changes with any learning rate, weight or buffer."""
+    summary = []
+    for optimizer in module.trainer.optimizers:
+        summary += [group.get("lr") for group in optimizer.param_groups]
+    for tensor in (*module.parameters(), *module.buffers()):
+        summary.append((tensor._version, tensor.requires_grad))
+    return summary
+
+
+def reduce_logged(logged: list[LoggedValue], metrics: dict[str, Any]) -> dict[str, Any]:
+    """Reduces the values to one per name. `metrics` has the module's metrics by path."""
+    by_name: dict[str, list[LoggedValue]] = {}
+    for entry in logged:
+        by_name.setdefault(entry.name, []).append(entry)
     results = {}
-    # Each name takes its reduction from its last entry, whose value is `last`.
-    for name, (reduction, last) in {entry[0]: entry[1:3] for entry in logged}.items():
-        pairs = [(value, weight or 1) for other, _, value, weight in logged if other == name]
-        if reduction == "metric":
-            results[name] = metrics[last].compute()
-        elif reduction == "mean":
-            results[name] = sum(value * weight for value, weight in pairs) / sum(
-                weight for _, weight in pairs
-            )
+    for name, entries in by_name.items():
+        last = entries[-1]
+        if last.reduction == "metric":
+            results[name] = metrics[last.value].compute()
+        elif last.reduction == "mean":
+            total = sum(entry.value * (entry.weight or 1) for entry in entries)
+            results[name] = total / sum(entry.weight or 1 for entry in entries)
         else:
-            results[name] = REDUCTIONS[reduction]([value for value, _ in pairs])
+            results[name] = REDUCTIONS[last.reduction]([entry.value for entry in entries])
     return results

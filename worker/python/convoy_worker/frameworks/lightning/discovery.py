@@ -1,0 +1,128 @@
+"""Finds the module and the data of a Lightning script whose `__main__` block does not run, by
+looking at its globals and its source. Warns of what that block would have done besides.
+"""
+
+import ast
+import inspect
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from convoy_worker.frameworks.lightning.hooks import (
+    data_module_types,
+    module_types,
+    with_replacement,
+)
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.contract import is_function
+from convoy_worker.script.script import Script
+
+LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "training.data_threads"}
+
+
+class Builders(NamedTuple):
+    """The functions that build a script's objects. Each returns None if the script has none."""
+
+    module: Callable[[], Any]
+    # Returns a LightningDataModule, a DataLoader or a Dataset.
+    data: Callable[[], Any]
+    validation_data: Callable[[], Any]
+    # Whether the module's BatchNorm layers must be converted to SyncBatchNorm.
+    syncs_batch_norm: bool
+
+
+class Discovery:
+    def __init__(self, script: Script) -> None:
+        self.script = script
+        tree = ast.parse(inspect.getsource(script.module))
+        self.calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+        members = vars(script.module).items()
+        self.classes = {name: value for name, value in members if isinstance(value, type)}
+
+    def find_builders(self) -> Builders:
+        data_types = () if self.script.has_data else data_module_types()
+        builders = Builders(
+            module=self.find_builder("model", module_types()),
+            data=self.find_builder("dataset", data_types),
+            validation_data=self.find_builder("validation_dataset", ()),
+            syncs_batch_norm=self.read_trainer_calls(),
+        )
+        self.warn_of_unused_parts()
+        return builders
+
+    def find_builder(self, function: str, bases: tuple[type, ...]) -> Callable[[], Any]:
+        """Returns the script's `function` if it exists, or else its only subclass of `bases`, or
+        else a function that returns None.
+        """
+        builder: Any = vars(self.script.module).get(function)
+        if is_function(builder):
+            return self.script.bind(builder)
+        subclasses = {kind for kind in self.classes.values() if ancestors(kind) & set(bases)}
+        # Ignore a class that derives from another one that was found.
+        candidates = [kind for kind in subclasses if not ancestors(kind) & subclasses]
+        if not candidates:
+            return lambda: None
+        names = sorted(kind.__name__ for kind in candidates)
+        if len(candidates) > 1:
+            raise ScriptError(
+                f"the script has several {bases[0].__name__}s ({', '.join(names)}): choose one "
+                f"with `def {function}(): return {names[0]}(...)`"
+            )
+        ignored_calls = []
+        for call in self.calls_of(names[0]):
+            if call.args or call.keywords:
+                ignored_calls.append(f"{ast.unparse(call)} in line {call.lineno}")
+        self.script.warn_of(
+            f"with no {function}() defined, {names[0]} is built from its defaults and "
+            "[python.parameters], so these calls are ignored",
+            ignored_calls,
+        )
+        return self.script.bind(candidates[0])
+
+    def read_trainer_calls(self) -> bool:
+        """Warns of the arguments of each Trainer. Returns whether BatchNorm is synchronized."""
+        syncs_batch_norm = False
+        for call in self.calls_of("Trainer"):
+            if "sync_batchnorm=True" in map(ast.unparse, call.keywords):
+                need("python.ranks", True)
+                syncs_batch_norm = self.script.has_ranks
+            unused = []
+            for keyword in call.keywords:
+                if not (syncs_batch_norm and keyword.arg == "sync_batchnorm"):
+                    unused.append(with_replacement(keyword.arg or "", ast.unparse(keyword)))
+            problem = f"the Trainer in line {call.lineno} is not run, so these have no effect"
+            self.script.warn_of(problem, unused)
+        return syncs_batch_norm
+
+    def warn_of_unused_parts(self) -> None:
+        self.script.warn_of(
+            "these callbacks are not run, so move their code to after_step(model, progress)",
+            self.uses_of("Callback"),
+        )
+        self.script.warn_of(
+            "these CLI classes and their configuration are ignored, so use [python.parameters] "
+            "instead",
+            self.uses_of("LightningCLI"),
+        )
+        for name, key in LOADER_PARAMETERS.items():
+            if name in self.script.parameters:
+                problem = f"python.parameters.{name} does not change how Convoy loads batches"
+                self.script.warn_of(f"{problem}; set this instead", [key])
+
+    def uses_of(self, base: str) -> list[str]:
+        """Names the subclasses of `base` among the script's globals, and `base` if it is called."""
+        names = []
+        for name, kind in self.classes.items():
+            if any(ancestor.__name__ == base for ancestor in ancestors(kind)):
+                names.append(name)
+        if self.calls_of(base):
+            names.append(base)
+        return names
+
+    def calls_of(self, name: str) -> list[ast.Call]:
+        """The calls in the script's source of the form `name(...)` or `name.method(...)`."""
+        return [call for call in self.calls if name in ast.unparse(call.func).split(".")[-2:]]
+
+
+def ancestors(kind: type) -> set[type]:
+    return set(kind.__mro__[1:])

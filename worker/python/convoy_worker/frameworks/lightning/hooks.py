@@ -1,0 +1,105 @@
+"""Knows Lightning's classes, and which hooks of a module or data module Convoy runs."""
+
+import inspect
+import re
+import sys
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+PACKAGE_NAMES = ("lightning.pytorch", "pytorch_lightning")
+BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+SUPPORTED_HOOKS = (
+    *BATCH_HOOKS,
+    "configure_model",
+    "configure_optimizers",
+    "on_validation_epoch_start",
+    "on_validation_epoch_end",
+)
+# These additional hooks run only with manual optimization.
+TRAINING_HOOKS = (
+    "on_fit_start",
+    "on_train_start",
+    "on_train_epoch_start",
+    "on_train_epoch_end",
+    "on_train_batch_start",
+    "on_train_batch_end",
+)
+HOOK_NAME = re.compile(
+    r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step"
+)
+# The Convoy feature to suggest instead of a hook or Trainer argument, by a regex for its name.
+REPLACEMENTS = {
+    "max_epochs": "training.epochs",
+    "max_steps": "training.steps",
+    "val_check_interval": "training.evaluate_every_steps",
+    "precision": "training.precision",
+    "accumulate_grad_batches": "training.data_shards",
+    "gradient_clip_val|configure_gradient_clipping": "python.clip_norm",
+    "sync_batchnorm": "python.ranks",
+    "on_fit_start|on_train_start": "setup()",
+    "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
+}
+
+
+def imported_packages() -> list[ModuleType]:
+    """Lightning is published under two names, and each package has its own classes."""
+    return [sys.modules[name] for name in PACKAGE_NAMES if name in sys.modules]
+
+
+def lightning_package(module: Any) -> ModuleType:
+    """`lightning.pytorch` or `pytorch_lightning`, whichever the module is from."""
+    packages = imported_packages()
+    return next(package for package in packages if isinstance(module, package.LightningModule))
+
+
+def module_types() -> tuple[type, ...]:
+    return tuple(package.LightningModule for package in imported_packages())
+
+
+def data_module_types() -> tuple[type, ...]:
+    return tuple(package.LightningDataModule for package in imported_packages())
+
+
+def overrides(owner: Any, hook: str) -> bool:
+    """Whether `owner` is a module or data module with its own version of `hook`."""
+    for base in module_types() + data_module_types():
+        if isinstance(owner, base):
+            return hasattr(base, hook) and getattr(type(owner), hook) is not getattr(base, hook)
+    return False
+
+
+def unsupported_hooks(owner: Any, form: str) -> list[str]:
+    """The hooks of `owner` that Convoy does not run, each with what to use instead."""
+    supported = SUPPORTED_HOOKS + TRAINING_HOOKS if form == "step" else SUPPORTED_HOOKS
+    hooks = []
+    for name in dir(type(owner)):
+        if HOOK_NAME.fullmatch(name) and name not in supported and overrides(owner, name):
+            hooks.append(with_replacement(name, name))
+    return hooks
+
+
+def with_replacement(name: str, text: str) -> str:
+    """Adds to `text` what replaces the hook or Trainer argument `name`, if anything does."""
+    for pattern, replacement in REPLACEMENTS.items():
+        if re.fullmatch(pattern, name):
+            return f"{text} (use {replacement})"
+    return text
+
+
+def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
+    """Calls `training_step` or `validation_step`, which need not take the batch's index."""
+    if len(inspect.signature(step).parameters) == 1 and not takes(step, "args"):
+        return step(batch)
+    return step(batch, index)
+
+
+def takes(function: Callable[..., Any], argument: str) -> bool:
+    return argument in inspect.signature(function).parameters
+
+
+def as_list(value: Any) -> list[Any]:
+    """Many hooks may return None, one value or several."""
+    if value is None:
+        return []
+    return list(value) if isinstance(value, list | tuple) else [value]

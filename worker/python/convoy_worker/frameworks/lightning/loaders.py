@@ -1,0 +1,107 @@
+"""Takes the dataset, the collate function and the sampler out of a Lightning script's DataLoaders.
+Convoy forms the batches itself, so it warns of a loader's other settings.
+"""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import torch
+from torch.utils import data
+
+from convoy_worker.frameworks.lightning.hooks import as_list, overrides
+from convoy_worker.frameworks.recipe import sampler_of
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.script import Script
+
+TRAINING_HOOK = "train_dataloader"
+VALIDATION_HOOK = "val_dataloader"
+
+
+class Split(NamedTuple):
+    """The training or the validation data."""
+
+    dataset: Any
+    collate: Callable[[list[Any]], Any]
+    # The script's loader, if it has one for exactly this dataset.
+    loader: "data.DataLoader[Any] | None" = None
+
+
+def call_loader_hook(owner: Any, hook: str) -> "data.DataLoader[Any] | None":
+    """The loader that a module or data module returns from `hook`, if any."""
+    loaders = as_list(getattr(owner, hook)()) if overrides(owner, hook) else []
+    if not loaders:
+        return None
+    if len(loaders) > 1 or not isinstance(loaders[0], data.DataLoader):
+        raise ScriptError(
+            f"{hook}() must return one DataLoader: join several data sets with ConcatDataset or "
+            "StackDataset"
+        )
+    return loaders[0]
+
+
+def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
+    if loader.batch_sampler is None:
+        raise ScriptError(
+            f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set "
+            "return single samples, and set a batch_size"
+        )
+
+
+def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Split:
+    # Convoy searches the script's globals for random generators to seed.
+    vars(script.module)[f"{hook}().collate_fn"] = loader.collate_fn
+    sampler = sampler_of(loader)
+    if isinstance(sampler, data.SubsetRandomSampler):
+        # The sampler selects a subset, probably as a train/validation split. Ignoring it would
+        # train on the validation samples.
+        return Split(data.Subset(loader.dataset, sampler.indices), loader.collate_fn)
+    warn_of_ignored_settings(script, loader, hook)
+    return Split(loader.dataset, loader.collate_fn, loader)
+
+
+def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
+    ignored = ["worker_init_fn"] if loader.worker_init_fn else []
+    if hook == TRAINING_HOOK and script.has_sampler:
+        script.warn_of(f"these DataLoader settings in {hook}() are ignored", ignored)
+        return
+    sampler = sampler_of(loader)
+    if not takes_each_sample_once(sampler, loader.dataset):
+        cure = "select or repeat samples with Subset"
+        if hook == TRAINING_HOOK:
+            need("python.sampler", True)
+            cure = "set python.sampler = true"
+        ignored.insert(0, f"{type(sampler).__name__} ({cure})")
+    script.warn_of(
+        f"Convoy takes every sample of {hook}() once per epoch, so these DataLoader settings are "
+        "ignored",
+        ignored,
+    )
+    script.notes.append(
+        f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces "
+        f"batch_size={loader.batch_size}"
+    )
+
+
+def training_sampler(split: Split, dataset: Any) -> Any:
+    """The result of `sampler()` for a job with `python.sampler`."""
+    sampler = None if split.loader is None else sampler_of(split.loader)
+    if sampler is None or takes_each_sample_once(sampler, dataset):
+        return data.RandomSampler(dataset)
+    inner_sampler = getattr(sampler, "sampler", sampler)
+    if getattr(inner_sampler, "num_replicas", 1) > 1:
+        raise ScriptError(
+            f"the {type(sampler).__name__} of train_dataloader() has only one rank's samples; "
+            "define sampler(dataset) and build it there"
+        )
+    return sampler
+
+
+def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
+    if type(sampler) is data.DistributedSampler:
+        # `get_world_size` would warn, as if the script had called it.
+        world: Any = torch.distributed.group.WORLD
+        return sampler.num_replicas == world.size()
+    if type(sampler) not in (data.SequentialSampler, data.RandomSampler):
+        return False
+    return len(sampler) == len(dataset) and not getattr(sampler, "replacement", False)

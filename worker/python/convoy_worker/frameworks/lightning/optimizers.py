@@ -1,0 +1,73 @@
+"""Reads the many forms that `configure_optimizers()` may return."""
+
+from typing import Any
+
+import torch
+
+from convoy_worker.frameworks.lightning.hooks import as_list
+from convoy_worker.frameworks.lightning.validation import metric_name
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.script import Script
+
+ENTRY_KEYS = {"optimizer", "lr_scheduler", "monitor"}
+
+
+def parse_automatic(script: Script, configured: Any) -> tuple[Any, list[dict[str, Any]]]:
+    """Returns the one optimizer and its schedulers, as a script's `optimizer()` does."""
+    entries = as_list(configured)
+    if is_pair_of_lists(entries):
+        optimizers, schedulers = entries
+        entries = [{"optimizer": optimizer, "lr_scheduler": schedulers} for optimizer in optimizers]
+    if len(entries) != 1:
+        raise ScriptError(
+            f"configure_optimizers() returns {len(entries)} optimizers, which needs "
+            "`self.automatic_optimization = False`"
+        )
+    entry = entries[0] if isinstance(entries[0], dict) else {"optimizer": entries[0]}
+    unknown_keys = sorted(entry.keys() - ENTRY_KEYS)
+    script.warn_of("these keys of configure_optimizers() have no effect", unknown_keys)
+    schedules = []
+    for scheduler in as_list(entry.get("lr_scheduler")):
+        schedules.append(parse_scheduler(script, scheduler, entry.get("monitor")))
+    return entry["optimizer"], schedules
+
+
+def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str, Any]:
+    """`given` is a scheduler, or a dict with a scheduler and its options."""
+    options = {"scheduler": given, "interval": "epoch", "frequency": 1, "monitor": monitor}
+    if isinstance(given, dict):
+        unknown_keys = sorted(given.keys() - options.keys())
+        script.warn_of("these keys of lr_scheduler have no effect", unknown_keys)
+        options = {key: given.get(key, default) for key, default in options.items()}
+    options["monitor"] = metric_name(options["monitor"] or "loss")
+    return options
+
+
+def parse_manual(configured: Any) -> tuple[list[Any], list[Any]]:
+    """Returns all optimizers, and all schedulers without their options."""
+    entries = as_list(configured)
+    optimizers = []
+    schedulers = []
+    if is_pair_of_lists(entries):
+        optimizers = list(entries[0])
+        schedulers = as_list(entries[1])
+    else:
+        for entry in entries:
+            optimizers.append(unwrap(entry, "optimizer"))
+            if isinstance(entry, dict) and "lr_scheduler" in entry:
+                schedulers.append(entry["lr_scheduler"])
+    if not all(isinstance(optimizer, torch.optim.Optimizer) for optimizer in optimizers):
+        raise ScriptError(
+            "configure_optimizers() must return optimizers, two lists of optimizers and "
+            "schedulers, or dicts with the key 'optimizer'"
+        )
+    return optimizers, [unwrap(scheduler, "scheduler") for scheduler in schedulers]
+
+
+def is_pair_of_lists(entries: list[Any]) -> bool:
+    """Whether this is the form `[optimizers], [schedulers]`."""
+    return len(entries) == 2 and isinstance(entries[0], list | tuple)
+
+
+def unwrap(entry: Any, key: str) -> Any:
+    return entry[key] if isinstance(entry, dict) else entry

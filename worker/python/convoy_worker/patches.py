@@ -1,0 +1,254 @@
+"""Every change that Convoy makes to another library, with its reason.
+
+The replacements live with the features that need them, and are applied only through a `Patch` of
+this module. Each patch is tested with the oldest and the newest version of its `library`.
+"""
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from convoy_worker.process import versions
+from convoy_worker.process.errors import NodeError
+from convoy_worker.process.versions import Library
+
+
+class Target(NamedTuple):
+    """An attribute of a module or class."""
+
+    owner: Any
+    name: str
+
+
+@dataclass(frozen=True)
+class Patch:
+    library: Library
+    reason: str
+    # Each of these modules is patched if it has been imported. A patch never imports one.
+    modules: tuple[str, ...]
+    # Attributes of these modules, such as "Trainer.fit".
+    names: tuple[str, ...]
+    # Whether some versions of the library lack some of the names.
+    is_optional: bool = False
+
+    def replace(self, replacement: Any) -> None:
+        self.wrap(lambda _name, _original: replacement)
+
+    def wrap(
+        self, wrapper: Callable[[str, Any], Any], only_in: str | None = None
+    ) -> contextlib.ExitStack:
+        """Replaces each target by `wrapper(name, original)`. Closing the result undoes that."""
+        undo = contextlib.ExitStack()
+        for owner, name in self.targets(only_in):
+            original = getattr(owner, name)
+            undo.callback(setattr, owner, name, original)
+            setattr(owner, name, wrapper(name, original))
+        return undo
+
+    def values(self) -> list[Any]:
+        """The current value of each target, for a patch that changes a table in place."""
+        return [getattr(owner, name) for owner, name in self.targets()]
+
+    def targets(self, only_in: str | None = None) -> Iterator[Target]:
+        """`only_in` selects one of the modules."""
+        for module in self.modules:
+            if module not in sys.modules or only_in not in (None, module):
+                continue
+            for path in self.names:
+                owner_name, _, name = path.rpartition(".")
+                owner: Any = sys.modules[module]
+                if owner_name:
+                    owner = getattr(owner, owner_name, None)
+                if hasattr(owner, name):
+                    yield Target(owner, name)
+                elif not self.is_optional:
+                    raise self.unsupported_version(f"{module}.{path}")
+
+    def unsupported_version(self, missing: str) -> NodeError:
+        name, oldest, newest = self.library
+        return NodeError(
+            f"the {name} in {sys.executable} has no {missing}, which Convoy needs: install a "
+            f"version from {versions.to_text(oldest)} to {versions.to_text(newest)}"
+        )
+
+
+SOURCE_LOADER = Patch(
+    versions.PYTHON,
+    "Records the code that a script imports, and bypasses .pyc files, which can hide an edit.",
+    ("importlib.machinery",),
+    ("SourceFileLoader.get_code",),
+)
+
+DISTRIBUTED = ("torch.distributed",)
+COLLECTIVES = Patch(
+    versions.TORCH,
+    "Without ranks, warns that a call sees one data shard. With ranks, breaks compiled graphs.",
+    DISTRIBUTED,
+    (
+        "all_gather",
+        "all_gather_into_tensor",
+        "all_gather_object",
+        "all_gather_single",
+        "all_reduce",
+        "all_reduce_coalesced",
+        "all_to_all",
+        "all_to_all_single",
+        "broadcast",
+        "broadcast_object_list",
+        "gather",
+        "gather_into_tensor",
+        "gather_object",
+        "gather_single",
+        "reduce",
+        "reduce_scatter",
+        "reduce_scatter_single",
+        "reduce_scatter_tensor",
+        "scatter",
+        "scatter_object_list",
+    ),
+    is_optional=True,
+)
+WORLD_SIZE = Patch(
+    versions.TORCH,
+    "Without ranks, warns of the call, because most code skips its collective in a world of 1.",
+    DISTRIBUTED,
+    ("get_world_size",),
+)
+RANK = Patch(
+    versions.TORCH,
+    "With ranks, warns of a call during the import, and breaks compiled graphs.",
+    DISTRIBUTED,
+    ("get_rank",),
+)
+RANK_IN_DYNAMO = Patch(
+    versions.TORCH,
+    "Stops torch.compile from treating the rank as a constant, since ranks share their graphs.",
+    ("torch._dynamo.trace_rules",),
+    ("manual_torch_name_rule_map",),
+)
+BARRIER = Patch(versions.TORCH, "With ranks, breaks compiled graphs.", DISTRIBUTED, ("barrier",))
+MONITORED_BARRIER = Patch(
+    versions.TORCH,
+    "With ranks, becomes a plain barrier, since torch offers it only for Gloo.",
+    DISTRIBUTED,
+    ("monitored_barrier",),
+)
+GROUP_SETUP = Patch(
+    versions.TORCH,
+    "With ranks, does nothing, since Convoy has created the process group.",
+    DISTRIBUTED,
+    ("init_process_group", "destroy_process_group"),
+)
+NEW_GROUP = Patch(
+    versions.TORCH,
+    "With ranks, returns the one group that there is.",
+    DISTRIBUTED,
+    ("new_group",),
+)
+SUBGROUPS = Patch(
+    versions.TORCH,
+    "With ranks, fails with a clear error.",
+    DISTRIBUTED,
+    ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "init_device_mesh"),
+    is_optional=True,
+)
+POINT_TO_POINT = Patch(
+    versions.TORCH,
+    "With ranks, fails with a clear error.",
+    DISTRIBUTED,
+    ("send", "recv", "isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list"),
+    is_optional=True,
+)
+DATA_PARALLEL = Patch(
+    versions.TORCH,
+    "DDP arranges its buckets by earlier steps, so a new worker would compute different sums.",
+    ("torch.nn.parallel", "torch.nn.parallel.distributed"),
+    ("DistributedDataParallel",),
+)
+BACKWARD = Patch(
+    versions.TORCH,
+    "With ranks, finishes averaging the gradients when the outermost backward pass ends.",
+    ("torch.autograd",),
+    ("backward",),
+)
+SYNC_BATCH_NORM = Patch(
+    versions.TORCH,
+    "The original works only on GPUs.",
+    ("torch.nn",),
+    ("SyncBatchNorm.forward",),
+)
+ROI_ALIGN = Patch(
+    versions.TORCHVISION,
+    "The deterministic version needs hundreds of GB for Mask R-CNN's mask targets.",
+    ("torchvision.ops.roi_align",),
+    ("_roi_align",),
+    is_optional=True,
+)
+ACCELERATE_RANK = Patch(
+    versions.ACCELERATE,
+    "accelerate reads the rank once per process, but a worker switches between ranks.",
+    ("accelerate.state",),
+    ("PartialState._shared_state", "AcceleratorState._shared_state"),
+)
+
+HUGGING_FACE_TRAINER = ("transformers.trainer",)
+HUGGING_FACE_TRAINING = Patch(
+    versions.TRANSFORMERS,
+    "Stops the script where training would begin, after `train` has prepared the model.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer._inner_training_loop",),
+    is_optional=True,
+)
+HUGGING_FACE_TRAIN = Patch(
+    versions.TRANSFORMERS,
+    "Stops the script in a version that lacks the private method above.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.train",),
+)
+HUGGING_FACE_SAVING = Patch(
+    versions.TRANSFORMERS,
+    "A script that was stopped must not save its untrained model in a `finally` block.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.save_model", "Trainer.push_to_hub"),
+    is_optional=True,
+)
+HUGGING_FACE_LOG = Patch(
+    versions.TRANSFORMERS,
+    "Collects logged values. It changes the base class, so that an override still runs.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.log",),
+)
+HUGGING_FACE_DEVICE = Patch(
+    versions.TRANSFORMERS,
+    "The Trainer must use this worker's device, and accepts bf16 on a CPU only with `use_cpu`.",
+    ("transformers.training_args",),
+    ("TrainingArguments.__post_init__",),
+)
+
+LIGHTNING_TRAINERS = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
+LIGHTNING_TRAINING = Patch(
+    versions.LIGHTNING,
+    "Stops the script where training would begin.",
+    LIGHTNING_TRAINERS,
+    ("Trainer.fit",),
+)
+LIGHTNING_SAVING = Patch(
+    versions.LIGHTNING,
+    "A script that was stopped must not save its untrained model in a `finally` block.",
+    LIGHTNING_TRAINERS,
+    ("Trainer.save_checkpoint",),
+)
+LIGHTNING_HARDWARE = Patch(
+    versions.LIGHTNING,
+    "The Trainer would reject hardware that this worker lacks, or start processes of its own.",
+    LIGHTNING_TRAINERS,
+    ("Trainer.__init__",),
+)
+LIGHTNING_LOG = Patch(
+    versions.LIGHTNING,
+    "Collects logged values. It changes the class, to cover nested and copied modules.",
+    ("lightning.pytorch", "pytorch_lightning"),
+    ("LightningModule.log",),
+)

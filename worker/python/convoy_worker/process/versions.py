@@ -1,0 +1,65 @@
+"""The versions of Python and of libraries that Convoy is tested with.
+
+`cargo xtask test --long versions` runs the tests with the oldest and with the newest of each, which
+`worker/python/tests/versions` pins.
+"""
+
+import re
+import sys
+from typing import NamedTuple
+
+from convoy_worker.process.errors import NodeError
+
+# The major and the minor number.
+Version = tuple[int, int]
+OTHER_PYTHON_CURE = (
+    "or choose another Python with --python. On a cluster node, set `python` in the agent's "
+    "configuration instead"
+)
+
+
+class Library(NamedTuple):
+    name: str
+    oldest: Version
+    newest: Version
+
+    def require(self, installed: str) -> None:
+        """Fails if the `installed` version is too old."""
+        version = parse(installed)
+        if version and version < self.oldest:
+            raise NodeError(
+                f"{sys.executable} has {self.name} {installed}, but Convoy needs "
+                f"{to_text(self.oldest)} or newer: upgrade it, {OTHER_PYTHON_CURE}"
+            )
+
+    def notes(self, installed: str) -> list[str]:
+        """A note if the `installed` version is too new to have been tested."""
+        version = parse(installed)
+        if version is None or version <= self.newest:
+            return []
+        tested = to_text(self.newest)
+        note = (
+            f"Convoy is tested with {self.name} up to {tested}, and this is {installed}; if the "
+            f"job fails for no other reason, try {self.name} {tested}"
+        )
+        return [note]
+
+
+# `BOOTSTRAP` in `common/process/src/python.rs` rejects an older Python, which can't load this code.
+PYTHON = Library("Python", (3, 10), (3, 15))
+TORCH = Library("torch", (2, 5), (2, 16))
+TRANSFORMERS = Library("transformers", (4, 50), (5, 27))
+LIGHTNING = Library("Lightning", (2, 1), (2, 6))
+# These two are patched if a script imports them, but any version is accepted.
+ACCELERATE = Library("accelerate", (1, 5), (1, 16))
+TORCHVISION = Library("torchvision", (0, 20), (0, 29))
+
+
+def parse(version: str) -> Version | None:
+    """None for a version that does not begin with two numbers, as a private build may have."""
+    match = re.match(r"(\d+)\.(\d+)", str(version))
+    return (int(match[1]), int(match[2])) if match else None
+
+
+def to_text(version: Version) -> str:
+    return f"{version[0]}.{version[1]}"

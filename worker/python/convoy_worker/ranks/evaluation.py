@@ -1,0 +1,35 @@
+"""Runs the `evaluate()` or `report()` of a script with ranks, on one rank alone. Ranks can't
+communicate then, because they have different numbers of validation batches.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from convoy_worker.distributed.lockstep import Lockstep, Task
+from convoy_worker.distributed.peers import MissingRank, Peers
+from convoy_worker.distributed.rank import Call, Rank
+from convoy_worker.process.errors import ScriptError
+
+
+def run_alone(task: Task, warn_once: Callable[[str], None]) -> Any:
+    """Returns the result of the task, and warns about any collectives in it."""
+    try:
+        (result,) = EvaluationLockstep(task, warn_once).run()
+    except MissingRank as error:
+        raise ScriptError(str(error)) from None
+    return result
+
+
+class EvaluationLockstep(Lockstep):
+    def __init__(self, task: Task, warn_once: Callable[[str], None]) -> None:
+        super().__init__([task], Peers([task.rank.index], Rank.world.device))
+        self.warn_once = warn_once
+
+    def send(self, call: Call) -> Any:
+        if call.is_from_script and Rank.world.size > 1:
+            self.warn_once(
+                f"in an evaluation, the collective in {call.line} does not communicate: it acts as "
+                "if all ranks had this rank's batch. Convoy merges the results of evaluate() "
+                "across ranks itself"
+            )
+        return super().send(call)

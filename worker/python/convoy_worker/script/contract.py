@@ -1,0 +1,78 @@
+"""The *contract* of a script: the functions that it may define, and their arguments.
+
+A script has one of two *forms*. In the "loss" form it defines `model()`, `loss()` and
+`optimizer()`; in the "step" form, `setup()` and `step()`.
+"""
+
+import inspect
+from typing import Any
+
+from torch import nn
+
+# The functions of the "loss" form, with their positional arguments.
+CONTRACT = {
+    "model": (),
+    "dataset": (),
+    "loss": ("model", "batch", "progress"),
+    "optimizer": ("model", "steps"),
+    "collate": ("samples",),
+    "after_step": ("model", "progress"),
+    "validation_dataset": (),
+    "validation_collate": ("samples",),
+    "evaluate": ("model", "batch"),
+    "metrics": (),
+    "summarize": ("metrics",),
+}
+# The "step" form has STEP_FUNCTIONS instead of MODEL_FUNCTIONS.
+STEP_FUNCTIONS = {
+    "setup": (),
+    "step": ("state", "batch", "progress"),
+    "evaluate": ("state", "batch"),
+}
+MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
+SAMPLER_FUNCTION = {"sampler": ("dataset",)}
+REPORT_FUNCTION = {"report": ("model", "progress")}
+# What a script of each form must define, apart from its data.
+TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
+# Any one of these shows that a script was written for Convoy.
+PORTED_FUNCTIONS = (
+    "model",
+    "dataset",
+    "loss",
+    "optimizer",
+    "step",
+    "validation_dataset",
+    "after_step",
+)
+# Arguments that Convoy fills in. All other extra arguments are set by `python.parameters`.
+PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
+
+
+def contract_for(python: dict[str, Any]) -> dict[str, tuple[str, ...]]:
+    """The functions that Convoy calls, given the [python] table of a spec."""
+    contract: dict[str, tuple[str, ...]] = dict(CONTRACT)
+    if python.get("form") == "step":
+        for name in MODEL_FUNCTIONS:
+            del contract[name]
+        contract.update(STEP_FUNCTIONS)
+    if python.get("sampler"):
+        contract.update(SAMPLER_FUNCTION)
+    if python.get("report"):
+        contract.update(REPORT_FUNCTION)
+    return contract
+
+
+def is_function(value: object) -> bool:
+    """Excludes modules: a global such as `model = Net()` is callable, but is not a function."""
+    return callable(value) and not isinstance(value, nn.Module)
+
+
+def accepts(value: Any, arguments: tuple[str, ...]) -> bool:
+    """Whether `value` is a function that takes this many positional arguments."""
+    if not is_function(value):
+        return False
+    try:
+        inspect.signature(value).bind_partial(*arguments)
+    except (TypeError, ValueError):
+        return False
+    return True
