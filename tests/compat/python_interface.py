@@ -32,7 +32,7 @@ def script_lines():
             yield f"script function {name}({', '.join(arguments)})"
     for name in top_level(SCRIPT, "PROVIDED"):
         yield f"script argument {name}"
-    for node in top_level("training/replica.py", "Progress").body:
+    for node in top_level("training/progress.py", "Progress").body:
         if isinstance(node, ast.AnnAssign):
             yield f"script progress.{node.target.id}"
 

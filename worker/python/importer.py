@@ -26,4 +26,6 @@ class Importer(importlib.abc.MetaPathFinder, importlib.abc.Loader):
 
 def install(native: types.ModuleType, sources: dict[str, str]) -> None:
     sys.modules["convoy_native"] = native
-    sys.meta_path.insert(0, Importer(sources))
+    # The unit tests have already loaded the package from the source tree.
+    if "convoy_worker" not in sys.modules:
+        sys.meta_path.insert(0, Importer(sources))

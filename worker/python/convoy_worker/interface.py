@@ -1,13 +1,19 @@
-"""Builds the objects through which Rust trains a script. Import it only after `require_torch`."""
+"""Builds the objects through which Rust trains a script. `../src/interface/calls.rs` lists all that
+Rust calls. This module imports torch, so it is loaded after `require_torch`.
+"""
 
 import json
 
+from convoy_worker.data.datasets import BatchSource
 from convoy_worker.diagnostics.checks import Checks
+from convoy_worker.diagnostics.profiler import Profiler
+from convoy_worker.diagnostics.trial import Trial
 from convoy_worker.frameworks.selection import adapt
 from convoy_worker.loss.checks import LossChecks
 from convoy_worker.loss.replica import LossReplica
 from convoy_worker.ranks.checks import RankChecks
 from convoy_worker.ranks.replica import RankReplica
+from convoy_worker.state.handover import Handover
 
 
 def import_script(
@@ -21,3 +27,19 @@ def import_script(
 def create_checks(replica: LossReplica | RankReplica) -> Checks:
     """Call this after `Replica.build`."""
     return RankChecks(replica) if isinstance(replica, RankReplica) else LossChecks(replica)
+
+
+def create_handover(replica: LossReplica | RankReplica) -> Handover:
+    return Handover(replica.device)
+
+
+def create_trial(checks: Checks) -> Trial:
+    return Trial(checks)
+
+
+def start_profiler(on_gpu: bool) -> Profiler:
+    return Profiler(on_gpu)
+
+
+def wait_for_batch(source: BatchSource) -> None:
+    source()

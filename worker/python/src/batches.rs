@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
+use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_common::ids::{EpochIndex, Phase, Position, ShardIndex, StepIndex};
@@ -17,8 +18,8 @@ use convoy_replay::inspection::{InspectedSample, SampleDescription};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
 
-use crate::inspection::Image;
-use crate::interpreter::{Object, call, invoke};
+use crate::interface::calls::{self, BatchSource, Replica};
+use crate::interface::records::Image;
 
 /// Limits prefetching, because each batch that is loaded ahead may hold a file descriptor.
 const MAX_BATCHES_AHEAD: usize = 64;
@@ -32,8 +33,7 @@ pub(crate) struct Batch {
     pub(crate) hash_sum: u64,
     /// Broken samples that were replaced by blank ones.
     pub(crate) skipped: u64,
-    /// A Python function that returns a copy of the batch.
-    pub(crate) source: Object,
+    pub(crate) source: BatchSource,
 }
 
 impl Batch {
@@ -113,7 +113,7 @@ pub(crate) trait Batches {
 
 /// The script's own datasets, read by loader processes.
 pub(crate) struct ScriptBatches {
-    pub(crate) replica: Object,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) plan: JobPlan,
     pub(crate) seed: u64,
     /// The size of the training set to shuffle; `None` if the script's sampler chooses the order.
@@ -193,7 +193,10 @@ impl ScriptBatches {
     }
 
     /// Returns the Python function that yields the batch, and the indexes of its samples.
-    fn start_loading(&self, request: &BatchRequest) -> Result<(Object, Vec<u64>), EngineError> {
+    fn start_loading(
+        &self,
+        request: &BatchRequest,
+    ) -> Result<(BatchSource, Vec<u64>), EngineError> {
         let is_training = request.split == Split::Train;
         let positions = request.positions.clone();
         let indexes = match self.shuffled_samples {
@@ -203,15 +206,13 @@ impl ScriptBatches {
                 Vec::from_iter(positions.map(|position| order.sample_at(position)))
             }
             None => {
-                return call(
-                    &self.replica,
-                    "request_draws",
-                    (request.epoch.0, positions.start),
-                );
+                return self.replica.request_draws(request.epoch.0, positions.start);
             }
         };
-        let arguments = (is_training, request.epoch.0, &indexes);
-        Ok((call(&self.replica, "request_batch", arguments)?, indexes))
+        let source = self
+            .replica
+            .request_batch(is_training, request.epoch.0, &indexes)?;
+        Ok((source, indexes))
     }
 }
 
@@ -258,14 +259,14 @@ impl Batches for ScriptBatches {
         // Read ahead only with loader processes. Without them, it would run the script's dataset on
         // another thread.
         if let Some(next) = self.ahead.front().filter(|_| self.processes > 0) {
-            invoke(&self.replica, "read_ahead.start", (&next.source,))?;
+            self.replica.start_reading(&next.source)?;
         }
         Ok(batch)
     }
 
     fn time_per_batch(&self) -> Duration {
         // The time only informs the search for slow workers, so an error must not fail the step.
-        let nanoseconds: u64 = call(&self.replica, "loader.nanoseconds_per_batch", ()).unwrap_or(0);
+        let nanoseconds = self.replica.nanoseconds_per_batch().unwrap_or(0);
         Duration::from_nanos(nanoseconds)
     }
 
@@ -290,8 +291,7 @@ impl Batches for ScriptBatches {
         index: u64,
         with_picture: bool,
     ) -> Result<SampleDescription, EngineError> {
-        let (file, image): (_, Option<Image>) =
-            call(&self.replica, "datasets.describe", (index, with_picture))?;
+        let (file, image) = self.replica.describe_sample(index, with_picture)?;
         let picture = image.and_then(Image::into_picture);
         Ok(SampleDescription {
             index,
@@ -301,7 +301,7 @@ impl Batches for ScriptBatches {
     }
 
     fn class_names(&self) -> Result<Vec<String>, EngineError> {
-        call(&self.replica, "datasets.class_names", ())
+        self.replica.class_names()
     }
 
     fn put_back(&mut self, batches: Vec<Batch>) {
@@ -313,7 +313,7 @@ impl Batches for ScriptBatches {
     fn warm_up(&self) -> Result<(), EngineError> {
         let load = |_| self.load(self.plan.request(StepIndex(0), ShardIndex(0)));
         for batch in (0..self.processes).map(load).collect::<Vec<_>>() {
-            invoke(&batch?.source, "__call__", ())?;
+            calls::wait_for_batch(&batch?.source)?;
         }
         Ok(())
     }

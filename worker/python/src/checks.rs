@@ -19,7 +19,7 @@ use convoy_engine::{Engine, EngineError, Group};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::ScriptEngine;
-use crate::interpreter::{Object, call, invoke};
+use crate::interface::calls::BatchSource;
 use crate::spares::PendingChecks;
 use crate::state::digest_of_text;
 
@@ -48,7 +48,7 @@ impl ScriptEngine {
         shard: ShardIndex,
     ) -> Result<Snapshot, EngineError> {
         let source = self.load_source(step, shard)?;
-        call(&self.checks, "probe", (source, step.0, shard.0))
+        self.checks.probe(source, step.0, shard.0)
     }
 
     /// Requests a batch of the last completed step, because a check must not show the script a step
@@ -67,13 +67,12 @@ impl ScriptEngine {
     /// that of step 1, then that of step 0 again, which must give the same results as before.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
-        let (versions, results): (String, String) =
-            call(&self.checks, "check_start", (load(0)?, load(1)?, load(0)?))?;
+        let (versions, results) = self.checks.check_start(load(0)?, load(1)?, load(0)?)?;
         let mut max_shards = None;
         if self.spec.has_ranks() {
-            max_shards = call(&self.checks, "plan_memory", (load(0)?,))?;
+            max_shards = self.checks.plan_memory(load(0)?)?;
             self.check_ranks(StepIndex(0))?;
-            invoke(&self.checks, "reset_baseline", ())?;
+            self.checks.reset_baseline()?;
         }
         self.compile_for_all_sizes()?;
         let mut description = format!("{versions}, Convoy's numerics {NUMERICS_VERSION}");
@@ -99,7 +98,7 @@ impl ScriptEngine {
         })
     }
 
-    fn load_source(&self, step: StepIndex, shard: ShardIndex) -> Result<Object, EngineError> {
+    fn load_source(&self, step: StepIndex, shard: ShardIndex) -> Result<BatchSource, EngineError> {
         Ok(self.batches.load(self.plan.request(step, shard))?.source)
     }
 
@@ -110,7 +109,7 @@ impl ScriptEngine {
             return Ok(());
         }
         let load = |shard| self.load_source(step, ShardIndex(shard));
-        invoke(&self.checks, "check_ranks", (step.0, [load(0)?, load(1)?]))
+        self.checks.check_ranks(step.0, [load(0)?, load(1)?])
     }
 
     /// Summarizes the script's files, library versions, kernels and results for comparison with
@@ -120,8 +119,7 @@ impl ScriptEngine {
         gpu: &str,
         max_shards: Option<NonZeroU32>,
     ) -> Result<ScriptFingerprint, EngineError> {
-        let (files, versions, kernels, results): (String, Snapshot, String, String) =
-            call(&self.checks, "describe_code", ())?;
+        let (files, versions, kernels, results) = self.checks.describe_code()?;
         let kernels = format!("{kernels} {NUMERICS_VERSION} {gpu}");
         Ok(ScriptFingerprint {
             files: serde_json::from_str(&files).map_err(EngineError::fatal)?,
@@ -141,7 +139,7 @@ impl ScriptEngine {
         group: &Group<'_>,
     ) -> Result<(), EngineError> {
         if self.spec.has_ranks() {
-            invoke(&self.checks, "compare_own_ranks", ())?;
+            self.checks.compare_own_ranks()?;
         }
         if group.world == 1 {
             return Ok(());
@@ -161,7 +159,7 @@ impl ScriptEngine {
             // state, the spare falls behind the others. Rule that out before blaming a node.
             self.require_loss_keeps_state(step)?;
         }
-        invoke(&self.checks, "blame_state", (step.0, states, drifts))
+        self.checks.blame_state(step.0, states, drifts)
     }
 
     /// Fails if the members' samplers chose different samples for the current pass over the data.
@@ -170,7 +168,7 @@ impl ScriptEngine {
             return Ok(());
         }
         let pass = self.latest_request(steps).epoch;
-        let digest = call(&self.replica, "sampler.digest", (pass.0,))?;
+        let digest = self.replica.sampler_digest(pass.0)?;
         let own = Snapshot::from([("draws".to_owned(), digest)]);
         if gather(group, &own)?.iter().all(|other| *other == own) {
             return Ok(());
@@ -183,9 +181,9 @@ impl ScriptEngine {
     /// Fails if the script's `loss` changes the training state. The change is visible only on a
     /// member that has not yet called `loss` for the latest step.
     pub(crate) fn require_loss_keeps_state(&self, step: StepIndex) -> Result<(), EngineError> {
-        let state: Snapshot = call(&self.checks, "state_digests", ())?;
+        let state = self.checks.state_digests()?;
         self.probe_latest(step)?;
-        invoke(&self.checks, "require_unchanged", (state, "loss()"))
+        self.checks.require_unchanged(state, "loss()")
     }
 
     /// Has all members compute the same shard and compare results. This detects values that the
@@ -235,28 +233,24 @@ impl ScriptEngine {
             return Ok(());
         }
         let repeated = gather(group, &probe()?)?;
-        invoke(
-            &self.checks,
-            "blame_shard",
-            (
-                when,
-                probes,
-                repeated,
-                self.gather_drift(group)?,
-                is_handover,
-            ),
+        self.checks.blame_shard(
+            when,
+            probes,
+            repeated,
+            self.gather_drift(group)?,
+            is_handover,
         )
     }
 
     fn log_warnings(&self) -> Result<(), EngineError> {
-        for warning in call::<Vec<String>>(&self.checks, "new_warnings", ())? {
+        for warning in self.checks.new_warnings()? {
             tracing::warn!("{warning}");
         }
         Ok(())
     }
 
     fn gather_drift(&self, group: &Group<'_>) -> Result<Vec<Snapshot>, EngineError> {
-        gather(group, &call(&self.checks, "drift", ())?)
+        gather(group, &self.checks.drift()?)
     }
 
     /// Returns the [`StoredProbe`] for a checkpoint, as JSON. Returns `None` if checks are
@@ -284,15 +278,14 @@ impl ScriptEngine {
 
     /// Fails if attributes outside the state have changed, and a new replica gives other results.
     pub(crate) fn check_drift(&self, steps: StepIndex) -> Result<(), EngineError> {
-        if !call::<bool>(&self.checks, "has_new_drift", ())? {
+        if !self.checks.has_new_drift()? {
             return Ok(());
         }
         let request = self.latest_request(steps);
         let source = self.load_source(request.step, request.shard)?;
         let batch = self.first_validation_batch(request.epoch)?;
         let validation = batch.as_ref().map(|batch| (&batch.source, batch.samples()));
-        let arguments = (source, request.step.0, validation);
-        invoke(&self.checks, "check_drift", arguments)
+        self.checks.check_drift(source, request.step.0, validation)
     }
 
     /// Checks that a probe of the restored state matches the one stored in the checkpoint. Skipped
@@ -307,11 +300,9 @@ impl ScriptEngine {
         }
         match self.probe_latest(StepIndex(stored.step))? {
             probe if probe == stored.probe => Ok(()),
-            probe => invoke(
-                &self.checks,
-                "blame_restore",
-                (stored.step, [stored.probe, probe]),
-            ),
+            probe => self
+                .checks
+                .blame_restore(stored.step, [stored.probe, probe]),
         }
     }
 }

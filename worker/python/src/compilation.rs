@@ -10,12 +10,12 @@ use convoy_data::{BatchRequest, Split};
 use convoy_engine::EngineError;
 
 use crate::engine::ScriptEngine;
-use crate::interpreter::{call, invoke, module};
+use crate::interface::calls;
 
 impl ScriptEngine {
     /// Triggers the dynamic compilation. Call after the first training and evaluation batches.
     pub(crate) fn compile_for_all_sizes(&self) -> Result<(), EngineError> {
-        if !call::<bool>(&module("tensors.compilation")?, "has_compiled", ())? {
+        if !calls::has_compiled()? {
             return Ok(());
         }
         let first_size = self.plan.request(StepIndex(0), ShardIndex(0)).samples();
@@ -24,16 +24,16 @@ impl ScriptEngine {
         if has_sizes && let Some(request) = self.other_size(Phase::Train, first_size) {
             let source = self.batches.load(request)?.source;
             // The probe (as step 0, shard 0) runs only to trigger the compilation.
-            invoke(&self.checks, "probe", (source, 0, 0))?;
+            self.checks.probe(source, 0, 0)?;
         }
         let evaluation = self.plan.evaluation;
         let first_size = evaluation.samples.min(evaluation.micro_batch);
         if let Some(request) = self.other_size(Phase::Evaluate, first_size) {
-            invoke(&self.replica, "begin_evaluation", (0,))?;
+            self.replica.begin_evaluation(0)?;
             self.evaluate_batch(&self.batches.load(request)?)?;
         }
         // Don't report attributes that these extra calls changed as changes made by training.
-        invoke(&self.checks, "reset_baseline", ())
+        self.checks.reset_baseline()
     }
 
     /// Finds a batch in the first epoch's `phase` whose size is not `known`. Batches of one sample

@@ -12,7 +12,6 @@ use convoy_step::reduce::ReduceError;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
-use crate::interpreter::invoke;
 use crate::link::Link;
 use crate::slot::Slot;
 
@@ -59,7 +58,7 @@ impl ScriptEngine {
                  any further ones are not recorded; log fewer metrics, and keep changing numbers \
                  out of their names"
             );
-            invoke(&self.replica, "warning_log.warn", (warning,))?;
+            self.replica.warn(&warning)?;
         }
         Ok(totals)
     }

@@ -36,7 +36,7 @@ use crate::batches::Batches;
 use crate::exchange::Slots;
 use crate::failure;
 use crate::idle_buckets::IdleBuckets;
-use crate::interpreter::{Object, call, invoke, module};
+use crate::interface::calls::{self, Checks, Profiler, Replica};
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
 use crate::spares::PendingChecks;
@@ -48,10 +48,8 @@ pub(crate) struct ScriptEngine {
     pub(crate) on_gpu: bool,
     pub(crate) plan: JobPlan,
     pub(crate) dataset: Fingerprint,
-    /// A `convoy_worker.training.replica.Replica`.
-    pub(crate) replica: Object,
-    /// A `convoy_worker.diagnostics.checks.Checks`.
-    pub(crate) checks: Object,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) checks: Checks,
     pub(crate) batches: Box<dyn Batches>,
     /// The total number of elements in the optimizer's parameters.
     pub(crate) trained_values: u64,
@@ -82,8 +80,8 @@ pub(crate) struct ScriptEngine {
     pub(crate) canary: Option<StateDigest>,
     pub(crate) pending: PendingChecks,
     pub(crate) latest: LatestStep,
-    /// A `convoy_worker.diagnostics.profiler.Profiler`, while it records.
-    pub(crate) profiler: Option<Object>,
+    /// Set while a step is being profiled.
+    pub(crate) profiler: Option<Profiler>,
 }
 
 /// The results of the most recent step, which the training loop reads afterwards.
@@ -194,14 +192,14 @@ impl Engine for ScriptEngine {
         if self.spec.training.patience.is_some() {
             self.state.best.record(score);
         }
-        let values = metrics
-            .iter()
-            .map(|metric| (&metric.name, metric.validation.unwrap_or(metric.value)));
-        invoke(
-            &self.replica,
-            "finish_epoch",
-            (step.0, BTreeMap::from_iter(values)),
-        )
+        let values = metrics.iter().map(|metric| {
+            (
+                metric.name.as_str(),
+                metric.validation.unwrap_or(metric.value),
+            )
+        });
+        self.replica
+            .finish_epoch(step.0, BTreeMap::from_iter(values))
     }
 
     fn shard_digest(
@@ -231,21 +229,17 @@ impl Engine for ScriptEngine {
         shard: ShardIndex,
         terminal: &Path,
     ) -> Result<(), EngineError> {
-        let arguments = (shard.0, terminal.as_os_str());
-        invoke(&self.replica, "attach_debugger", arguments)?;
+        self.replica
+            .attach_debugger(shard.0, terminal.as_os_str())?;
         let result = self.step(request).map(drop);
-        let has_ended: bool = call(&self.replica, "debugger.close", ())?;
+        let has_ended = self.replica.close_debugger()?;
         // If the user ended the debugging session, an error that this caused in the step is
         // ignored.
         if has_ended { Ok(()) } else { result }
     }
 
     fn start_profile(&mut self) -> Result<(), EngineError> {
-        self.profiler = Some(call(
-            &module("diagnostics.profiler")?,
-            "Profiler",
-            (self.on_gpu,),
-        )?);
+        self.profiler = Some(calls::start_profiler(self.on_gpu)?);
         Ok(())
     }
 
@@ -255,7 +249,7 @@ impl Engine for ScriptEngine {
                 "internal error: the profiler was not started",
             ));
         };
-        let rows: Vec<(String, u64, f64, f64)> = call(&profiler, "finish", (trace.as_os_str(),))?;
+        let rows = profiler.finish(trace.as_os_str())?;
         let cost = |(name, calls, cpu_us, gpu_us)| OperatorCost {
             name,
             calls,
@@ -300,7 +294,7 @@ impl Engine for ScriptEngine {
     }
 
     fn part_digests(&mut self) -> Result<Vec<PartDigest>, EngineError> {
-        let parts: Vec<(String, u64)> = call(&self.checks, "part_digests", ())?;
+        let parts = self.checks.part_digests()?;
         let part = |(name, digest)| PartDigest { name, digest };
         Ok(parts.into_iter().map(part).collect())
     }

@@ -20,10 +20,8 @@ use convoy_step::report::EvaluationCounts;
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::failure;
-use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
 use crate::state::to_tensor;
-use crate::tensor::TensorMemory;
 
 impl ScriptEngine {
     /// Evaluates one batch to learn the names of the metrics. This also reveals mistakes in the
@@ -32,22 +30,22 @@ impl ScriptEngine {
         let mut results = NamedValues::new();
         if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             // Hash the training state, to check afterwards that evaluating did not change it.
-            let state: Object = call(&self.checks, "state_digests", ())?;
+            let state = self.checks.state_digests()?;
             results = match self.evaluate_alone([Ok(batch)]) {
                 // A metric that is computed from all outputs may fail on a single batch, which can
                 // lack some classes. In that case, retry with the whole validation set.
-                Err(_) if call(&self.replica, "evaluation.summarizes_outputs", ())? => {
+                Err(_) if self.replica.summarizes_outputs()? => {
                     let requests = self.validation_requests();
                     self.evaluate_alone(requests.map(|request| self.batches.load(request)))?
                 }
                 results => results?,
             };
-            invoke(&self.checks, "require_unchanged", (state, "evaluate()"))?;
+            self.checks.require_unchanged(state, "evaluate()")?;
         }
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
         accuracy(&results)?;
         let mut names = Vec::from_iter(results.into_iter().map(|(name, _)| name));
-        invoke(&self.replica, "check_monitors", (&names,))?;
+        self.replica.check_monitors(&names)?;
         // Put accuracy first, then loss (`false` sorts first). The other names keep their order.
         names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
         self.check_metric_names(&names)
@@ -60,13 +58,13 @@ impl ScriptEngine {
         &self,
         batches: impl IntoIterator<Item = Result<Batch, EngineError>>,
     ) -> Result<NamedValues, EngineError> {
-        invoke(&self.replica, "begin_evaluation", (0,))?;
+        self.replica.begin_evaluation(0)?;
         for batch in batches {
             let batch = batch?;
             activity::during(batch.describe(), || self.evaluate_batch(&batch))?;
         }
-        let export: Object = call(&self.replica, "evaluation.export", ())?;
-        call(&self.replica, "merge_evaluations", ([export],))
+        let export = self.replica.export_evaluation()?.into_tensor();
+        self.replica.merge_evaluations(vec![export])
     }
 
     /// Requests all validation samples, as if the job had a single data shard.
@@ -122,7 +120,7 @@ impl ScriptEngine {
             return Ok(());
         }
         let warning = direction_warning(training, &name, &self.metric_names);
-        invoke(&self.replica, "warning_log.warn", (warning,))
+        self.replica.warn(&warning)
     }
 
     pub(crate) fn evaluate_split(
@@ -131,7 +129,7 @@ impl ScriptEngine {
         split: Split,
         group: &Group<'_>,
     ) -> Result<EvaluationCounts, EngineError> {
-        invoke(&self.replica, "begin_evaluation", (tag.step.0,))?;
+        self.replica.begin_evaluation(tag.step.0)?;
         let (plan, mut counts) = (self.plan, Counts::default());
         let batch_count = plan
             .evaluation
@@ -182,7 +180,7 @@ impl ScriptEngine {
 
     /// Lets the script write its images and files after `step` steps.
     pub(crate) fn report(&self, step: StepIndex) -> Result<(), EngineError> {
-        let report = || invoke(&self.checks, "report", (step.0,));
+        let report = || self.checks.report(step.0);
         activity::during("running report()", report)
     }
 
@@ -199,16 +197,13 @@ impl ScriptEngine {
 
     pub(crate) fn evaluate_batch(&self, batch: &Batch) -> Result<(), EngineError> {
         let (shard, first_sample) = (batch.request.shard.0, batch.request.positions.start);
-        invoke(
-            &self.replica,
-            "evaluate",
-            (&batch.source, shard, first_sample, batch.samples()),
-        )
+        self.replica
+            .evaluate(&batch.source, shard, first_sample, batch.samples())
     }
 
     /// Gathers every worker's partial results, which travel as i64 tensors, and merges them.
     fn merge_results(&self, group: &Group<'_>) -> Result<NamedValues, EngineError> {
-        let own: TensorMemory = call(&self.replica, "evaluation.export", ())?;
+        let own = self.replica.export_evaluation()?;
         let mut exports = Vec::new();
         for bytes in &group.all_gather(own.values())? {
             let (dtype, shape) = (Dtype::I64, &[bytes.len() / size_of::<i64>()]);
@@ -219,7 +214,7 @@ impl ScriptEngine {
                 bytes,
             })?);
         }
-        call(&self.replica, "merge_evaluations", (exports,))
+        self.replica.merge_evaluations(exports)
     }
 }
 

@@ -11,20 +11,10 @@ use convoy_replay::inspection::{
 };
 use convoy_replay::losses::{Scores, ShardOutputs};
 use convoy_replay::picture::Picture;
-use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
-use crate::interpreter::{Object, call};
-
-/// A `convoy_worker.data.samples.Image`.
-#[derive(FromPyObject)]
-pub(crate) struct Image {
-    shape: [usize; 3],
-    planes: Vec<f32>,
-    boxes: Vec<f32>,
-    mask: Vec<f32>,
-}
+use crate::interface::records::{Image, ObservedOperation, SampleResults};
 
 impl Image {
     pub(crate) fn into_picture(self) -> Option<Picture> {
@@ -36,10 +26,6 @@ impl Image {
         Some(picture)
     }
 }
-
-/// A shard's losses, labels and predictions. Each is empty if it is not known.
-#[derive(FromPyObject)]
-pub(crate) struct SampleResults(Vec<f32>, Vec<i64>, Vec<i64>);
 
 impl SampleResults {
     pub(crate) fn into_outputs(self, batch: &Batch) -> ShardOutputs {
@@ -54,19 +40,6 @@ impl SampleResults {
             },
         }
     }
-}
-
-/// A `convoy_worker.diagnostics.observer.Operation`. `output` and `gradient` are (RMS, largest absolute value).
-#[derive(FromPyObject)]
-struct ObservedOperation {
-    name: String,
-    layer: String,
-    follows_layer: bool,
-    source: Option<String>,
-    reads: Vec<usize>,
-    output: Option<(f64, f64)>,
-    gradient: Option<(f64, f64)>,
-    has_bad_backward: bool,
 }
 
 impl From<ObservedOperation> for Operation {
@@ -85,16 +58,6 @@ impl From<ObservedOperation> for Operation {
     }
 }
 
-/// A `convoy_worker.diagnostics.inspection.ObservedPass`.
-#[derive(FromPyObject)]
-struct ObservedPass {
-    operations: Vec<ObservedOperation>,
-    results: SampleResults,
-    is_finite: bool,
-    bad_loss: Option<usize>,
-    bad_buffer: Option<String>,
-}
-
 impl ScriptEngine {
     pub(crate) fn inspect_shard(
         &self,
@@ -104,13 +67,13 @@ impl ScriptEngine {
         let batch = self.batches.load(self.plan.request(step, shard))?;
         let samples = batch.indexes.len();
         let shard_in_step = (step.0, shard.0, samples, self.plan.batch_samples(step));
-        let inspection: Object = call(&self.checks, "inspection", (&batch.source, shard_in_step))?;
-        let pass: ObservedPass = call(&inspection, "observe", ())?;
+        let inspection = self.checks.inspection(&batch.source, shard_in_step)?;
+        let pass = inspection.observe()?;
         (request.on_progress)();
 
         let losses = pass.results.into_outputs(&batch).losses();
-        let images: Vec<Image> = match request.with_pictures {
-            true => call(&inspection, "images", ())?,
+        let images = match request.with_pictures {
+            true => inspection.images()?,
             false => Vec::new(),
         };
         let mut pictures = images.into_iter().map(Image::into_picture);
@@ -131,14 +94,14 @@ impl ScriptEngine {
         let failure = || {
             let failing_rows = find_failing_rows(samples.len(), |rows| {
                 (request.on_progress)();
-                call(&inspection, "fails", (rows.start, rows.end))
+                inspection.fails(rows.start, rows.end)
             })?;
-            let largest_inputs = |rows: &[usize]| call(&inspection, "largest_inputs", (rows,));
+            let largest_inputs = |rows: &[usize]| inspection.largest_inputs(rows);
             // Compare the inputs of the first failing row, if any, with those of the rows that are
             // not known to fail.
             let failing_inputs = largest_inputs(failing_rows.get(..1).unwrap_or_default())?;
             let other_inputs = largest_inputs(&other_rows(samples.len(), &failing_rows))?;
-            let weights: Vec<(String, f64)> = call(&inspection, "largest_weights", ())?;
+            let weights = inspection.largest_weights()?;
             Ok::<_, EngineError>(ShardFailure {
                 bad_loss: pass.bad_loss,
                 bad_buffer: pass.bad_buffer,

@@ -17,7 +17,7 @@ mod exchange;
 mod failure;
 mod idle_buckets;
 mod inspection;
-mod interpreter;
+mod interface;
 mod kernels;
 mod link;
 mod load;
@@ -81,11 +81,9 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let words: Vec<OsString> = py.import("sys")?.getattr("argv")?.extract()?;
     // `argv` is `-c`, this library's path, then the flags. Clap takes the path as the program name.
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
-    interpreter::install_package(module)?;
+    interface::install_package(module)?;
     let code = py.detach(|| convoy_runtime::report_exit(run(arguments)));
-    py.import("convoy_worker.process.lifecycle")?
-        .call_method1("exit_quickly", (code,))
-        .map(drop)
+    interface::exit(py, code)
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {

@@ -24,13 +24,12 @@ use crate::batches::{Batches, ScriptBatches, requests};
 use crate::engine::{LatestStep, ScriptEngine};
 use crate::exchange::Slots;
 use crate::idle_buckets::IdleBuckets;
-use crate::interpreter::{Object, call, invoke, module, with_python};
+use crate::interface::calls::{self, Replica};
 use crate::reader_batches::ReaderBatches;
 use crate::shard_sizes;
 use crate::spares::PendingChecks;
 use crate::stacks;
 use crate::state::EngineState;
-use crate::tensor::TensorBuffer;
 use crate::watchdog::OPENING_DATA;
 
 pub(crate) struct ScriptLoader {
@@ -91,7 +90,7 @@ impl EngineLoader for ScriptLoader {
 
 /// A script that is imported, and its data.
 struct OpenedScript {
-    replica: Object,
+    replica: Arc<Replica>,
     dataset: Fingerprint,
     plan: JobPlan,
     batches: Box<dyn Batches>,
@@ -107,7 +106,7 @@ impl ScriptEngine {
         processes: usize,
     ) -> Result<Self, EngineError> {
         stacks::install(&spec)?;
-        invoke(&module("process.lifecycle")?, "require_torch", (on_gpu,))?;
+        calls::require_torch(on_gpu)?;
         // Convoy's readers use threads, so they need no loader processes.
         let (opened, processes) = match spec.data {
             Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
@@ -117,27 +116,26 @@ impl ScriptEngine {
         let plan = opened.plan;
         let size_hint = shard_sizes::hint(&spec, &plan.samples.pass);
         let steps = plan.samples.total_steps();
-        let arguments = (plan.samples.steps_per_epoch(), steps, processes, size_hint);
-        let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
-        let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
+        let sums = replica.build(plan.samples.steps_per_epoch(), steps, processes, size_hint)?;
+        let sizes = replica.trained_sizes()?;
         // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
         // and clips gradients and skips steps by itself.
         let makes_update = !spec.has_ranks();
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
         if makes_update {
-            flags = call(&replica, "state.flags.current", ())?;
+            flags = replica.current_flags()?;
         }
         let mut bucket_members = Vec::new();
         // Idle gradient buckets are skipped only on GPUs, because a CPU group may include workers
         // of an older release that reduces all buckets.
         if on_gpu && makes_update {
-            bucket_members = call(&replica, "bucket_members", ())?;
+            bucket_members = replica.bucket_members()?;
         }
         let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
             flag_count: flags.len(),
-            checks: call(&module("interface")?, "create_checks", (&replica,))?,
+            checks: calls::create_checks(&replica)?,
             logged_names: Some(LoggedNames::new(spec.data_shards())),
             has_dropped_values: false,
             spec,
@@ -172,10 +170,9 @@ fn import_script(
     spec: &JobSpec,
     on_gpu: bool,
     classes: Option<u32>,
-) -> Result<Object, EngineError> {
+) -> Result<Arc<Replica>, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
-    let arguments = (json, spec.has_ranks(), on_gpu, classes, spec.data_shards());
-    call(&module("interface")?, "import_script", arguments)
+    calls::import_script(json, spec.has_ranks(), on_gpu, classes, spec.data_shards()).map(Arc::new)
 }
 
 fn open_with_datasets(
@@ -184,7 +181,7 @@ fn open_with_datasets(
     processes: usize,
 ) -> Result<OpenedScript, EngineError> {
     let replica = import_script(spec, on_gpu, None)?;
-    let [train_samples, test_samples] = call(&replica, "sample_counts", ())?;
+    let [train_samples, test_samples] = replica.sample_counts()?;
     // A script's datasets have no file index to hash. Instead, the startup check hashes the content
     // of a batch.
     let dataset = Fingerprint {
@@ -195,7 +192,7 @@ fn open_with_datasets(
     let plan =
         JobPlan::new(spec, &dataset, 0).map_err(|error| EngineError::Script(error.to_string()))?;
     let batches = Box::new(ScriptBatches {
-        replica: with_python(|py| Ok(replica.clone_ref(py)))?,
+        replica: Arc::clone(&replica),
         plan,
         seed: spec.training.seed,
         shuffled_samples: (!spec.has_sampler()).then_some(train_samples),
@@ -225,12 +222,11 @@ fn open_with_readers(
     let readers = activity::during(OPENING_DATA, open)?;
     let plan = readers.plan(spec)?;
     let replica = import_script(spec, on_gpu, Some(readers.splits.train.classes()))?;
-    let shared_replica = with_python(|py| Ok(replica.clone_ref(py)))?;
     let probes = ProbesAhead::new(plan, spec.recompute_every_steps());
     Ok(OpenedScript {
-        replica,
+        replica: Arc::clone(&replica),
         dataset: readers.fingerprint.clone(),
         plan,
-        batches: Box::new(ReaderBatches::new(shared_replica, readers, plan, probes)),
+        batches: Box::new(ReaderBatches::new(replica, readers, plan, probes)),
     })
 }

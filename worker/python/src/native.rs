@@ -1,4 +1,5 @@
 //! The Rust functions that the Python package `convoy_worker` imports as `convoy_native`.
+//! `convoy_native.pyi` declares their types.
 
 use convoy_process::Signal;
 use convoy_step::activity;
@@ -7,11 +8,19 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use twox_hash::XxHash3_128;
 
+use crate::exchange::Exchange;
+use crate::interface::python_names;
 use crate::kernels::{self, Rounding};
+use crate::link::{GroupBroken, Link};
+use crate::reader_batches::ReaderBatch;
 use crate::stacks::StackChannel;
 use crate::tensor::TensorMemory;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add("GroupBroken", module.py().get_type::<GroupBroken>())?;
+    module.add_class::<Exchange>()?;
+    module.add_class::<Link>()?;
+    module.add_class::<ReaderBatch>()?;
     module.add_class::<StackChannel>()?;
     module.add_function(wrap_pyfunction!(add_gradient, module)?)?;
     module.add_function(wrap_pyfunction!(bucket_layout, module)?)?;
@@ -19,6 +28,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(digest, module)?)?;
     module.add_function(wrap_pyfunction!(encode_png, module)?)?;
     module.add_function(wrap_pyfunction!(list_samples, module)?)?;
+    module.add_function(wrap_pyfunction!(python_names, module)?)?;
     module.add_function(wrap_pyfunction!(set_activity, module)?)?;
     module.add_function(wrap_pyfunction!(redirect_library, module)?)?;
     module.add_function(wrap_pyfunction!(to_bytes, module)?)?;

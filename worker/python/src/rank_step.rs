@@ -11,32 +11,18 @@ use convoy_common::ids::ShardIndex;
 use convoy_engine::{EngineError, StepRequest};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
-use convoy_step::logged_values::NamedValues;
 use convoy_step::report::{OwnShards, StepReport};
 use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
 use convoy_step::times::Stopwatch;
-use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::checks::Snapshot;
 use crate::engine::ScriptEngine;
 use crate::exchange::Exchange;
 use crate::failure;
-use crate::inspection::SampleResults;
-use crate::interpreter::{call, invoke};
+use crate::interface::records::TrainedStep;
 use crate::link::Link;
 use crate::spares::COMPARED_SHARD;
-
-/// A `convoy_worker.ranks.replica.TrainedStep`.
-#[derive(FromPyObject)]
-struct TrainedStep {
-    losses: Vec<f64>,
-    logged: Vec<NamedValues>,
-    samples: Vec<SampleResults>,
-    are_weights_finite: bool,
-    learning_rate: f64,
-    trace: Vec<String>,
-}
 
 /// The shards whose batches a worker needs. A spare owns no shard, so it keeps its weights current
 /// by repeating the step of one rank; it is that rank's *shadow*.
@@ -52,7 +38,7 @@ impl ScriptEngine {
     pub(crate) fn train_ranks(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
         let ranks = Vec::from_iter(self.loaded_shards.iter().map(|shard| shard.0));
         // Build the ranks before the stopwatch starts, so that this does not count as a slow step.
-        let prepare = || invoke(&self.replica, "own_ranks", (&ranks,));
+        let prepare = || self.replica.own_ranks(&ranks);
         activity::during("preparing its ranks", prepare)?;
         let mut stopwatch = Stopwatch::start();
         let link = Link::new(Arc::clone(&self.reducer), request.tag);
@@ -70,7 +56,7 @@ impl ScriptEngine {
                 // Ignore any error here, since the original one is more informative.
                 let _ = exchange.finish();
                 self.batches.put_back(batches);
-                return invoke(&self.replica, "roll_back", ()).and(Err(error));
+                return self.replica.roll_back().and(Err(error));
             }
             result => result?,
         };
@@ -110,17 +96,16 @@ impl ScriptEngine {
             (batch.request.shard.0, &batch.source, samples)
         });
         let is_shadow = request.shards == 0;
-        let arguments = (
-            request.tag.step.0,
-            Vec::from_iter(shards),
-            is_shadow,
-            self.pending.compares_step,
-            exchange.clone(),
-        );
+        let step = request.tag.step.0;
+        let shards = Vec::from_iter(shards);
+        let traces_rank_zero = self.pending.compares_step;
         let descriptions = Vec::from_iter(batches.iter().map(Batch::describe));
-        let train = || call(&self.replica, "train", arguments);
+        let train = || {
+            self.replica
+                .train(step, shards, is_shadow, traces_rank_zero, exchange.clone())
+        };
         activity::during(descriptions.join(", and "), train).map_err(|error| {
-            let shard: Option<u32> = call(&self.replica, "last_failed_shard", ()).unwrap_or(None);
+            let shard = self.replica.last_failed_shard().unwrap_or(None);
             let mut batches = batches.iter();
             let batch = batches.find(|batch| Some(batch.request.shard.0) == shard);
             failure::in_step(error, request.tag.step, batch)
@@ -162,9 +147,9 @@ impl ScriptEngine {
         outcome: &StepOutcome,
     ) -> Result<(), EngineError> {
         if outcome.skipped {
-            invoke(&self.replica, "skip", ())?;
+            self.replica.skip()?;
         } else {
-            invoke(&self.replica, "commit", ())?;
+            self.replica.commit()?;
             self.state.updates += 1;
         }
         let counts = outcome.counts;

@@ -14,11 +14,11 @@ use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
 
 use crate::batches::{Batch, Batches, ended_early};
-use crate::interpreter::{Object, call, invoke, module};
+use crate::interface::calls::{self, Replica};
 use crate::tensor::TensorMemory;
 
 pub(crate) struct ReaderBatches {
-    replica: Object,
+    replica: Arc<Replica>,
     readers: Readers,
     plan: JobPlan,
     pipeline: Option<Pipeline>,
@@ -31,11 +31,11 @@ pub(crate) struct ReaderBatches {
 
 /// Lets any thread copy the values of a batch into tensors, without holding the GIL.
 #[pyclass(frozen)]
-struct ReaderBatch(Arc<convoy_data::Batch>);
+pub(crate) struct ReaderBatch(Arc<convoy_data::Batch>);
 
 impl ReaderBatches {
     pub(crate) fn new(
-        replica: Object,
+        replica: Arc<Replica>,
         readers: Readers,
         plan: JobPlan,
         probes: ProbesAhead<Pipeline>,
@@ -90,17 +90,16 @@ impl ReaderBatches {
         if let Some(task) = &self.readers.task {
             for field in task.fields().take(batch.fields.len()) {
                 let shape = task.shape(&field.kind);
-                fields.push((&field.name, shape, field.kind.is_integer()));
+                fields.push((field.name.as_str(), shape, field.kind.is_integer()));
             }
         }
         let values = ReaderBatch(Arc::clone(&batch));
-        let arguments = (values, batch.len(), image_shape, fields);
         Ok(Batch {
             request: batch.request.clone(),
             indexes: batch.samples.clone(),
             hash_sum: batch.sample_hash_sum,
             skipped: batch.skipped,
-            source: call(&module("data.datasets")?, "reader_batch", arguments)?,
+            source: calls::reader_batch(values, batch.len(), image_shape, fields)?,
         })
     }
 }
@@ -122,7 +121,7 @@ impl Batches for ReaderBatches {
         }
         if self.is_next_ready() {
             let next = self.take_next()?;
-            invoke(&self.replica, "read_ahead.start", (&next.source,))?;
+            self.replica.start_reading(&next.source)?;
             self.ahead = Some(next);
         }
         Ok(batch)

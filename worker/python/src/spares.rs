@@ -13,7 +13,6 @@ use convoy_engine::{EngineError, Group};
 
 use crate::checks::{Snapshot, gather};
 use crate::engine::ScriptEngine;
-use crate::interpreter::call;
 
 /// A new spare computes this shard in its first step, at the same time as the shard's owner.
 pub(crate) const COMPARED_SHARD: ShardIndex = ShardIndex(0);
@@ -88,7 +87,7 @@ impl ScriptEngine {
         }
         // A promoted spare needs a probe only if the members' script attributes outside the state
         // differ.
-        if has(Role::PromotedSpare) && disagree(group, &call(&self.checks, "drift_digest", ())?)? {
+        if has(Role::PromotedSpare) && disagree(group, &self.checks.drift_digest()?)? {
             let when = format!(
                 "between the existing workers and a worker that was a spare until step {step}"
             );

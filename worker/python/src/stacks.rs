@@ -20,7 +20,7 @@ use convoy_engine::EngineError;
 use convoy_step::activity;
 use pyo3::prelude::*;
 
-use crate::interpreter::with_python;
+use crate::interface::with_python;
 use dump::{Dumper, END};
 
 /// The time that all loaders together have to answer. The leading coordinator waits slightly longer

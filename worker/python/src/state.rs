@@ -1,5 +1,5 @@
 //! Hashes, transfers, saves and restores the training state of a Python job. The Python module
-//! `convoy_worker.state.format` represents that state as named tensors, one of which contains
+//! `convoy_worker.state.format` describes that state as named tensors, one of which contains
 //! [`EngineState`] as JSON.
 
 use std::collections::BTreeMap;
@@ -16,13 +16,14 @@ use convoy_step::loss_scale::LossScale;
 use convoy_step::slice_copy::{SliceCopy, select};
 use convoy_step::state::{Accounting, StateCounts};
 use pyo3::prelude::*;
-use pyo3::types::PyByteArray;
+use pyo3::types::{PyByteArray, PyIterator};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use crate::engine::ScriptEngine;
-use crate::interpreter::{Object, call, invoke, module, with_python};
-use crate::tensor::{TensorBuffer, TensorMemory};
+use crate::interface::calls::{self, Tensors};
+use crate::interface::{Object, with_python};
+use crate::tensor::TensorBuffer;
 
 /// Name of the checkpoint tensor that stores [`ScriptEngine::checkpoint_probe`]. It is only used to
 /// verify a restore, and is not part of the training state.
@@ -106,19 +107,18 @@ impl EngineState {
 
 impl ScriptEngine {
     /// Returns the current training state as a Python dict of tensors, without copying the weights.
-    pub(crate) fn state_tensors(&self) -> Result<Object, EngineError> {
-        call(&self.replica, "state_tensors", (self.state.to_json()?,))
+    pub(crate) fn state_tensors(&self) -> Result<Tensors, EngineError> {
+        self.replica.state_tensors(self.state.to_json()?)
     }
 
     /// Hashes the tensors in a Python dict, ignoring their names.
-    pub(crate) fn digest_of_tensors(&self, tensors: &Object) -> Result<StateDigest, EngineError> {
-        let values: Object = call(tensors, "values", ())?;
-        let digits: String = call(&self.replica, "digest", (values,))?;
+    pub(crate) fn digest_of_tensors(&self, tensors: &Tensors) -> Result<StateDigest, EngineError> {
+        let digits = self.replica.digest_state(tensors)?;
         Ok(digest_of_text(&digits))
     }
 
-    fn load_tensors(&mut self, tensors: &Object, is_fork: bool) -> Result<(), EngineError> {
-        let json: String = call(&self.replica, "load_state", (tensors, is_fork))?;
+    fn load_tensors(&mut self, tensors: &Tensors, is_fork: bool) -> Result<(), EngineError> {
+        let json = self.replica.load_state(tensors, is_fork)?;
         self.state.load_json(&json)
     }
 
@@ -126,12 +126,10 @@ impl ScriptEngine {
     /// allocate a buffer: a new optimizer has no state tensors yet from which to infer the size.
     pub(crate) fn send_packed(&self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
         let tensors = self.state_tensors()?;
-        let words: i64 = call(&self.replica, "handover.count_words", (&tensors,))?;
+        let handover = calls::create_handover(&self.replica)?;
+        let words = handover.count_words(&tensors)?;
         copy(&[Arc::new(HostBuffer::new(vec![words]))])?;
-        copy_each(
-            &call(&self.replica, "handover.outgoing", (&tensors,))?,
-            copy,
-        )
+        copy_each(&handover.outgoing(&tensors)?, copy)
     }
 
     /// Receives the state from another worker and returns its digest. The state is loaded only if
@@ -144,12 +142,12 @@ impl ScriptEngine {
         let length = Arc::new(HostBuffer::new(vec![0_i64]));
         copy(&[Arc::clone(&length) as _])?;
         let words = length.values()[0];
-        let packed: Object = call(&self.replica, "handover.allocate", (words,))?;
-        copy_each(&call(&self.replica, "handover.incoming", (&packed,))?, copy)?;
+        let handover = calls::create_handover(&self.replica)?;
+        let packed = handover.allocate(words)?;
+        copy_each(&handover.incoming(&packed)?, copy)?;
         // Unpacking fails if the header was corrupted in transit, so report a worker error rather
         // than a script error.
-        let tensors: Object =
-            call(&module("tensors.packing")?, "unpack", (packed,)).map_err(EngineError::fatal)?;
+        let tensors = calls::unpack(packed).map_err(EngineError::fatal)?;
         let actual = self.digest_of_tensors(&tensors)?;
         if actual != announced {
             return Ok(actual);
@@ -164,7 +162,7 @@ impl ScriptEngine {
             drop(tensors);
             Ok(())
         })?;
-        invoke(&self.replica, "handover.release_memory", ())?;
+        handover.release_memory()?;
         if self.state_digest()? != announced {
             let reason = "load_state_dict() of the model, the optimizer or a scheduler does not restore what state_dict() returned: make the two match";
             return Err(EngineError::Script(reason.to_owned()));
@@ -182,15 +180,13 @@ impl ScriptEngine {
         copy: &mut SliceCopy,
     ) -> Result<(), EngineError> {
         let probe = self.checkpoint_probe(step)?;
-        let (functions, tensors) = (module("tensors.packing")?, self.state_tensors()?);
+        let tensors = self.state_tensors()?;
         if let Some(probe) = probe {
-            let tensor: Object = call(&functions, "from_text", (probe,))?;
-            invoke(&tensors, "__setitem__", (PROBE_NAME, tensor))?;
+            let tensor = calls::from_text(&probe)?;
+            with_python(|py| tensors.bind(py).set_item(PROBE_NAME, tensor))?;
         }
         let mut items = Vec::new();
-        for (name, dtype, shape) in
-            call::<Vec<(String, String, Vec<usize>)>>(&functions, "describe", (&tensors,))?
-        {
+        for (name, dtype, shape) in calls::describe(&tensors)? {
             let Some(dtype) = Dtype::from_name(&dtype) else {
                 unreachable!("`describe` names only the types of checkpoints");
             };
@@ -211,8 +207,8 @@ impl ScriptEngine {
         );
         for selected in &selection {
             let (name, (dtype, shape)) = (&selected.name, &selected.item);
-            let tensor: Object = call(&tensors, "get", (name,))?;
-            let memory: TensorMemory = call(&functions, "host_bytes", (tensor,))?;
+            let tensor = with_python(|py| Ok(tensors.bind(py).as_any().get_item(name)?.unbind()))?;
+            let memory = calls::host_bytes(tensor)?;
             let view = TensorView {
                 name,
                 dtype: *dtype,
@@ -235,10 +231,8 @@ impl ScriptEngine {
         // A forked job loads its parent's checkpoint before the startup check sets `canary`. All
         // other restores happen after that check.
         let is_fork = self.canary.is_none();
-        self.load_tensors(
-            &with_python(|py| pyo3::IntoPyObjectExt::into_py_any(tensors, py))?,
-            is_fork,
-        )?;
+        let tensors = with_python(|py| Ok(tensors.into_pyobject(py)?.unbind()))?;
+        self.load_tensors(&tensors, is_fork)?;
         let probe = stored.iter().find(|tensor| tensor.name == PROBE_NAME);
         probe.map_or(Ok(()), |probe| self.compare_after_restore(probe.bytes))
     }
@@ -247,17 +241,13 @@ impl ScriptEngine {
 /// Copies a checkpoint tensor into a new `torch.Tensor`.
 pub(crate) fn to_tensor(tensor: TensorView<'_>) -> Result<Object, EngineError> {
     let bytes = with_python(|py| Ok(PyByteArray::new(py, tensor.bytes).unbind()))?;
-    call(
-        &module("tensors.packing")?,
-        "from_bytes",
-        (bytes, tensor.dtype.name(), tensor.shape),
-    )
+    calls::from_bytes(bytes, tensor.dtype.name(), tensor.shape)
 }
 
 /// Sends or receives each tensor of a Python iterator by calling `copy` on it.
-fn copy_each(buffers: &Object, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
+fn copy_each(buffers: &Py<PyIterator>, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
     let next_buffer = |py: Python<'_>| {
-        let next = buffers.bind(py).try_iter()?.next();
+        let next = buffers.bind(py).clone().next();
         next.map(|tensor| tensor?.extract::<TensorBuffer>())
             .transpose()
     };

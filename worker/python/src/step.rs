@@ -18,24 +18,13 @@ use convoy_step::report::{OwnShards, StepReport};
 use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
 use convoy_step::scales::{Scales, magnitude, power_of_two, update_magnitudes};
 use convoy_step::times::Stopwatch;
-use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::failure;
-use crate::inspection::SampleResults;
-use crate::interpreter::{Object, call, invoke};
+use crate::interface::records::RunResults;
 use crate::link::Link;
 use crate::spares::COMPARED_SHARD;
-
-/// A `convoy_worker.loss.replica.RunResults`.
-#[derive(FromPyObject)]
-struct RunResults {
-    magnitudes: Vec<f32>,
-    losses: Vec<f64>,
-    are_buffers_finite: bool,
-    logged: Vec<NamedValues>,
-}
 
 /// A step in progress.
 struct Step {
@@ -60,14 +49,14 @@ impl ScriptEngine {
                 Ok(None) => {}
                 Err(error) if error.is_group_failure() => {
                     self.batches.put_back(step.batches);
-                    return invoke(&self.replica, "roll_back", ()).and(Err(error));
+                    return self.replica.roll_back().and(Err(error));
                 }
                 Err(error) => return Err(error),
             }
         };
         self.apply(request, &outcome)?;
         if request.records_samples {
-            let results: Vec<SampleResults> = call(&self.replica, "read_sample_results", ())?;
+            let results = self.replica.read_sample_results()?;
             let outputs = results.into_iter().zip(&step.batches);
             self.latest.outputs = outputs
                 .map(|(own, batch)| own.into_outputs(batch))
@@ -101,8 +90,8 @@ impl ScriptEngine {
             )
         };
         let factors = Vec::from_iter(exponents.iter().copied().map(power_of_two));
-        let arguments = (factors, scales.limit(), self.idle_buckets.current());
-        invoke(&self.replica, "begin_run", arguments)?;
+        self.replica
+            .begin_run(factors, scales.limit(), self.idle_buckets.current())?;
 
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
@@ -154,7 +143,7 @@ impl ScriptEngine {
             losses,
             are_buffers_finite,
             logged,
-        } = call(&self.replica, "read_results", ())?;
+        } = self.replica.read_results()?;
         step.stopwatch.lap(|times| &mut times.backward);
         self.set_measured(&magnitudes, request)?;
         // The reduction of `measured` has the index after those of `sums`.
@@ -194,7 +183,7 @@ impl ScriptEngine {
             self.compute_shard(step, 0, link)?;
             step.batches.clear();
         }
-        invoke(&self.replica, "contribute_zeros", (number.0, link.clone()))
+        self.replica.contribute_zeros(number.0, link.clone())
     }
 
     /// Fills the `measured` buffer with the gradient magnitudes and the model's flags. A spare
@@ -206,8 +195,8 @@ impl ScriptEngine {
         if request.shards == 0 {
             flags.fill(0);
         } else if !flags.is_empty() {
-            let own: Vec<i32> = call(&self.replica, "state.flags.current", ())?;
-            flags.copy_from_slice(&own);
+            let own = self.replica.current_flags()?.into_iter().map(i32::from);
+            flags.copy_from_slice(&Vec::from_iter(own));
         }
         Ok(())
     }
@@ -219,23 +208,24 @@ impl ScriptEngine {
         link: &Link,
     ) -> Result<(), EngineError> {
         let (batch, number) = (&step.batches[index], step.request.tag.step);
-        let inputs: Object = call(&self.replica, "fetch", (&batch.source,))?;
+        let inputs = self.replica.fetch(&batch.source)?;
         step.stopwatch.lap(|times| &mut times.data);
         self.reducer.check()?;
-        let loss: Object = call(
-            &self.replica,
-            "forward",
-            (inputs, number.0, batch.request.shard.0, batch.indexes.len()),
-        )?;
+        let loss =
+            self.replica
+                .forward(inputs, number.0, batch.request.shard.0, batch.indexes.len())?;
         step.stopwatch.lap(|times| &mut times.forward);
         self.reducer.check()?;
         let share = batch.samples() as f64 / self.plan.batch_samples(number) as f64;
         let (loss_scale, is_last) = (step.runs.scale().factor(), index + 1 == step.request.shards);
-        let arguments = (loss, share, loss_scale, link.clone(), is_last);
+        let link = link.clone();
         if self.pending.compares_step && batch.request.shard == COMPARED_SHARD {
-            self.pending.step_digests = call(&self.checks, "backward_with_digests", arguments)?;
+            self.pending.step_digests = self
+                .checks
+                .backward_with_digests(loss, share, loss_scale, link, is_last)?;
         } else {
-            invoke(&self.replica, "backward", arguments)?;
+            self.replica
+                .backward(loss, share, loss_scale, link, is_last)?;
         }
         step.stopwatch.lap(|times| &mut times.backward);
         Ok(())
@@ -246,17 +236,15 @@ impl ScriptEngine {
         let (values, state) = (self.measured.values(), &mut self.state);
         let (measured, flags) = values.split_at(state.magnitudes.len());
         if request.shards == 0 {
-            invoke(&self.replica, "state.flags.set", (flags,))?;
+            self.replica.set_flags(flags)?;
         }
         let loss_scale = outcome.scale.factor();
         // A negative magnitude means that no worker had a gradient for the parameter.
         let has_gradient =
             (!outcome.skipped).then(|| Vec::from_iter(measured.iter().map(|bits| *bits >= 0)));
-        self.latest.learning_rate = call(
-            &self.replica,
-            "apply",
-            (request.tag.step.0, has_gradient, loss_scale),
-        )?;
+        self.latest.learning_rate =
+            self.replica
+                .apply(request.tag.step.0, has_gradient, loss_scale)?;
         if !outcome.skipped {
             update_magnitudes(&mut state.magnitudes, measured, loss_scale as f32);
             state.loss_scale = outcome.scale.after_step();

@@ -8,7 +8,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 
-use crate::interpreter::Object;
+use crate::interface::Object;
 
 /// The memory of a contiguous tensor. Holds a reference that keeps the tensor alive.
 ///
@@ -16,7 +16,7 @@ use crate::interpreter::Object;
 /// Rust reads or writes it. Rust does so during a call, or from the tensor's submission to a
 /// reducer until the wait for that reducer returns.
 pub(crate) struct TensorMemory {
-    _tensor: Object,
+    tensor: Object,
     address: usize,
     bytes: usize,
     is_cpu: bool,
@@ -37,7 +37,7 @@ impl<'py> FromPyObject<'_, 'py> for TensorMemory {
             address: tensor.call_method0(intern!(py, "data_ptr"))?.extract()?,
             bytes: tensor.getattr(intern!(py, "nbytes"))?.extract()?,
             is_cpu: tensor.getattr(intern!(py, "is_cpu"))?.is_truthy()?,
-            _tensor: tensor.to_owned().unbind(),
+            tensor: tensor.to_owned().unbind(),
         };
         if memory.address == 0 && memory.bytes > 0 {
             return Err(PyValueError::new_err(
@@ -49,6 +49,10 @@ impl<'py> FromPyObject<'_, 'py> for TensorMemory {
 }
 
 impl TensorMemory {
+    pub(crate) fn into_tensor(self) -> Object {
+        self.tensor
+    }
+
     /// # Panics
     /// If the tensor is on a GPU, or is not aligned for `T`.
     pub(crate) fn values<T: Pod>(&self) -> &[T] {

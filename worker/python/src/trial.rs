@@ -16,7 +16,7 @@ use convoy_step::activity;
 use convoy_step::reduce::ReduceTag;
 
 use crate::engine::ScriptEngine;
-use crate::interpreter::{Object, call, invoke, module};
+use crate::interface::calls;
 use crate::watchdog::{self, OPENING_DATA};
 
 #[derive(clap::Args)]
@@ -63,8 +63,7 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
 
 /// The values that the script needs for keys of the spec, limited to `keys`.
 fn needed_keys(keys: &[String]) -> Result<BTreeMap<String, String>, EngineError> {
-    let mut needed: BTreeMap<String, String> =
-        call(&module("process.needed_keys")?, "needed_keys", ())?;
+    let mut needed = calls::needed_keys()?;
     needed.retain(|key, _| keys.contains(key));
     Ok(needed)
 }
@@ -80,35 +79,33 @@ fn try_steps(
     arguments: &TrialArguments,
     environment: String,
 ) -> anyhow::Result<ScriptReport> {
-    let trial: Object = call(&module("diagnostics.trial")?, "Trial", (&engine.checks,))?;
+    let trial = calls::create_trial(&engine.checks)?;
     let timeline = engine.plan.timeline;
     // The first step of the second epoch, or the last step if the job has only one epoch.
     let second = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps() - 1));
     // Both processes reach the state before step `second`: the fresh one loads it, and the first
     // one trains up to it and saves it.
     match arguments.earlier_results {
-        Some(file) => engine
-            .state
-            .load_json(&call::<String>(&trial, "load_state", (file,))?)?,
+        Some(file) => engine.state.load_json(&trial.load_state(file)?)?,
         None => {
             train_up_to(&mut engine, second)?;
-            invoke(&trial, "save_state", (engine.state.to_json()?,))?;
+            trial.save_state(engine.state.to_json()?)?;
         }
     }
     let probe = engine.probe(second, ShardIndex(0))?;
     let is_finite = train_one_shard(&mut engine, second)?;
     // `start_fresh_process` does not return, so only the fresh process gets past this match.
     match arguments.earlier_results {
-        Some(_) => invoke(&trial, "compare", (probe,))?,
-        None => invoke(&trial, "start_fresh_process", (probe,))?,
+        Some(_) => trial.compare(probe)?,
+        None => trial.start_fresh_process(probe)?,
     }
     if engine.spec.has_ranks() && engine.spec.recompute_every_steps() > 0 {
         // A script may set attributes in the first step of an epoch, so check the one after it.
         engine.check_drift(StepIndex((second.0 + 2).min(timeline.total_steps())))?;
     }
-    invoke(&engine.replica, "begin_evaluation", (second.next().0,))?;
+    engine.replica.begin_evaluation(second.next().0)?;
     engine.report(second.next())?;
-    let (parameters, notes, mut warnings): (String, _, Vec<String>) = call(&trial, "report", ())?;
+    let (parameters, notes, mut warnings) = trial.report()?;
     if !is_finite {
         warnings.push(
             "the loss or its gradients were not finite (NaN or infinity) in the trial step; training skips such steps"
@@ -118,8 +115,8 @@ fn try_steps(
     let batch = engine
         .batches
         .load(engine.plan.request(second, ShardIndex(0)))?;
-    let shard = (&batch.source, second.0, batch.indexes.len());
-    let (stated_batch, bytes_per_sample, weight_bytes) = call(&trial, "batch_advice", shard)?;
+    let (stated_batch, bytes_per_sample, weight_bytes) =
+        trial.batch_advice(&batch.source, second.0, batch.indexes.len())?;
     Ok(ScriptReport {
         stated_batch,
         bytes_per_sample,

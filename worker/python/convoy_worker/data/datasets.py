@@ -151,7 +151,10 @@ def with_set_epoch(dataset: Any) -> list[Any]:
 
 
 def reader_batch(
-    batch: Any, samples: int, image_shape: list[int], fields: list[tuple[str, list[int], bool]]
+    batch: convoy_native.ReaderBatch,
+    samples: int,
+    image_shape: list[int],
+    fields: list[tuple[str, list[int], bool]],
 ) -> BatchSource:
     """Converts a `ReaderBatch` from Convoy's readers to tensors. Each of `fields` is (name, shape,
     whether it holds integers). A classifier's batch has no fields, only labels.

@@ -194,7 +194,7 @@ def serve(
     replies: socket.socket,
     parent: int,
     offsets: Offsets,
-    stacks: Any,
+    stacks: convoy_native.StackChannel,
 ) -> NoReturn:
     """The main loop of a loader process."""
     try:

@@ -60,8 +60,8 @@ class Checks(ABC):
         """A digest of each part of the state."""
 
     @abstractmethod
-    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
-        """`where` has the fields of `ShardInStep`."""
+    def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
+        """`location` has the fields of `ShardInStep`."""
 
     @abstractmethod
     def review_first_batches(self) -> None:

@@ -6,8 +6,9 @@
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Literal
 
+import convoy_native
 import torch
 from torch import Tensor
 
@@ -73,8 +74,7 @@ class Peers:
 
 
 class GroupPeers(Peers):
-    def __init__(self, exchange: Any, size: int, device: torch.device) -> None:
-        """`exchange` is the Rust object that communicates with the other workers."""
+    def __init__(self, exchange: convoy_native.Exchange, size: int, device: torch.device) -> None:
         super().__init__(range(size), device)
         self.exchange = exchange
 

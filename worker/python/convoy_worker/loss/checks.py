@@ -6,6 +6,7 @@ import contextlib
 from collections import deque
 from typing import Any, NamedTuple
 
+import convoy_native
 import torch
 
 from convoy_worker.data.datasets import BatchSource
@@ -74,12 +75,19 @@ class LossChecks(Checks):
                 "item() and no_grad() in loss()"
             )
 
-    def backward_with_digests(self, *arguments: Any) -> Snapshot:
+    def backward_with_digests(
+        self,
+        loss: torch.Tensor,
+        share: float,
+        loss_scale: float,
+        link: convoy_native.Link,
+        is_last: bool,
+    ) -> Snapshot:
         """Runs `LossReplica.backward`, and returns digests of the shard's gradients and buffers."""
         replica = self.loss_replica
         replica.gradients.digests = {}
         try:
-            replica.backward(*arguments)
+            replica.backward(loss, share, loss_scale, link, is_last)
             return {
                 "gradients": hash_of(replica.gradients.digests),
                 "buffers": digest(group.latest for group in replica.buffers.groups),
@@ -105,8 +113,8 @@ class LossChecks(Checks):
             for name, value in entries.items()
         }
 
-    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
-        return LossInspection(self.loss_replica, source, ShardInStep(*where))
+    def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
+        return LossInspection(self.loss_replica, source, ShardInStep(*location))
 
 
 class LossInspection(Inspection):

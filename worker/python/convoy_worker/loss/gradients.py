@@ -10,6 +10,7 @@ import functools
 import math
 from typing import Any
 
+import convoy_native
 import torch
 from torch import Tensor
 
@@ -44,7 +45,7 @@ class GradientSums(BucketSums):
             self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter).node)
             parameter.requires_grad_(requires_grad)
         # Set during a backward pass whose gradients are summed.
-        self.link: Any = None
+        self.link: convoy_native.Link | None = None
         # On a GPU, the buckets that this worker has added to since they were last zeroed.
         self.written: set[int] = set()
         # If set, receives the digest of each gradient.
@@ -67,7 +68,7 @@ class GradientSums(BucketSums):
                 torch._foreach_zero_(others)
             self.written.clear()
 
-    def backward(self, loss: Tensor, link: Any, is_last: bool) -> None:
+    def backward(self, loss: Tensor, link: convoy_native.Link, is_last: bool) -> None:
         """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon
         as it is complete.
         """
@@ -130,10 +131,12 @@ class GradientSums(BucketSums):
         elif gradients:
             self.add_on_gpu(bucket, gradients)
         if self.is_last and bucket not in self.idle_buckets:
+            assert self.link
             self.link.submit(bucket)
 
     def take_gradient(self, index: int) -> Tensor:
         parameter = self.parameters[index]
+        assert parameter.grad is not None
         gradient = self.in_layout(index, parameter.grad)
         parameter.grad = None
         return gradient

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import convoy_native
 import torch
 from torch import Tensor
 
@@ -77,6 +78,13 @@ class LossReplica(Replica):
     def bucket_members(self) -> list[list[int]]:
         return self.gradients.members
 
+    def current_flags(self) -> bytes:
+        return self.state.flags.current()
+
+    def set_flags(self, flags: list[int]) -> None:
+        """Gives a spare the flags that `loss` has left on the other workers."""
+        self.state.flags.set(flags)
+
     def weight_bytes(self) -> int:
         return sum(tensor.nbytes for tensor in (*self.model.parameters(), *self.model.buffers()))
 
@@ -123,7 +131,7 @@ class LossReplica(Replica):
         return mean
 
     def backward(
-        self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool
+        self, loss: Tensor, share: float, loss_scale: float, link: convoy_native.Link, is_last: bool
     ) -> None:
         """Adds the gradients and buffer changes of a shard that has the fraction `share` of the
         step's samples. For the last shard, also submits all sums to `link` to be all-reduced.
@@ -141,7 +149,7 @@ class LossReplica(Replica):
         for group in range(len(self.buffers.groups) if is_last else 0):
             link.submit(len(self.gradients.buckets) + group)
 
-    def contribute_zeros(self, step: int, link: Any) -> None:
+    def contribute_zeros(self, step: int, link: convoy_native.Link) -> None:
         """Takes part in a step as a spare, by acting as a last shard with no samples."""
         if self.losses:
             # This worker computed a shard only as a cross-check, so discard that shard's sums.
@@ -201,7 +209,6 @@ class LossReplica(Replica):
             parameter.grad = None
 
     def roll_back(self) -> None:
-        """Undoes what a pass did to the state."""
         self.clear_gradients()
         self.buffers.restore()
         self.state.flags.restore()

@@ -123,8 +123,8 @@ class RankChecks(Checks):
             ),
         }
 
-    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
-        return RankInspection(self.rank_replica, source, ShardInStep(*where))
+    def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
+        return RankInspection(self.rank_replica, source, ShardInStep(*location))
 
     def review_first_batches(self) -> None:
         """Does nothing, since `check_ranks` covers the first batches."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import convoy_native
 import torch
 from torch import Tensor
 from torch.optim.optimizer import (
@@ -176,7 +177,7 @@ class RankReplica(Replica):
         shards: list[tuple[int, BatchSource, int]],
         is_shadow: bool,
         traces_rank_zero: bool,
-        exchange: Any,
+        exchange: convoy_native.Exchange,
     ) -> TrainedStep:
         """Runs one step. Each of `shards` is (index, batch, number of samples). The caller must
         then call `commit`, `skip` or `roll_back`.

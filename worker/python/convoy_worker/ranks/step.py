@@ -12,7 +12,7 @@ from convoy_worker.data.samples import SampleResults
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.training.logged_values import ShardValues
-from convoy_worker.training.replica import Progress
+from convoy_worker.training.progress import Progress
 
 
 @dataclass(frozen=True)

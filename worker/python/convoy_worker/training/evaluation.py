@@ -68,9 +68,6 @@ class Evaluation:
         for metric in self.named.values():
             metric.reset()
 
-    def summarizes_outputs(self) -> bool:
-        return self.script.summarize_outputs is not None
-
     def all_metrics(self) -> list[Any]:
         """Returns all torchmetrics metrics, including those inside collections and wrappers."""
         modules = [module for metric in self.named.values() for module in metric.modules()]

@@ -10,7 +10,6 @@ import contextlib
 import platform
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +22,7 @@ from convoy_worker.data.loading import Batch, Loader, Request
 from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
+from convoy_worker.data.samples import Image
 from convoy_worker.process import versions
 from convoy_worker.process.errors import ConvoyError, ScriptError
 from convoy_worker.process.lifecycle import importing_torch
@@ -33,31 +33,19 @@ from convoy_worker.script.script import Adapt, Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.sources import Sources
 from convoy_worker.script.stated_batch import stated_batch
-from convoy_worker.state.handover import Handover
 from convoy_worker.tensors.compilation import never_run_uncompiled, prefer_native_roi_align
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training.evaluation import Evaluation
 from convoy_worker.training.loss_form import split_result
+from convoy_worker.training.progress import Progress
 from convoy_worker.training.reports import save_images
 
 if TYPE_CHECKING:
     from convoy_worker.script.debugger import Debugger
 
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
-
-
-@dataclass(frozen=True)
-class Progress:
-    """The `progress` argument of a script's functions. `step` and `epoch` count from 0."""
-
-    step: int
-    epoch: int
-    ends_epoch: bool
-    steps: int
-    steps_per_epoch: int
-    epochs: int
 
 
 class Replica(ABC):
@@ -162,6 +150,10 @@ class Replica(ABC):
         """The names of the entries in the model's `state_dict` that are not tensors."""
 
     @abstractmethod
+    def roll_back(self) -> None:
+        """Undoes what an interrupted step did to the state."""
+
+    @abstractmethod
     def train_without_peers(self) -> None:
         """Makes later steps compute only the first data shard, as a single-process trial does."""
 
@@ -223,7 +215,6 @@ class Replica(ABC):
         self.loader = Loader(
             SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes
         )
-        self.handover = Handover(self.device)
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
 
@@ -240,6 +231,26 @@ class Replica(ABC):
         batch = self.loader.submit(request)
         batch.close = self.read_ahead.close_later
         return batch
+
+    def start_reading(self, source: BatchSource) -> None:
+        """Starts reading a batch that `fetch` will be asked for next."""
+        self.read_ahead.start(source)
+
+    def nanoseconds_per_batch(self) -> int:
+        return self.loader.nanoseconds_per_batch()
+
+    def sampler_digest(self, epoch: int) -> str:
+        assert self.sampler
+        return self.sampler.digest(epoch)
+
+    def describe_sample(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
+        return self.datasets.describe(index, with_image)
+
+    def class_names(self) -> list[str]:
+        return self.datasets.class_names()
+
+    def warn(self, warning: str) -> None:
+        self.warning_log.warn(warning)
 
     def fetch(self, source: BatchSource) -> Any:
         try:
@@ -258,6 +269,11 @@ class Replica(ABC):
 
         self.debugger = Debugger(self.script.path, shard, terminal)
 
+    def close_debugger(self) -> bool:
+        """Returns whether the user has ended the step early."""
+        assert self.debugger
+        return self.debugger.close()
+
     def debugging(self, shard: int) -> contextlib.AbstractContextManager[None]:
         """A context around the script's work on a data shard, in which a debugger may stop."""
         return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
@@ -271,6 +287,10 @@ class Replica(ABC):
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
+
+    def digest_state(self, tensors: Tensors) -> str:
+        """Hashes the result of `state_tensors`, ignoring the names."""
+        return self.digest(tensors.values())
 
     def progress(self, step: int) -> Progress:
         length = self.steps_per_epoch
@@ -314,6 +334,13 @@ class Replica(ABC):
                 return script.call("evaluate", model, batch)
             loss, _ = split_result(script.call("loss", model, batch, script.provided["progress"]))
             return {"loss": mean_of(loss)}
+
+    def summarizes_outputs(self) -> bool:
+        """Whether metrics are computed from the outputs of all batches at once."""
+        return self.script.summarize_outputs is not None
+
+    def export_evaluation(self) -> Tensor:
+        return self.evaluation.export()
 
     def merge_evaluations(self, exports: list[Tensor]) -> list[tuple[str, float]]:
         self.seeder.seed("summarize")

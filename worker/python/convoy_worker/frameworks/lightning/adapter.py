@@ -37,7 +37,7 @@ from convoy_worker.frameworks.lightning.validation import (
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
-from convoy_worker.training.replica import Progress
+from convoy_worker.training.progress import Progress
 
 
 class Adapter:

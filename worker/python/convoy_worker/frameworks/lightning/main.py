@@ -19,7 +19,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.loss_form import uncompiled
-from convoy_worker.training.replica import Progress
+from convoy_worker.training.progress import Progress
 
 
 class MainAdapter(Adapter):

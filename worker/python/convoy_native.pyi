@@ -1,0 +1,89 @@
+"""All that the Rust half of the worker offers to `convoy_worker`; see `src/native.rs`.
+
+Every tensor must be contiguous, and on the CPU unless it is submitted to an all-reduce.
+"""
+
+from collections.abc import Iterable
+
+from torch import Tensor
+
+class GroupBroken(BaseException):
+    """Ends a step whose group of workers has failed. `except Exception` does not catch it."""
+
+class Link:
+    """Starts the all-reduces of a step without ranks. Its methods may raise `GroupBroken`."""
+
+    def submit(self, index: int) -> None:
+        """Starts summing the tensor with this index in the result of `Replica.build`."""
+
+    def check(self) -> None:
+        """Raises if the group has failed."""
+
+class Exchange:
+    """Runs the all-reduces of a step with ranks. Its methods may raise `GroupBroken`."""
+
+    def submit(self, tensor: Tensor, is_max: bool) -> None:
+        """Starts a sum or a maximum in place. Don't use the tensor until `wait` has returned."""
+
+    def wait(self) -> None:
+        """Waits for all submitted all-reduces."""
+
+    def confirm(self) -> None:
+        """Like `wait`, but also verifies that the results are valid."""
+
+    def check(self) -> None:
+        """Raises if the group has failed."""
+
+class ReaderBatch:
+    """A batch from Convoy's own readers. Each method fills a tensor of the right size."""
+
+    def copy_images(self, tensor: Tensor) -> None: ...
+    def copy_labels(self, tensor: Tensor) -> None: ...
+    def copy_field(self, index: int, tensor: Tensor) -> None: ...
+
+class StackChannel:
+    """Lets a worker ask one loader process for its stacks. Create it before the fork."""
+
+    def register(self) -> None:
+        """Call this in the worker."""
+
+    def serve(self) -> None:
+        """Call this in the loader."""
+
+def main() -> None:
+    """Runs the command line in `sys.argv`, and exits Python."""
+
+def add_gradient(
+    gradient: Tensor, sums: Tensor, rounding: tuple[float, float] | None, is_first: bool
+) -> float:
+    """Adds to `sums`, as integers if `rounding` is (scale, limit). Returns the largest value."""
+
+def to_floats(sums: Tensor, factor: float) -> None:
+    """Converts int32 values to float32 in place, and multiplies them by `factor`."""
+
+def bucket_layout(
+    sizes: list[int], groups: list[int], on_gpu: bool
+) -> tuple[list[int], list[int], list[int]]:
+    """Returns each parameter's offset, each parameter's bucket, and each bucket's length."""
+
+def digest(tensors: Iterable[Tensor]) -> str:
+    """Hashes the bytes of the tensors, and returns 32 hexadecimal digits."""
+
+def to_bytes(tensor: Tensor) -> bytes: ...
+def encode_png(pixels: Tensor, width: int, height: int) -> bytes:
+    """`pixels` has the red, green and blue bytes of each pixel, row by row."""
+
+def redirect_library() -> bytes:
+    """The shared library that is built from `redirect/redirect.c`."""
+
+def die_with_parent(parent: int) -> None:
+    """Makes Linux kill this process when the process with the pid `parent` ends."""
+
+def set_activity(text: str) -> str:
+    """Sets what `convoy stack` shows as this process's work, and returns the previous text."""
+
+def list_samples(is_training: bool, indexes: list[int]) -> str:
+    """Names a batch's samples for a message."""
+
+def python_names() -> list[tuple[str, str, list[str] | None]]:
+    """For tests: the module or class, the name, and any parameters of all that Rust uses."""

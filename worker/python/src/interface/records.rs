@@ -1,0 +1,76 @@
+//! The results of `convoy_worker` that Rust reads by the names of their fields. They are documented
+//! in Python.
+
+use convoy_step::logged_values::NamedValues;
+use pyo3::FromPyObject;
+
+use super::PythonName;
+
+/// Declares structs that are read from Python classes, and lists their fields in `FIELDS`.
+macro_rules! records {
+    ($(struct $name:ident as $class:literal { $($field:ident: $kind:ty,)* })*) => {
+        pub(super) const FIELDS: &[PythonName] = &[$($(
+            PythonName::attribute($class, stringify!($field)),
+        )*)*];
+
+        $(
+            #[derive(FromPyObject)]
+            pub(crate) struct $name {
+                $(pub(crate) $field: $kind,)*
+            }
+        )*
+    };
+}
+
+/// A shard's losses, labels and predictions. Each is empty if it is not known.
+#[derive(FromPyObject)]
+pub(crate) struct SampleResults(
+    pub(crate) Vec<f32>,
+    pub(crate) Vec<i64>,
+    pub(crate) Vec<i64>,
+);
+
+records! {
+    struct RunResults as "loss.replica.RunResults" {
+        magnitudes: Vec<f32>,
+        losses: Vec<f64>,
+        are_buffers_finite: bool,
+        logged: Vec<NamedValues>,
+    }
+
+    struct TrainedStep as "ranks.step.TrainedStep" {
+        losses: Vec<f64>,
+        logged: Vec<NamedValues>,
+        samples: Vec<SampleResults>,
+        are_weights_finite: bool,
+        learning_rate: f64,
+        trace: Vec<String>,
+    }
+
+    struct Image as "data.samples.Image" {
+        shape: [usize; 3],
+        planes: Vec<f32>,
+        boxes: Vec<f32>,
+        mask: Vec<f32>,
+    }
+
+    struct ObservedPass as "diagnostics.inspection.ObservedPass" {
+        operations: Vec<ObservedOperation>,
+        results: SampleResults,
+        is_finite: bool,
+        bad_loss: Option<usize>,
+        bad_buffer: Option<String>,
+    }
+
+    // `output` and `gradient` are the root mean square and the largest absolute value.
+    struct ObservedOperation as "diagnostics.observer.Operation" {
+        name: String,
+        layer: String,
+        follows_layer: bool,
+        source: Option<String>,
+        reads: Vec<usize>,
+        output: Option<(f64, f64)>,
+        gradient: Option<(f64, f64)>,
+        has_bad_backward: bool,
+    }
+}
