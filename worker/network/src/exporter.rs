@@ -8,7 +8,7 @@ macro_rules! files {
 }
 
 /// `(path, source)` of the exporter's files.
-const EXPORTER: [(&str, &str); 17] = files!(
+const EXPORTER: [(&str, &str); 19] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
     "convoy_export/lines.py",
@@ -18,6 +18,8 @@ const EXPORTER: [(&str, &str); 17] = files!(
     "convoy_export/tasks.py",
     "convoy_export/hooks.py",
     "convoy_export/python_state.py",
+    "convoy_export/passes.py",
+    "convoy_export/writes.py",
     "convoy_export/effects.py",
     "convoy_export/autocast.py",
     "convoy_export/calls.py",

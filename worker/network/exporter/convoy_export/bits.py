@@ -7,7 +7,8 @@ from typing import NoReturn
 import torch
 from torch import Tensor
 
-from .effects import Effects, Pass, restoring, same, tensors_of
+from .effects import Effects
+from .passes import Pass, restoring, same, tensors_of
 from .hooks import custom_backward
 from .layouts import Replay
 from .lines import definition

@@ -9,150 +9,227 @@ parameters. Any other write must give the same result however often it runs, and
 
 from __future__ import annotations
 
-import contextlib
 import functools
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
-from torch.overrides import TorchFunctionMode
-from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
-from .hooks import REGISTERED
-from .lines import current_line
+from .passes import Pass, restoring, same, tensors_of
 from .problems import explaining, note, progress, refuse
 from .python_state import changes, executed, refuse_if_used, snapshot
-from .tasks import Batch, part
+from .writes import Writes, watching
 
 # Integer buffers are sent between workers as float32, which is exact up to this value.
-MAX_WHOLE = 1 << 24
+MAX_EXACT_INTEGER = 1 << 24
 # The magnitudes of the random values on which a write is tested for idempotence. Several are tried,
 # because a rescaling may give identical results twice by chance.
-TRIALS = (0.1, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0)
+MAGNITUDES = (0.1, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0)
+# Samples that differ from those of a normal run.
+OTHER_SAMPLES = slice(1, None)
 
 
-@dataclass
-class Pass:
-    """One method of the model, in training or evaluation mode, with example arguments."""
+class Observation(NamedTuple):
+    """What one run of a pass did."""
 
-    name: str
-    method: nn.Module
-    is_training: bool
-    given: Batch
+    output: Tensor
+    writes: Writes
+    # How much each changed tensor has changed.
+    increments: dict[str, Tensor]
+    # The tensors that existed before the run.
+    initial_names: set[str]
 
-    def run(self, samples: slice = slice(None), seed: int = 7) -> Tensor:
-        torch.manual_seed(seed)
-        with torch.set_grad_enabled(self.is_training):
-            return self.method.train(self.is_training)(
-                *(one.clone() for one in part(self.given, samples))
+
+class Outcome(NamedTuple):
+    """The output of a pass, and the values of the tensors that it wrote."""
+
+    output: Tensor
+    values: dict[str, Tensor]
+
+
+class Effects:
+    """Assigns each tensor of a module its role in training, and rejects unsupported effects."""
+
+    def __init__(self, module: nn.Module, passes: list[Pass], earlier_writes: Writes) -> None:
+        """The last of `passes` must be forward() in training mode. `earlier_writes` are those that
+        happened before these passes.
+        """
+        self.module = module
+        self.passes = passes
+        self.observations = [self.observe(model_pass) for model_pass in passes]
+        self.tensors = tensors_of(module)
+        self.writes: Writes = {}
+        for observation in self.observations:
+            self.writes.update(observation.writes)
+
+        for name in earlier_writes.keys() - self.writes.keys():
+            if self.tensors[name].requires_grad:
+                refuse_lazy_initialisation(name, earlier_writes[name])
+
+        training = self.observations[-1]
+        self.roles = {
+            name: role_of(tensor, name in training.writes, training.increments.get(name))
+            for name, tensor in self.tensors.items()
+        }
+
+    def settle(self, read_buffers: set[str]) -> None:
+        """Finalises the roles and checks the writes, once it is known which buffers graphs read."""
+        # Workers compute a step counter's value only when they save it, so a counter that a graph
+        # reads must be an ordinary buffer.
+        for name in read_buffers:
+            if self.roles[name] == "counter":
+                self.roles[name] = "buffer"
+
+        for model_pass, observation in zip(self.passes, self.observations, strict=True):
+            is_training_forward = model_pass is self.passes[-1]
+            free_roles = ("buffer", "counter") if is_training_forward else ("counter",)
+            restricted = {
+                name: line
+                for name, line in observation.writes.items()
+                if self.roles[name] not in free_roles
+            }
+            if restricted:
+                self.check_idempotent(model_pass, restricted)
+        self.check_integer_buffers()
+
+    def observe(self, model_pass: Pass) -> Observation:
+        """Runs a pass twice from the same tensors, and returns what the second run did."""
+        progress(f"checking {model_pass.name} for side effects")
+        initial_state = snapshot(self.module)
+        first = self.observe_once(model_pass)
+        state_after_first = snapshot(self.module)
+        second = self.observe_once(model_pass)
+        final_state = snapshot(self.module)
+
+        # The first run may fill caches, as long as they don't change the output.
+        is_repeatable = same(first.output, second.output)
+        earlier_state = state_after_first if is_repeatable else initial_state
+        self.check_python_state(changes(earlier_state, final_state))
+
+        tensors = tensors_of(self.module)
+        for name in first.writes.keys() - second.writes.keys():
+            may_affect_output = name in second.initial_names and not is_repeatable
+            if tensors[name].requires_grad or may_affect_output:
+                refuse_lazy_initialisation(name, first.writes[name])
+        return second
+
+    def observe_once(self, model_pass: Pass) -> Observation:
+        with restoring(self.module) as before:
+            with explaining(f"{model_pass.name} failed", None), watching(self.module) as writes:
+                output = model_pass.run_with_hooks().detach().clone()
+            increments = increments_between(before, tensors_of(self.module))
+        # BatchNorm's kernels don't declare what they write, so those writes have no line.
+        undeclared_writes = dict.fromkeys(increments, "")
+        return Observation(output, undeclared_writes | writes, increments, set(before))
+
+    def check_python_state(self, changed: list[tuple[str, str]]) -> None:
+        """Rejects the model if it uses any of the `changed` attributes or globals."""
+        if changed:
+            with restoring(self.module):
+                runs = [model_pass.run_with_hooks for model_pass in self.passes]
+                refuse_if_used(changed, executed(runs))
+
+    def check_idempotent(self, model_pass: Pass, writes: Writes) -> None:
+        """Checks that the writes are like `clamp_`: repeating them, even on other samples, must
+        change nothing.
+        """
+        run_on_other_samples = functools.partial(model_pass.run, OTHER_SAMPLES, seed=8)
+        for magnitude in MAGNITUDES:
+            with restoring(self.module):
+                for name in writes:
+                    fill_randomly(self.tensors[name], magnitude)
+                once = self.outcome_of([model_pass.run], writes)
+                twice = self.outcome_of([model_pass.run, model_pass.run], writes)
+                other = self.outcome_of([run_on_other_samples], writes)
+
+            for name, value in once.values.items():
+                if not (same(value, twice.values[name]) and same(value, other.values[name])):
+                    self.refuse_write(model_pass, name, writes[name])
+            if not same(once.output, twice.output):
+                # Which of the writes has changed the output is unknown.
+                name = next(iter(writes))
+                self.refuse_write(model_pass, name, writes[name])
+
+    def outcome_of(self, runs: list[Callable[[], Tensor]], writes: Writes) -> Outcome:
+        """Performs `runs` in turn. Only the tensors in `writes` carry over to the next run."""
+        with restoring(self.module) as before:
+            for run in runs:
+                for name in before.keys() - writes.keys():
+                    self.tensors[name].data.copy_(before[name])
+                output = run()
+            values = {name: self.tensors[name].detach().clone() for name in writes}
+            return Outcome(output.detach().clone(), values)
+
+    def refuse_write(self, model_pass: Pass, name: str, line: str) -> None:
+        if self.tensors[name].requires_grad:
+            refuse(
+                f"{line}{model_pass.name} changes the trained parameter {name}, which would make "
+                "the weights differ between workers: modify a copy of the parameter instead"
             )
+        refuse(
+            f"{line}{model_pass.name} changes {name}, which would then differ between workers: "
+            "change it in forward(), under `if self.training:`"
+        )
 
-    def run_with_hooks(self) -> Tensor:
-        """Also runs the backward pass if hooks are registered, since they may keep state too."""
-        output = self.run()
-        if REGISTERED and output.requires_grad:
-            output.sum().backward()
-        return output
+    def check_integer_buffers(self) -> None:
+        """Checks that integer buffers don't depend on the samples. Buffers are averaged over the
+        data shards, and the mean is reliably an integer only if all shards agree.
+        """
+        buffers = [name for name, role in self.roles.items() if role == "buffer"]
+        names = [name for name in buffers if not self.tensors[name].is_floating_point()]
+        if not names:
+            return
+
+        def values_after_training_on(samples: slice, seed: int) -> dict[str, Tensor]:
+            with restoring(self.module):
+                self.passes[-1].run(samples, seed)
+                return {name: self.tensors[name].clone() for name in names}
+
+        values = values_after_training_on(slice(None), seed=0)
+        other_values = values_after_training_on(OTHER_SAMPLES, seed=1)
+        for name, value in values.items():
+            is_too_large = value.double().abs().max() >= MAX_EXACT_INTEGER
+            if is_too_large or not same(value, other_values[name]):
+                refuse(
+                    f"{self.writes[name]}the {value.dtype} buffer {name} depends on the samples or "
+                    f"exceeds {MAX_EXACT_INTEGER:,}; use it only to count steps, or make it "
+                    "float32 so that it can be averaged across data shards"
+                )
 
 
-def tensors_of(module: nn.Module) -> dict[str, Tensor]:
-    every = (*module.named_parameters(), *module.named_buffers())
-    return {name: one for name, one in every if not nn.parameter.is_lazy(one)}
+def role_of(tensor: Tensor, is_written: bool, increment: Tensor | None) -> str:
+    """Classifies a tensor. `increment` is how much one training pass changes it, if at all."""
+    if tensor.requires_grad and isinstance(tensor, nn.Parameter):
+        return "parameter"
+    is_integer_scalar = tensor.dtype == torch.int64 and tensor.ndim == 0
+    if is_integer_scalar and increment is not None and increment == 1:
+        return "counter"
+    # Workers skip a step whose buffers are not finite, so a non-finite tensor, such as an attention
+    # mask, must be a constant.
+    return "buffer" if is_written and tensor.isfinite().all() else "constant"
 
 
-def same(one: Tensor, other: Tensor) -> bool:
-    return one.shape == other.shape and (
-        torch.equal(one, other) or torch.allclose(one, other.to(one.dtype), 0, 0, equal_nan=True)
+def increments_between(before: dict[str, Tensor], after: dict[str, Tensor]) -> dict[str, Tensor]:
+    """The difference for each tensor that has changed its values, but not its shape."""
+    increments = {}
+    for name, old in before.items():
+        new = after[name]
+        if old.shape == new.shape and not same(old, new):
+            increments[name] = new.detach().double() - old.double()
+    return increments
+
+
+def fill_randomly(tensor: Tensor, magnitude: float) -> None:
+    generator = torch.Generator().manual_seed(int(magnitude))
+    tensor.data.copy_(magnitude * torch.randn(tensor.shape, generator=generator))
+
+
+def refuse_lazy_initialisation(name: str, line: str) -> None:
+    refuse(
+        f"{line}{name} is set in the first pass only; lazy initialisation can't be exported, so "
+        "initialise it in model()"
     )
-
-
-@contextlib.contextmanager
-def restoring(module: nn.Module) -> Iterator[dict[str, Tensor]]:
-    """Yields copies of the module's tensors, and restores their values on exit."""
-    kept = {name: one.detach().clone() for name, one in tensors_of(module).items()}
-    yield kept
-    for name, one in tensors_of(module).items():
-        one.grad = None
-        if name in kept and kept[name].shape == one.shape:
-            one.data.copy_(kept[name])
-
-
-@contextlib.contextmanager
-def watching(module: nn.Module) -> Iterator[dict[str, str]]:
-    """Yields a dict that maps each written tensor's name to the source line that writes to it.
-    Rejects code that replaces a tensor instead of changing it in place.
-    """
-    tensors = tensors_of(module)
-    names = {id(one): name for name, one in tensors.items()}
-    storages = {
-        one.untyped_storage().data_ptr(): name for name, one in tensors.items() if one.numel()
-    }
-    lines: dict[str, str] = {}
-
-    class Writes(TorchDispatchMode):
-        def __torch_dispatch__(
-            self, function: Any, _types: Any, args: Any = (), kwargs: Any = None
-        ) -> Any:
-            given = dict(
-                zip((one.name for one in function._schema.arguments), args, strict=False)
-            ) | (kwargs or {})
-            written = [
-                given.get(one.name)
-                for one in function._schema.arguments
-                if one.alias_info and one.alias_info.is_write
-            ]
-            for one in tree_leaves(written):
-                if isinstance(one, Tensor) and (
-                    name := storages.get(one.untyped_storage().data_ptr())
-                ):
-                    lines.setdefault(name, current_line())
-            return function(*args, **kwargs or {})
-
-    class Data(TorchFunctionMode):
-        def __torch_function__(
-            self, function: Any, _types: Any, args: Any = (), kwargs: Any = None
-        ) -> Any:
-            if function == Tensor.data.__set__ and id(args[0]) in names:
-                cure = (
-                    "use a constrained copy of the parameter instead, as in F.linear(x, "
-                    "self.weight.renorm(2, 0, 1))"
-                )
-                refuse(
-                    f"{current_line()}a write to `.data` of {names[id(args[0])]} can't be traced: "
-                    + (
-                        cure
-                        if args[0].requires_grad
-                        else (
-                            "change the tensor in place under torch.no_grad(), e.g. with copy_() or"
-                            " lerp_()"
-                        )
-                    )
-                )
-            return function(*args, **kwargs or {})
-
-    def assigned(layer: nn.Module, name: str, new: Tensor | None) -> None:
-        old = layer._buffers.get(name, layer._parameters.get(name))
-        # Caches are allowed: an assignment may fill an empty slot, change the shape, or set the
-        # same values again.
-        if id(old) in names and new is not None and new is not old and new.shape == old.shape:
-            lines[names[id(old)]] = current_line()
-            if not same(old, new):
-                refuse(
-                    f"{current_line()}{names[id(old)]} changes by assignment, which can't be "
-                    f"traced: change it in place, as in self.{name}.copy_(...)"
-                )
-
-    registry = nn.modules.module
-    with (
-        registry.register_module_buffer_registration_hook(assigned),
-        registry.register_module_parameter_registration_hook(assigned),
-        Data(),
-        Writes(),
-    ):
-        yield lines
 
 
 def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
@@ -162,187 +239,35 @@ def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
     with restoring(module), explaining("running the model failed", None):
         # Keep the outputs, because the autograd nodes of custom functions live only as long as they
         # do.
-        outputs = [one.run() for one in passes if one.is_training]
+        outputs = [model_pass.run() for model_pass in passes if model_pass.is_training]
+    nodes = autograd_nodes(outputs)
+    # A reentrant checkpoint hides the parameters inside it, so freeze nothing.
+    if any("Checkpoint" in type(node).__name__ for node in nodes):
+        return
+
+    reached_ids = {id(node.variable) for node in nodes if hasattr(node, "variable")}
+    unreached = {
+        name: parameter
+        for name, parameter in module.named_parameters()
+        if parameter.requires_grad and id(parameter) not in reached_ids
+    }
+    if not (reached_ids and unreached):
+        return
+    note(
+        f"parameters that get no gradient will not be trained: {len(unreached)} found, "
+        f"including {next(iter(unreached))}"
+    )
+    for parameter in unreached.values():
+        parameter.requires_grad_(False)
+
+
+def autograd_nodes(outputs: list[Tensor]) -> set[Any]:
+    """All nodes that a backward pass from `outputs` would visit."""
     pending: list[Any] = [output.grad_fn for output in outputs]
-    seen = set()
+    nodes = set()
     while pending:
         node = pending.pop()
-        # A reentrant checkpoint hides the parameters inside it, so freeze nothing.
-        if "Checkpoint" in type(node).__name__:
-            return
-        if node is not None and node not in seen:
-            seen.add(node)
-            pending += [following for following, _ in node.next_functions]
-    reached = {id(node.variable) for node in seen if hasattr(node, "variable")}
-    unreached = {
-        name: one
-        for name, one in module.named_parameters()
-        if one.requires_grad and id(one) not in reached
-    }
-    if reached and unreached:
-        note(
-            f"parameters that get no gradient will not be trained: {len(unreached)} found, "
-            f"including {next(iter(unreached))}"
-        )
-        for one in unreached.values():
-            one.requires_grad_(False)
-
-
-class Effects:
-    """Assigns each tensor of a module its role in training, and rejects unsupported effects."""
-
-    def __init__(self, module: nn.Module, passes: list[Pass], first_writes: dict[str, str]) -> None:
-        """The last of `passes` must be forward() in training mode. `first_writes` maps the tensors
-        that were written before these passes to their source lines.
-        """
-        self.module, self.passes = module, passes
-        observed = [self.observe(one) for one in passes]
-        self.tensors = tensors_of(module)
-        # The lines that write to tensors in any pass.
-        self.writes = {name: line for writes, _ in observed for name, line in writes.items()}
-        for name in first_writes.keys() - self.writes.keys():
-            if self.tensors[name].requires_grad:
-                self.refuse_initialisation(name, first_writes[name])
-        writes, steps = observed[-1]
-        self.roles = {
-            name: role(one, name in writes, steps.get(name)) for name, one in self.tensors.items()
-        }
-        self.writes_by_pass = [writes for writes, _ in observed]
-
-    def settle(self, read: set[str]) -> None:
-        """Finalises the roles and checks the writes. `read` names the buffers that graphs read.
-
-        Workers compute a step counter's value only when they save it, so a counter that a graph
-        reads must be treated as an ordinary buffer.
-        """
-        self.roles |= {name: "buffer" for name in read if self.roles[name] == "counter"}
-        for one, writes in zip(self.passes, self.writes_by_pass, strict=True):
-            free = ("buffer", "counter") if one is self.passes[-1] else ("counter",)
-            self.check_repeatable(
-                one, {name: line for name, line in writes.items() if self.roles[name] not in free}
-            )
-        self.check_whole_numbers()
-
-    def observe(self, one: Pass) -> tuple[dict[str, str], dict[str, Tensor]]:
-        """Runs a pass twice from the same state. Returns the source line of each write, and how
-        much each tensor changed, both by tensor name.
-        """
-        progress(f"checking {one.name} for side effects")
-        runs, states = [], [snapshot(self.module)]
-        for _ in range(2):
-            with restoring(self.module) as before:
-                with explaining(f"{one.name} failed", None), watching(self.module) as writes:
-                    output = one.run_with_hooks().detach().clone()
-                after = tensors_of(self.module)
-                changed = [
-                    name
-                    for name, old in before.items()
-                    if old.shape == after[name].shape and not same(old, after[name])
-                ]
-                steps = {
-                    name: after[name].detach().double() - before[name].double() for name in changed
-                }
-            # Also count tensors that changed without a recorded write, because BatchNorm's kernels
-            # don't declare what they write.
-            runs.append((output, dict.fromkeys(steps, "") | writes))
-            states.append(snapshot(self.module))
-        (first, first_writes), (second, writes) = runs
-        self.check_python_state(
-            changes(states[1], states[2]) if same(first, second) else changes(states[0], states[2])
-        )
-        for name in first_writes.keys() - writes.keys():
-            if after[name].requires_grad or name in before and not same(first, second):
-                self.refuse_initialisation(name, first_writes[name])
-        return writes, steps
-
-    def check_python_state(self, changed: list[tuple[str, str]]) -> None:
-        if changed:
-            with restoring(self.module):
-                refuse_if_used(changed, executed(one.run_with_hooks for one in self.passes))
-
-    def refuse_initialisation(self, name: str, line: str) -> None:
-        refuse(
-            f"{line}{name} is set in the first pass only; lazy initialisation can't be exported, so"
-            " initialise it in model()"
-        )
-
-    def check_repeatable(self, one: Pass, writes: dict[str, str]) -> None:
-        """Checks that the writes are idempotent, like `clamp_`: repeating them, even on other
-        samples, must change nothing.
-        """
-
-        def results(*runs: Callable[[], Tensor]) -> list[Tensor]:
-            with restoring(self.module) as before:
-                for run in runs:
-                    for name in before.keys() - writes.keys():
-                        self.tensors[name].data.copy_(before[name])
-                    output = run()
-                return [
-                    output.detach().clone(),
-                    *(self.tensors[name].detach().clone() for name in writes),
-                ]
-
-        for magnitude in TRIALS if writes else ():
-            with restoring(self.module):
-                for name in writes:
-                    tensor = self.tensors[name].data
-                    tensor.copy_(
-                        magnitude
-                        * torch.randn(
-                            tensor.shape, generator=torch.Generator().manual_seed(int(magnitude))
-                        )
-                    )
-                once, twice = results(one.run), results(one.run, one.run)
-                other = results(functools.partial(one.run, slice(1, None), 8))
-            differ = [
-                name
-                for name, *found in zip(writes, once[1:], twice[1:], other[1:], strict=True)
-                if not all(same(found[0], x) for x in found[1:])
-            ]
-            for name in differ or ([] if same(once[0], twice[0]) else list(writes)):
-                if self.tensors[name].requires_grad:
-                    refuse(
-                        f"{writes[name]}{one.name} changes the trained parameter {name}, which "
-                        "would make the weights differ between workers: modify a copy of the "
-                        "parameter instead"
-                    )
-                refuse(
-                    f"{writes[name]}{one.name} changes {name}, which would then differ between "
-                    "workers: change it in forward(), under `if self.training:`"
-                )
-
-    def check_whole_numbers(self) -> None:
-        """Checks that integer buffers don't depend on the samples. Buffers are averaged over the
-        data shards, and the mean is reliably an integer only if all shards agree.
-        """
-        names = [
-            name
-            for name, role in self.roles.items()
-            if role == "buffer" and not self.tensors[name].is_floating_point()
-        ]
-        found: list[dict[str, Tensor]] = []
-        for samples in (slice(None), slice(1, None)) if names else ():
-            with restoring(self.module):
-                self.passes[-1].run(samples, len(found))
-                found.append({name: self.tensors[name].clone() for name in names})
-        for name in names:
-            if (
-                not same(found[0][name], found[1][name])
-                or found[0][name].double().abs().max() >= MAX_WHOLE
-            ):
-                refuse(
-                    f"{self.writes[name]}the {self.tensors[name].dtype} buffer {name} depends on "
-                    f"the samples or exceeds {MAX_WHOLE:,}; use it only to count steps, or make it "
-                    "float32 so that it can be averaged across data shards"
-                )
-
-
-def role(tensor: Tensor, is_written: bool, step: Tensor | None) -> str:
-    """Classifies a tensor. `step` is how much one training pass changes it, if at all."""
-    if tensor.requires_grad and isinstance(tensor, nn.Parameter):
-        return "parameter"
-    if tensor.dtype == torch.int64 and tensor.ndim == 0 and step is not None and step == 1:
-        return "counter"
-    # Workers skip a step whose buffers are not finite, so a non-finite tensor, such as an attention
-    # mask, must be a constant.
-    return "buffer" if is_written and tensor.isfinite().all() else "constant"
+        if node is not None and node not in nodes:
+            nodes.add(node)
+            pending.extend(following for following, _ in node.next_functions)
+    return nodes

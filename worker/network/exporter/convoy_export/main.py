@@ -14,7 +14,9 @@ from torch import Tensor
 from .autocast import autocast_as_written
 from .bits import Comparison
 from .calls import AUXILIARY, Calls, follow, read_buffers, untraced_batch
-from .effects import Effects, Pass, freeze_unreached, restoring, tensors_of, watching
+from .effects import Effects, freeze_unreached
+from .passes import Pass, restoring, tensors_of
+from .writes import watching
 from .file import write
 from .hooks import check_batch_norms, check_training_step, guarding_hooks
 from .layouts import for_any_layout, references
