@@ -3,7 +3,10 @@ import os
 import sys
 
 TORCH = "2.11.0"
-CURE = f"install torch=={TORCH} for that Python, or choose another Python with --python"
+CURE = f"""use a separate environment, which leaves yours unchanged. It needs Python 3.10 to 3.14:
+  python3 -m venv ~/convoy-export
+  ~/convoy-export/bin/pip install torch=={TORCH} torchvision==0.26.0 numpy safetensors onnx onnxscript onnxruntime
+Install the packages that your model imports there too, and add --python ~/convoy-export/bin/python"""
 
 # Huge pages spare large tensors most of their page faults.
 os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
