@@ -50,6 +50,12 @@ def check_collectives(rank, size):
     assert_equal(tensor, everyone[3])
     dist.all_gather_into_tensor(flat := torch.empty(2 * size), own())
     assert_equal(flat, everyone.flatten())
+    if hasattr(dist, "all_gather_single"):
+        dist.all_gather_single(flat := torch.empty(2 * size), own())
+        assert_equal(flat, everyone.flatten())
+    if hasattr(dist, "gather_single"):
+        dist.gather_single(own(), flat.zero_() if rank == 1 else None, 1)
+        assert_equal(flat, everyone.flatten() * (rank == 1))
     dist.gather(own(), list(parts := torch.zeros(size, 2)) if rank == 1 else None, 1)
     assert rank != 1 or torch.equal(parts, everyone)
     dist.scatter(tensor := torch.empty(2), list(everyone) if rank == 2 else None, 2)

@@ -25,7 +25,11 @@ BACKEND = "convoy"
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
 
 
-class ShardGroup(dist.ProcessGroup):
+# torch's stubs describe how Python calls a process group, which differs from how C++ calls ours.
+ProcessGroup: Any = dist.ProcessGroup
+
+
+class ShardGroup(ProcessGroup):
     """The process group. All of a worker's ranks share one object, since scripts and torch keep
     references to it. The names and arguments of its methods are dictated by torch.
     """
@@ -49,15 +53,12 @@ class ShardGroup(dist.ProcessGroup):
         return deliver([], [])
 
     def broadcast(self, tensors: list[Tensor], opts: Any) -> Any:
-        return deliver(
-            tensors, [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors]
-        )
+        received = [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors]
+        return deliver(tensors, received)
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
-        return deliver(
-            tensors,
-            [AllReduce("all_reduce", tensor, operation_of(opts)).send() for tensor in tensors],
-        )
+        totals = [AllReduce("all_reduce", tensor, operation_of(opts)).send() for tensor in tensors]
+        return deliver(tensors, totals)
 
     allreduce_coalesced = allreduce
 
@@ -83,20 +84,22 @@ class ShardGroup(dist.ProcessGroup):
 
     def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> Any:
         parts = Gather(f"gather to rank {opts.rootRank}", inputs[0]).send()
-        return (
-            deliver(one_for_each_rank("gather", outputs[0]), parts)
-            if self.rank() == opts.rootRank
-            else deliver([], [])
-        )
+        if self.rank() != opts.rootRank:
+            return deliver([], [])
+        return deliver(one_for_each_rank("gather", outputs[0]), parts)
+
+    def gather_single(self, output: Tensor, tensor: Tensor, opts: Any) -> Any:
+        parts = Gather(f"gather to rank {opts.rootRank}", tensor).send()
+        if self.rank() != opts.rootRank:
+            return deliver([], [])
+        return deliver([output], [parts])
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> Any:
         # The source broadcasts all parts, and each rank keeps its own. Other ranks pass a
         # placeholder of the same shape.
         parts = inputs[0] if self.rank() == opts.rootRank else outputs * self.size()
-        return deliver(
-            outputs,
-            [Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()[self.rank()]],
-        )
+        received = Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()
+        return deliver(outputs, [received[self.rank()]])
 
     def reduce_scatter(
         self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None
@@ -132,6 +135,13 @@ class ShardGroup(dist.ProcessGroup):
         parts = Gather("all_to_all", tensor.reshape(self.size(), -1)).send()
         return deliver([output], [parts[:, self.rank()]])
 
+    # Since 2.13, torch calls these methods by other names.
+    all_gather_single = _allgather_base
+    all_gather_single_coalesced = allgather_into_tensor_coalesced
+    reduce_scatter_single = _reduce_scatter_base
+    reduce_scatter_single_coalesced = reduce_scatter_tensor_coalesced
+    all_to_all_single = alltoall_base
+
 
 def deliver(outputs: list[Tensor], values: Iterable[Tensor]) -> Any:
     """Copies `values` into `outputs`, and returns an already completed `Work`."""
@@ -141,7 +151,7 @@ def deliver(outputs: list[Tensor], values: Iterable[Tensor]) -> Any:
         output.data.copy_(value.reshape(output.shape))
     future: Any = torch.futures.Future()
     future.set_result(outputs)
-    return torch._C._distributed_c10d._create_work_from_future(future)
+    return torch._C._distributed_c10d._create_work_from_future(future)  # type: ignore[attr-defined]
 
 
 def operation_of(options: Any) -> str:
