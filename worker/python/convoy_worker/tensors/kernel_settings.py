@@ -34,15 +34,13 @@ class KernelSettings:
         """Call before the script is imported, and again once it may have changed the options."""
         torch.set_num_threads(self.threads)
         if self.on_gpu and self.precision != "pytorch":
-            uses_tf32 = self.precision == "tf32"
-            torch.set_float32_matmul_precision("high" if uses_tf32 else "highest")
-            torch.backends.cudnn.allow_tf32 = uses_tf32
+            set_tf32(self.precision == "tf32")
         if not self.is_bitwise:
             return
         # Only warn here: an operator without a deterministic kernel may still give equal results,
         # which Convoy's reproducibility checks will verify.
         torch.use_deterministic_algorithms(True, warn_only=True)
-        torch.utils.deterministic.fill_uninitialized_memory = False
+        torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         torch.backends.cudnn.benchmark = False
         if self.on_gpu:
             os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
@@ -83,3 +81,13 @@ def needs_unfused_attention(error: Exception) -> bool:
 
 def may_have_fused_attention(loss: Tensor) -> bool:
     return any(is_opaque(node) or "ScaledDotProduct" in node.name() for node in graph_nodes(loss))
+
+
+def set_tf32(is_allowed: bool) -> None:
+    """Sets whether matrix products, convolutions and RNNs on a GPU may use TF32."""
+    # Since torch 2.9, an operator whose own flag is off inherits these more general ones.
+    for backend in (torch.backends, torch.backends.cudnn):
+        if hasattr(backend, "fp32_precision"):
+            backend.fp32_precision = "none"
+    torch.set_float32_matmul_precision("high" if is_allowed else "highest")
+    torch.backends.cudnn.allow_tf32 = is_allowed
