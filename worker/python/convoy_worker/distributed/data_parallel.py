@@ -15,6 +15,19 @@ from convoy_worker.distributed import gradient_average, sync_batch_norm
 from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.distributed.process_group import outside_graphs, refuse
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.script.importing import calling_line
+
+# These change only the speed or the memory use of PyTorch's DDP. Every group has all ranks.
+HARMLESS_OPTIONS = {
+    "batched_grad_copy",
+    "bucket_cap_mb",
+    "bucket_cap_mb_list",
+    "check_reduction",
+    "gradient_as_bucket_view",
+    "lazy_bucket_allocation",
+    "process_group",
+    "skip_all_reduce_unused_params",
+}
 
 
 class DistributedDataParallel(nn.parallel.DistributedDataParallel):
@@ -26,27 +39,37 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         device_ids: Any = None,
         output_device: Any = None,
         dim: int = 0,
-        broadcast_buffers: bool = True,
-        *_arguments: Any,
+        broadcast_buffers: bool | None = None,
+        *arguments: Any,
+        init_sync: bool = True,
+        forward_sync_buffers: bool | None = None,
         find_unused_parameters: bool = False,
         static_graph: bool = False,
-        **_options: Any,
+        **options: Any,
     ) -> None:
         nn.Module.__init__(self)
+        warn_of_ignored_options(arguments, options)
+        # `forward_sync_buffers` replaces `broadcast_buffers`, which also applies to the start.
+        if broadcast_buffers is None:
+            broadcast_buffers = True
+        syncs_buffers_at_start = broadcast_buffers or forward_sync_buffers is not None
+        if forward_sync_buffers is None:
+            forward_sync_buffers = broadcast_buffers
         self.module = module
         self.device_ids = device_ids
         self.device = Rank.world.device
-        self.broadcast_buffers = broadcast_buffers
+        self.broadcast_buffers = forward_sync_buffers
         self.find_unused_parameters = find_unused_parameters
         self.static_graph = static_graph
         self.require_backward_grad_sync = True
         self.average = self.new_average()
+        # Without `init_sync`, the script vouches for equal weights, so this changes nothing.
         self.average.broadcast_parameters()
-        if broadcast_buffers:
+        if init_sync and syncs_buffers_at_start:
             self.average.broadcast_buffers()
 
     @property
-    def process_group(self) -> Any:
+    def process_group(self) -> Any:  # type: ignore[override]
         return torch.distributed.group.WORLD
 
     def new_average(self) -> GradientAverage:
@@ -93,6 +116,18 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
 
     def join(self, *_arguments: Any, **_options: Any) -> NoReturn:
         refuse("join()", "remove it, since all ranks get the same number of batches")
+
+
+def warn_of_ignored_options(arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+    given = [name for name, value in options.items() if value is not None]
+    ignored = [name for name in given if name not in HARMLESS_OPTIONS]
+    if arguments:
+        ignored.append("positional arguments after broadcast_buffers")
+    if ignored:
+        Rank.world.warn(
+            f"{calling_line(Rank.world.script)}: results may differ from torchrun's, because "
+            f"Convoy's DistributedDataParallel ignores {', '.join(ignored)}"
+        )
 
 
 def install() -> None:

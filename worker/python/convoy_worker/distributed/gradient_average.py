@@ -7,6 +7,7 @@ header that precedes each collective. They then scale the gradients to integers 
 scales therefore don't depend on earlier steps, and the sums can't overflow.
 """
 
+import collections
 import contextlib
 import functools
 import math
@@ -125,8 +126,8 @@ class GradientAverage:
     @torch.no_grad()
     def assign(self, indexes: list[int]) -> None:
         """Sets these parameters' gradients to copies of the means, which all local ranks share."""
-        targets = []
-        sources = []
+        targets: dict[torch.dtype, list[Tensor]] = collections.defaultdict(list)
+        sources: dict[torch.dtype, list[Tensor]] = collections.defaultdict(list)
         for index in indexes:
             parameter = self.parameters[index]
             mean = self.sums.views[index]
@@ -135,21 +136,19 @@ class GradientAverage:
             elif parameter.grad.is_sparse:
                 parameter.grad = mean.to(parameter.dtype).to_sparse(parameter.grad.sparse_dim())
             else:
-                targets.append(parameter.grad)
-                sources.append(mean)
-        if targets:
-            torch._foreach_copy_(targets, sources)
+                targets[parameter.grad.dtype].append(parameter.grad)
+                sources[parameter.grad.dtype].append(mean)
+        # Before torch 2.11, the CUDA kernel treats all targets of a call as the type of the first.
+        for dtype, gradients in targets.items():
+            torch._foreach_copy_(gradients, sources[dtype])
         self.disarm()
 
     @torch.no_grad()
     def broadcast_parameters(self) -> None:
         """Copies rank 0's weights, as DDP does, since `setup()` may seed each rank differently."""
         for parameter in self.parameters:
-            parameter.copy_(
-                Broadcast(
-                    "the broadcast of DistributedDataParallel's parameters", parameter, 0
-                ).send()
-            )
+            name = "the broadcast of DistributedDataParallel's parameters"
+            parameter.copy_(Broadcast(name, parameter, 0).send())
 
     @torch.no_grad()
     def broadcast_buffers(self) -> None:
