@@ -12,6 +12,7 @@ import functools
 import hashlib
 import importlib.util
 import os
+import re
 import sys
 import types
 from collections.abc import Callable, Iterator
@@ -135,7 +136,23 @@ class Sources:
                         for name in imported_names(module, source)
                         for found in find_modules(name)
                     )
+        self.add_extension_modules()
         self.is_complete = True
+
+    def add_extension_modules(self) -> None:
+        """Adds the compiled modules that have been imported. The name of each includes its digest,
+        so that a report of differing workers shows that they have different builds.
+        """
+        for name, module in list(sys.modules.items()):
+            path = extension_file(module)
+            if path is None or name == "convoy_native":
+                continue
+            if is_installed(path) or self.pins.contains(path):
+                continue
+            with contextlib.suppress(OSError):
+                digest = digest_of(Path(path).read_bytes())
+                self.digests[path] = digest
+                self.names[path] = f"{Module(name, path).file_name()} (build {digest})"
 
     def outside_names(self) -> list[str]:
         return sorted(self.names.values())
@@ -199,6 +216,17 @@ def digest_of(content: bytes) -> str:
     return hashlib.blake2b(content, digest_size=8).hexdigest()
 
 
+def extension_file(module: object) -> str | None:
+    """The shared library from which `module` was loaded, if any."""
+    # Any access to a lazy module, which has another type, could import what it stands for.
+    if type(module) is not types.ModuleType:
+        return None
+    loader = getattr(vars(module).get("__spec__"), "loader", None)
+    if isinstance(loader, machinery.ExtensionFileLoader):
+        return os.path.abspath(loader.path)
+    return None
+
+
 def is_installed(path: str) -> bool:
     if path.startswith(os.path.dirname(os.__file__) + "/") or any(
         marker in path for marker in INSTALLED_MARKERS + GENERATED_MARKERS
@@ -220,10 +248,9 @@ def installed_in(folder: str) -> set[str]:
     names = {"torch", "torchgen"}
     with contextlib.suppress(OSError):
         for record in Path(folder).glob("*.dist-info/RECORD"):
-            names.update(
-                line.partition(",")[0].partition("/")[0]
-                for line in record.read_text(errors="replace").splitlines()
-            )
+            # Each line begins with the path of an installed file, and a comma.
+            text = record.read_text(errors="replace")
+            names.update(re.findall(r"^[^,/\n]+", text, re.MULTILINE))
     return names
 
 

@@ -1,0 +1,42 @@
+"""The fingerprint of a job's code names what its workers load from outside the job's folder."""
+
+import importlib
+import subprocess
+import sys
+from pathlib import Path
+
+from convoy_worker.script.sources import Sources
+from support.forks import fork, wait_for
+
+# The smallest extension module. It is declared by hand, since Python's headers may be missing.
+EXTENSION = """
+void *PyModuleDef_Init(void *);
+static struct { long head[5]; const char *name; void *rest[7]; } module = {{1}, "fast"};
+int factor = FACTOR;
+void *PyInit_fast(void) { return PyModuleDef_Init(&module); }
+"""
+
+
+def files_with_build(factor):
+    """The names in the fingerprint of a worker that has imported this build of the extension."""
+    Path("fast.c").write_text(EXTENSION)
+    compiler = ["cc", "-shared", "-fPIC", f"-DFACTOR={factor}", "fast.c", "-o", "data/fast.so"]
+    subprocess.run(compiler, check=True)
+
+    def describe():
+        sources = Sources(print)
+        sys.path.append("data")
+        importlib.import_module("fast")
+        sources.complete()
+        Path("names").write_text("\n".join(sources.describe()))
+
+    assert wait_for(fork(describe)) == 0
+    return Path("names").read_text().splitlines()
+
+
+def test_each_build_of_a_compiled_module_is_named(project):
+    (first,) = files_with_build(1)
+    (second,) = files_with_build(2)
+    assert first.startswith("fast.so (build ") and second.startswith("fast.so (build ")
+    assert first != second
+    assert files_with_build(1) == [first]
