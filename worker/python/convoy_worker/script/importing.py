@@ -41,9 +41,9 @@ def calling_line(script: Path) -> str:
     frame = inspect.currentframe()
     while frame and not short_name(frame.f_code.co_filename, script):
         frame = frame.f_back
-    return (
-        f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}" if frame else script.name
-    )
+    if frame is None:
+        return script.name
+    return f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}"
 
 
 @functools.cache
@@ -54,10 +54,10 @@ def short_name(file: str, script: Path) -> str | None:
 
 def is_code_in(file: str, folder: Path) -> bool:
     """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
-    is_installed = "/site-packages" in file or file.startswith(
-        (f"{sys.prefix}/lib", f"{sys.base_prefix}/lib")
-    )
-    return f"{file}/".startswith(f"{folder}/") and not is_installed
+    if not f"{file}/".startswith(f"{folder}/"):
+        return False
+    libraries = (f"{sys.prefix}/lib", f"{sys.base_prefix}/lib")
+    return "/site-packages" not in file and not file.startswith(libraries)
 
 
 def import_script(

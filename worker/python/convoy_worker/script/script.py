@@ -30,7 +30,12 @@ from convoy_worker.script.contract import (
     contract_for,
     is_function,
 )
-from convoy_worker.script.importing import import_script, is_job_code, trains_at_import
+from convoy_worker.script.importing import (
+    code_folder,
+    import_script,
+    is_code_in,
+    trains_at_import,
+)
 from convoy_worker.script.takeover import starts_a_trainer
 
 
@@ -134,10 +139,10 @@ class Script:
             or self.parameters
             or any(self.defines([name]) for name in PORTED_FUNCTIONS)
         )
+        if is_ported:
+            return False
         files = [Path(str(module.__file__)) for module in self.modules()]
-        return not is_ported and starts_a_trainer(
-            [file.read_bytes() for file in files if file.suffix == ".py"]
-        )
+        return starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
 
     def warn_of(self, problem: str, subjects: list[str]) -> None:
         """Warns once that these subjects have this problem, unless there are none."""
@@ -326,19 +331,14 @@ class Script:
 
     def modules(self) -> list[types.ModuleType]:
         """The imported modules of the job's code, beginning with the script."""
-        modules = [
-            module
-            for _, module in sorted(sys.modules.items())
-            if type(module) is types.ModuleType and module is not self.module
-        ]
-        return [
-            self.module,
-            *(
-                module
-                for module in modules
-                if is_job_code(str(vars(module).get("__file__")), self.path)
-            ),
-        ]
+        folder = code_folder(self.path)
+        modules = [self.module]
+        for _, module in sorted(sys.modules.items()):
+            if type(module) is not types.ModuleType or module is self.module:
+                continue
+            if is_code_in(str(vars(module).get("__file__")), folder):
+                modules.append(module)
+        return modules
 
 
 # Adds the functions that a framework supplies to a script that has just been imported.
