@@ -32,10 +32,9 @@ def unmark_cleared(optimizer: Any) -> None:
     """
     for parameter in parameters_of(optimizer):
         gradient = parameter.grad
-        if (
-            hasattr(gradient, USED_ATTRIBUTE)
-            and getattr(gradient, USED_ATTRIBUTE) != gradient._version
-        ):
+        if gradient is None or not hasattr(gradient, USED_ATTRIBUTE):
+            continue
+        if getattr(gradient, USED_ATTRIBUTE) != gradient._version:
             delattr(gradient, USED_ATTRIBUTE)
 
 

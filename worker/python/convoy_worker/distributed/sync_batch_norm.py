@@ -33,9 +33,8 @@ def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
             features.to(dtype), None, None, 0.0
         )
         own[-1] = features.numel() // channels
-    means, variances, counts = (
-        Gather("SyncBatchNorm", own).send().split([channels, channels, 1], dim=1)
-    )
+    gathered = Gather("SyncBatchNorm", own).send()
+    means, variances, counts = gathered.split([channels, channels, 1], dim=1)
     count = counts.sum()
     shares = counts / count
     mean = (means * shares).sum(0)
@@ -46,6 +45,8 @@ def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
 def update_running_statistics(
     module: nn.SyncBatchNorm, mean: Tensor, unbiased_variance: Tensor
 ) -> None:
+    assert module.running_mean is not None and module.running_var is not None
+    assert module.num_batches_tracked is not None
     module.num_batches_tracked += 1
     momentum = 1 / int(module.num_batches_tracked) if module.momentum is None else module.momentum
     module.running_mean.lerp_(mean.to(module.running_mean.dtype), momentum)

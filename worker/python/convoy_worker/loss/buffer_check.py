@@ -34,11 +34,8 @@ class BufferCheck:
 
     def digests(self) -> Snapshot:
         """Hashes the current values of the watched buffers."""
-        return {
-            name: digest([module._buffers[key]])
-            for name, (module, key) in self.watched.items()
-            if module._buffers.get(key) is not None
-        }
+        buffers = {name: module._buffers.get(key) for name, (module, key) in self.watched.items()}
+        return {name: digest([buffer]) for name, buffer in buffers.items() if buffer is not None}
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
         """Warns of buffers whose value after this worker's last shard differs from the mean."""

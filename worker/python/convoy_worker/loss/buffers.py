@@ -6,6 +6,8 @@ result does not depend on which worker computed which shard. A value that no sha
 bit-identical.
 """
 
+from typing import cast
+
 import torch
 from torch import Tensor, nn
 
@@ -20,37 +22,39 @@ MAX_SUM = 2.0**62
 NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 
+def views_like(vector: Tensor, buffers: list[Tensor]) -> list[Tensor]:
+    """Splits `vector` into views with the shapes of `buffers`."""
+    parts = vector.split([buffer.numel() for buffer in buffers])
+    return [part.view(buffer.shape) for part, buffer in zip(parts, buffers, strict=True)]
+
+
 class BufferGroup:
     """The buffers of one dtype, handled as one flat vector."""
 
     def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
         # Maps each buffer's full name to its module and its key in that module.
         self.slots = slots
-        buffers = [module._buffers[key] for module, key in slots.values()]
-        lengths = [buffer.numel() for buffer in buffers]
+        buffers = [cast(Tensor, module._buffers[key]) for module, key in slots.values()]
+        length = sum(buffer.numel() for buffer in buffers)
         # `start` holds the values at the start of the step, and `latest` those after the latest
         # shard.
-        self.start, self.latest = (
-            torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2)
-        )
-        self.start_views, self.latest_views = (
-            [
-                part.view(buffer.shape)
-                for part, buffer in zip(vector.split(lengths), buffers, strict=True)
-            ]
-            for vector in (self.start, self.latest)
-        )
+        self.start = torch.empty(length, dtype=buffers[0].dtype, device=device)
+        self.latest = torch.empty_like(self.start)
+        self.start_views = views_like(self.start, buffers)
+        self.latest_views = views_like(self.latest, buffers)
         self.sum = torch.zeros_like(self.start, dtype=torch.int64)
 
     def live(self) -> list[Tensor]:
         """The model's current buffers. Looked up each time, because `forward` may reassign them."""
-        buffers = [module._buffers.get(key) for module, key in self.slots.values()]
-        for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
+        buffers = []
+        for (name, (module, key)), view in zip(self.slots.items(), self.start_views, strict=True):
+            buffer = module._buffers.get(key)
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
                 raise ScriptError(
                     f"the buffer model.{name} changed its shape or type: keep both fixed, or use a "
                     "plain attribute for a cache"
                 )
+            buffers.append(buffer)
         return buffers
 
     def begin(self) -> None:

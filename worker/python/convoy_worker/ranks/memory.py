@@ -118,7 +118,8 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
     # Accumulated gradients may differ on every rank, and the snapshot holds them all. Non-finite
     # ones don't count: they only mean that a GradScaler skipped its update.
-    if all(parameter.grad.to_dense().isfinite().all() for parameter in pending):
+    gradients = [parameter.grad for parameter in pending if parameter.grad is not None]
+    if all(gradient.to_dense().isfinite().all() for gradient in gradients):
         snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     if Rank.world.device.type == "cpu":
         snapshot_bytes += total_bytes(local.rank.broadcasts)

@@ -236,7 +236,7 @@ class RankState:
         entries = dict(self.parameters)
         for prefix, module in self.modules.items():
             entries.update(module.state_dict(prefix=prefix, keep_vars=True))
-        weights = {
+        weights: Tensors = {
             MODEL_PREFIX + name: value
             for name, value in entries.items()
             if isinstance(value, nn.Parameter)

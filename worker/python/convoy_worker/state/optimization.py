@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 from torch.optim import lr_scheduler
 
 from convoy_worker.process.errors import ScriptError
@@ -80,7 +80,7 @@ class Optimization:
         # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
         optimized = set(self.order)
-        self.trained = {
+        self.trained: dict[str, Tensor] = {
             name: p
             for name, p in model.named_parameters()
             if name in optimized and p.numel() and p.is_floating_point()

@@ -9,7 +9,7 @@ from torch import Tensor
 
 def graph_nodes(loss: Tensor) -> Iterator[Any]:
     seen: set[Any] = {None}
-    nodes = [loss.grad_fn]
+    nodes: list[Any] = [loss.grad_fn]
     while nodes:
         node = nodes.pop()
         if node not in seen:

@@ -53,7 +53,7 @@ def lightning_package(module: Any) -> ModuleType:
     return next(package for package in packages if isinstance(module, package.LightningModule))
 
 
-def module_types() -> tuple[type, ...]:
+def module_types() -> tuple[type[Any], ...]:
     return tuple(package.LightningModule for package in imported_packages())
 
 
