@@ -14,9 +14,12 @@ jobs:
       matrix:
         step:
           - unit-tests
+          - python
           - simulation
           - process-tests
           - accuracy
+          - versions
+          - versions --latest
           - upgrade
           - slurm
           - kubernetes

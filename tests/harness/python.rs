@@ -22,6 +22,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 /// A script that needs only torch. Code that is appended to it may redefine its functions.
 pub const TINY_SCRIPT: &str = include_str!("python/tiny.py");
 
+/// A module `kills`, which kills a worker in each step N for which a file `N.kill` exists.
+pub const KILLS_MODULE: &str = include_str!("python/kills.py");
+
 /// Five steps an epoch with [`TINY_SCRIPT`].
 pub const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nclip_norm = 0.5\n\
                     [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 4\n\
@@ -110,6 +113,26 @@ impl ScriptJob {
         Some(self)
     }
 
+    /// Uses the Python of this folder in `.tools` with only its own packages, or reports a skip if
+    /// it is missing.
+    #[must_use]
+    pub fn with_environment(mut self, name: &str) -> Option<Self> {
+        let python = source_root().join(".tools").join(name).join("bin/python");
+        if !python.exists() {
+            report_skipped("needs the Python of `cargo xtask test --long versions`");
+            return None;
+        }
+        self.python = python.into();
+        let variables = [
+            ("CONVOY_PYTHON", self.python.clone()),
+            ("PYTHONPATH", OsString::new()),
+        ];
+        for (name, value) in variables {
+            self.variables.insert(name.to_owned(), value);
+        }
+        Some(self)
+    }
+
     /// The path of a file in the project folder.
     #[must_use]
     pub fn path(&self, file: &str) -> PathBuf {
@@ -183,7 +206,7 @@ impl ScriptJob {
     /// returns the summary. Needs five steps an epoch.
     pub fn train_with_faults(&self, flags: &str) -> Value {
         self.write("brake", "");
-        self.write("kills.py", include_str!("python/kills.py"));
+        self.write("kills.py", KILLS_MODULE);
         self.append("train.py", "\nimport kills\nkills.install(globals())\n");
         // Two workers continue after the first kill. The second forces a handover to a new one.
         let kills = ["2.kill", "4.kill"];

@@ -68,6 +68,7 @@ mod training;
 mod tutorial;
 mod two_nodes;
 mod unfit_nodes;
+mod versions;
 mod watching;
 mod webhooks;
 mod weights;

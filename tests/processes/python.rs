@@ -17,27 +17,11 @@ mod shard_warnings;
 mod spares;
 mod trainers;
 
-use std::os::unix::fs::symlink;
 use std::{env, fs};
 
 use harness::Site;
 use harness::python::ScriptJob;
 use serde_json::Value;
-
-/// Runs Python `code` that imports `convoy_worker` from the source tree, without a job.
-fn run_with_worker_package(code: &str) {
-    let Some(job) = ScriptJob::new("") else {
-        return;
-    };
-    let package = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../worker/python/convoy_worker"
-    );
-    symlink(package, job.path("convoy_worker")).unwrap();
-    let extension = harness::binary("libconvoy_python.so");
-    symlink(extension, job.path("convoy_native.so")).unwrap();
-    job.run_python(code);
-}
 
 #[test]
 fn script_ends_with_the_same_weights_and_curves_after_kills_and_a_pause() {
@@ -293,23 +277,10 @@ fn long_doctor_trains_a_script_beside_ddp_after_a_kill_and_in_a_sandbox() {
 #[test]
 #[ignore = "starts PyTorch eight times"]
 fn long_new_keeps_the_batch_size_that_a_script_states() {
-    const PARAMETER: &str = "def optimizer(model, steps, batch_size=20):
-    return torch.optim.SGD(model.parameters(), 0.1)";
-    const DDP: &str = "from torch.utils.data import DistributedSampler\nBATCH_SIZE = 10";
-    for (code, options, phrase) in [
-        ("BATCH_SIZE = 20", "", "global batch of 20"),
-        ("BATCH_SIZE = 1", "", "batch of 1 was raised to 6"),
-        (DDP, "", "global batch of 30"),
-        (
-            PARAMETER,
-            " --set python.parameters.batch_size=40",
-            "global batch of 40",
-        ),
-    ] {
-        if let Some(job) = ScriptJob::tiny(code) {
-            let line = format!("new train.py --out new.toml --workers 3{options}");
-            job.expect(&line, 0, &[phrase]);
-        }
+    let code = "from torch.utils.data import DistributedSampler\nBATCH_SIZE = 10";
+    if let Some(job) = ScriptJob::tiny(code) {
+        let new = "new train.py --out new.toml --workers 3";
+        job.expect(new, 0, &["global batch of 30"]);
     }
 }
 

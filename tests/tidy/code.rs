@@ -47,7 +47,7 @@ pub(crate) fn too_long(file: &File) -> Vec<Finding> {
 }
 
 fn too_long_with(file: &File, exceptions: &[(&str, usize)]) -> Vec<Finding> {
-    if !file.is_rust() {
+    if !file.is_rust() && !file.path.ends_with(".py") {
         return Vec::new();
     }
     let default_limit = if is_test_file(file) {
@@ -187,6 +187,7 @@ mod tests {
     fn long_file_is_found_but_its_inline_tests_do_not_count() {
         let long = "fn f() {}\n".repeat(MAX_LINES + 1);
         assert_eq!(too_long(&File::new("cli/src/a.rs", &long)).len(), 1);
+        assert_eq!(too_long(&File::new("worker/a.py", &long)).len(), 1);
         assert!(too_long(&File::new("cli/src/a/tests.rs", &long)).is_empty());
         let tested = format!("fn f() {{}}\n#[cfg(test)]\nmod tests {{\n{long}}}\n");
         assert!(too_long(&File::new("cli/src/a.rs", &tested)).is_empty());

@@ -125,12 +125,11 @@ pub(crate) const NOTEBOOK: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/nbclient-0.11.0.dist-info')",
 };
 
-/// The oldest torch that scripts may use.
-pub(crate) const OLDEST_TORCH: Packages = Packages {
-    name: "oldest-torch",
-    description: "installing torch 2.5 into .tools (several GB)",
-    requirements: &["torch==2.5.1"],
-    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/torch-2.5.1.dist-info')",
+pub(crate) const PYTEST: Packages = Packages {
+    name: "pytest",
+    description: "installing pytest into .tools",
+    requirements: &["pytest==9.2.0", "pytest-xdist==3.9.0"],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/pytest_xdist-3.9.0.dist-info')",
 };
 
 /// Just enough of TensorBoard to run both of its event file readers.

@@ -6,6 +6,8 @@ mod files;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -21,6 +23,9 @@ use crate::{node, python};
 /// Holds ESLint, its configuration, and the TypeScript compiler.
 const NPM_FOLDER: &str = "tests/lint";
 
+/// The sources in this folder are checked together, and with the types of torch.
+const PYTHON_WORKER_FOLDER: &str = "worker/python/";
+
 /// The JavaScript sources are modules that browsers load without a build step.
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict --pretty false --target es2023 \
      --module es2022 --moduleResolution bundler --lib es2023,dom,dom.iterable";
@@ -33,6 +38,7 @@ pub(crate) fn ensure_linters(workspace: &Workspace, steps: &mut Steps) -> Result
 
 /// Runs the installed linters, stopping at the first one that reports a problem.
 pub(crate) fn lint(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    python::TORCHVISION.ensure(workspace, steps)?;
     let node = node::path(workspace);
     let linters = Linters::new(workspace, &node, &workspace.root);
     let scripts = Scripts::find(&workspace.root)?;
@@ -45,6 +51,7 @@ pub(crate) fn lint(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Linter {
+    RuffFormat,
     Ruff,
     Mypy,
     Eslint,
@@ -52,10 +59,17 @@ enum Linter {
 }
 
 impl Linter {
-    const ALL: [Self; 4] = [Self::Ruff, Self::Mypy, Self::Eslint, Self::Tsc];
+    const ALL: [Self; 5] = [
+        Self::RuffFormat,
+        Self::Ruff,
+        Self::Mypy,
+        Self::Eslint,
+        Self::Tsc,
+    ];
 
     fn name_and_description(self) -> (&'static str, &'static str) {
         match self {
+            Self::RuffFormat => ("ruff format", "checking the layout of Python"),
             Self::Ruff => ("ruff", "linting Python, including tests"),
             Self::Mypy => ("mypy", "type-checking Python sources"),
             Self::Eslint => ("ESLint", "linting JavaScript, including tests"),
@@ -65,7 +79,7 @@ impl Linter {
 
     fn files(self, scripts: &Scripts) -> Vec<&str> {
         match self {
-            Self::Ruff => scripts.all(Language::Python).collect(),
+            Self::RuffFormat | Self::Ruff => scripts.all(Language::Python).collect(),
             Self::Mypy => scripts.sources(Language::Python).collect(),
             Self::Eslint => scripts.all(Language::JavaScript).collect(),
             Self::Tsc => scripts.sources(Language::JavaScript).collect(),
@@ -97,7 +111,11 @@ impl<'a> Linters<'a> {
             return Ok(StepOutcome::UpToDate("no files to check".to_owned()));
         }
         let findings = match linter {
-            Linter::Ruff => findings(self.ruff().args(files))?,
+            Linter::RuffFormat => findings(self.ruff(&["format", "--diff"]).args(files))?,
+            Linter::Ruff => {
+                let check = ["check", "--output-format=concise"];
+                findings(self.ruff(&check).args(files))?
+            }
             Linter::Mypy => self.mypy(&files)?,
             Linter::Eslint => findings(self.eslint().args(files))?,
             Linter::Tsc => without_exempt(&findings(self.tsc().args(files))?, scripts),
@@ -115,9 +133,10 @@ impl<'a> Linters<'a> {
         python::LINTERS.folder(self.workspace)
     }
 
-    fn ruff(&self) -> Command {
+    fn ruff(&self, subcommand: &[&str]) -> Command {
         let mut ruff = Command::new(self.python_folder().join("bin/ruff"));
-        ruff.args(["check", "--no-cache", "--output-format=concise", "--config"])
+        ruff.args(subcommand)
+            .args(["--no-cache", "--config"])
             .arg(self.workspace.root.join("pyproject.toml"))
             .current_dir(self.tree);
         ruff
@@ -127,7 +146,12 @@ impl<'a> Linters<'a> {
     /// notebook, which it can't read itself.
     fn mypy(&self, files: &[&str]) -> Result<String> {
         let mut folders: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        let is_in_worker = |file: &&str| file.starts_with(PYTHON_WORKER_FOLDER);
+        let (worker_files, files): (Vec<_>, Vec<_>) = files.iter().copied().partition(is_in_worker);
         let mut found = String::new();
+        if !worker_files.is_empty() {
+            found += &findings(self.mypy_with_torch()?.args(worker_files))?;
+        }
         for file in files {
             let path = Path::new(file);
             if path.extension().is_some_and(|suffix| suffix == "ipynb") {
@@ -157,6 +181,22 @@ impl<'a> Linters<'a> {
         mypy
     }
 
+    fn mypy_with_torch(&self) -> Result<Command> {
+        // A folder with only a link to torch, since its neighbours would hide mypy's own stubs.
+        let folder = self.workspace.target.join("mypy-torch");
+        let link = folder.join("torch");
+        if !link.is_symlink() {
+            let torch = python::TORCHVISION.folder(self.workspace).join("torch");
+            let created = fs::create_dir_all(&folder).and_then(|()| symlink(torch, &link));
+            created.with_context(|| format!("cannot create {}", link.display()))?;
+        }
+        let mut mypy = self.mypy_command();
+        // The other runs see no torch, and would invalidate a shared cache.
+        mypy.arg("--cache-dir").arg(folder.join(".cache"));
+        mypy.env("MYPYPATH", folder);
+        Ok(mypy)
+    }
+
     fn npm_program(&self, path: &str) -> Command {
         let modules = self.workspace.root.join(NPM_FOLDER).join("node_modules");
         let mut command = Command::new(self.node);
@@ -182,7 +222,7 @@ impl<'a> Linters<'a> {
 
 /// The code cells of a notebook, as one program.
 fn notebook_code(path: &Path) -> Result<String> {
-    let read = || anyhow::Ok(serde_json::from_slice::<Value>(&std::fs::read(path)?)?);
+    let read = || anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(path)?)?);
     let notebook = read().with_context(|| format!("cannot read {}", path.display()))?;
     let mut code = String::new();
     let cells = notebook["cells"].as_array().into_iter().flatten();

@@ -7,9 +7,11 @@ mod changes;
 mod long;
 mod needs;
 mod progress;
+mod pytest;
 mod runner;
 mod selection;
 mod suites;
+mod versions;
 
 use std::env;
 use std::path::Path;
@@ -36,10 +38,10 @@ const LINTER_NEEDS: [Need; 2] = [Need::Linters, Need::Python(&python::CARGO_DENY
 pub(crate) struct TestOptions {
     /// Run only these suites, crates or tests.
     ///
-    /// The suites are tidy, unit-tests, compat, simulation, processes, gpu and dashboard. Name a
-    /// crate by its package or its folder. Any other NAME selects the tests whose name contains it,
-    /// and SUITE::NAME or CRATE::NAME searches only that suite or crate. A NAME that begins with
-    /// `long_` selects slow tests.
+    /// The suites are tidy, unit-tests, python, compat, simulation, processes, gpu and dashboard.
+    /// Name a crate by its package or its folder. Any other NAME selects the Rust tests whose name
+    /// contains it, and SUITE::NAME or CRATE::NAME searches only that suite or crate. A NAME that
+    /// begins with `long_` selects slow tests.
     #[arg(value_name = "NAME", conflicts_with_all = ["long", "since", "area"])]
     names: Vec<String>,
     /// Add the slow steps. If steps are given, run only those.
@@ -60,6 +62,9 @@ pub(crate) struct TestOptions {
     #[arg(long, value_name = "N", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     minutes: u32,
+    /// In the step `versions`, replace the newest supported versions by the latest releases.
+    #[arg(long, requires = "long")]
+    latest: bool,
     /// Don't fail when tests that this machine should be able to run are skipped.
     #[arg(long)]
     allow_skips: bool,
@@ -117,10 +122,11 @@ fn open_progress<'a>(
     variables.sort();
     let TestOptions {
         minutes,
+        latest,
         allow_skips,
         ..
     } = options;
-    let settings = format!("{custom_libtorch:?} {variables:?} {minutes} {allow_skips}");
+    let settings = format!("{custom_libtorch:?} {variables:?} {minutes} {latest} {allow_skips}");
     let mut progress = Progress::open(workspace, &settings)?;
     if options.rerun {
         progress.clear()?;

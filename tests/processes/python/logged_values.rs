@@ -68,8 +68,7 @@ def loss(model, batch, progress):
 }
 
 #[test]
-#[ignore = "needs more packages"]
-fn long_values_that_lightning_logs_in_training_become_curves() {
+fn values_that_lightning_logs_in_training_become_curves() {
     let job = ScriptJob::new(include_str!("lightning_hooks.py"));
     let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) else {
         return;

@@ -38,15 +38,6 @@ fn assert_kills_at_every_collective_change_nothing(job: &ScriptJob, flags: &str)
     job.expect("audit train-2", 0, &["exactly once"]);
 }
 
-/// Asserts that `ranks/programs.py` ends six steps with the state that DDP reaches.
-fn assert_programs_equal_ddp(job: &ScriptJob) {
-    job.write("twin.py", include_str!("ranks/twin.py"));
-    job.train(&format!(
-        "--workers 2 {PROGRAM_FLAGS} --set training.epochs=1 --set python.parameters.saved_step=5"
-    ));
-    job.run_python("import twin; twin.compare()");
-}
-
 #[test]
 fn step_with_every_collective_learns_and_survives_a_kill() {
     let Some(job) = ScriptJob::linear(include_str!("ranks/collectives.py")) else {
@@ -61,23 +52,11 @@ fn step_with_every_collective_learns_and_survives_a_kill() {
 }
 
 #[test]
-#[ignore = "starts PyTorch for each rank"]
-fn long_programs_equal_ddp_after_six_steps() {
-    let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) else {
-        return;
-    };
-    assert_programs_equal_ddp(&job);
-}
-
-#[test]
 #[ignore = "starts PyTorch after each kill"]
-fn long_seven_programs_are_unchanged_by_kills_at_every_collective() {
-    for program in ["dcgan", "pool", "wgan", "sam", "moco", "simclr", "detector"] {
-        let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) else {
-            return;
-        };
+fn long_gan_is_unchanged_by_kills_at_every_collective() {
+    if let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) {
         let flags = format!(
-            "{PROGRAM_FLAGS} --set training.epochs=6 --set python.parameters.programs={program}"
+            "{PROGRAM_FLAGS} --set training.epochs=6 --set python.parameters.programs=dcgan"
         );
         assert_kills_at_every_collective_change_nothing(&job, &flags);
     }
@@ -85,15 +64,13 @@ fn long_seven_programs_are_unchanged_by_kills_at_every_collective() {
 
 #[test]
 #[ignore = "needs more packages"]
-fn long_lightning_gan_equals_its_trainer_and_is_unchanged_by_kills() {
-    let script = include_str!("ranks/lightning_gan.py");
-    let new_job = || ScriptJob::with_step_form(script)?.with_packages(EXAMPLE_PACKAGES);
-    let Some(job) = new_job() else { return };
-    job.train("--workers 2 --set python.sampler=true --set training.epochs=2");
-    job.expect("fetch train-1 --out model.safetensors", 0, &[]);
-    job.run_python("import train; train.compare_with_trainer()");
-    let flags = "--set python.sampler=true --set training.epochs=8";
-    assert_kills_at_every_collective_change_nothing(&new_job().unwrap(), flags);
+fn long_lightning_gan_equals_its_trainer() {
+    let job = ScriptJob::with_step_form(include_str!("ranks/lightning_gan.py"));
+    if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
+        job.train("--workers 2 --set python.sampler=true --set training.epochs=2");
+        job.expect("fetch train-1 --out model.safetensors", 0, &[]);
+        job.run_python("import train; train.compare_with_trainer()");
+    }
 }
 
 #[test]
@@ -158,72 +135,17 @@ def factor(state, batch, progress):
 }
 
 #[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_ranks_that_disagree_or_need_a_missing_collective_get_the_line() {
-    let cases = [
-        ("dist.get_rank() == 3 and dist.barrier()", "ranks disagree"),
-        (
-            "dist.all_reduce(torch.ones(1 + dist.get_rank() // 2))",
-            "all_reduce (SUM) of float32 [2]",
-        ),
-        ("dist.send(torch.ones(1), 0)", "send() is not supported"),
-    ];
-    for (call, phrase) in cases {
-        let code = format!(
-            "def factor(state, batch, progress):\n    progress.step == 6 and ({call})\n    return 1"
-        );
-        if let Some(job) = ScriptJob::linear(&code) {
-            job.expect("run train.toml --workers 2", 1, &[phrase, "train.py:"]);
-        }
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_validate_names_what_makes_ranks_differ() {
-    let shared_global = "
-def factor(state, batch, progress):
-    global own_mean
-    own_mean = batch[0].mean()
-    dist.barrier()
-    return 1 + own_mean";
-    let unequal_weights = "
-def factor(state, batch, progress):
-    state['model'].module[0].bias.data += dist.get_rank()
-    return 1";
-    let shared_rank = "
-import argparse
-args = argparse.Namespace()
-plain_setup = setup
-def setup(device):
-    args.rank = dist.get_rank()
-    return plain_setup(device)
-def factor(state, batch, progress):
-    return 1 + args.rank";
-    for (code, phrase) in [
-        (shared_rank, "ranks on one worker share train.args.rank"),
-        (shared_global, "ranks on one worker share train.own_mean"),
-        (unequal_weights, "ranks 0 and 1 differ in 0.bias"),
-    ] {
-        if let Some(job) = ScriptJob::linear(code) {
-            job.expect("validate train.toml", 1, &[phrase]);
-        }
-    }
-}
-
-#[test]
 #[ignore = "starts PyTorch twice"]
-fn long_released_script_may_use_the_names_of_the_newer_functions() {
+fn long_workers_whose_ranks_disagree_get_the_line() {
     let code = "
-def setup(): raise AssertionError
-def step(state, batch, progress): raise AssertionError
-def sampler(dataset): raise AssertionError";
-    let Some(job) = ScriptJob::tiny("") else {
-        return;
-    };
-    let reference = job.train("--workers 1");
-    job.append("train.py", code);
-    assert_same_results(&job.train("--workers 1"), &reference);
+def factor(state, batch, progress):
+    if progress.step == 6:
+        dist.all_reduce(torch.ones(1 + dist.get_rank() // 2))
+    return 1";
+    if let Some(job) = ScriptJob::linear(code) {
+        let phrases = ["all_reduce (SUM) of float32 [2]", "train.py:"];
+        job.expect("run train.toml --workers 2", 1, &phrases);
+    }
 }
 
 #[test]
@@ -249,30 +171,6 @@ import sys";
 }
 
 #[test]
-#[ignore = "needs more packages"]
-fn long_examples_give_the_same_weights_on_one_worker_and_on_two() {
-    let flags = "--set training.steps=3 --set training.evaluate_every_steps=3 \
-                 --set training.global_batch=4 --set python.parameters.width=8";
-    for name in ["gan", "simclr"] {
-        let Some(job) = ScriptJob::example(name) else {
-            return;
-        };
-        let reference = job.train(&format!("--workers 1 {flags}"));
-        assert_same_results(&job.train(&format!("--workers 2 {flags}")), &reference);
-    }
-}
-
-#[test]
-#[ignore = "needs another torch"]
-fn long_programs_equal_ddp_on_the_oldest_torch() {
-    let job = ScriptJob::with_step_form(include_str!("ranks/programs.py"));
-    let Some(job) = job.and_then(|job| job.with_packages(&["oldest-torch"])) else {
-        return;
-    };
-    assert_programs_equal_ddp(&job);
-}
-
-#[test]
 #[ignore = "starts PyTorch four times"]
 fn long_compiled_module_with_sync_batch_norm_is_unchanged_by_a_kill() {
     let code = "
@@ -290,20 +188,5 @@ def factor(state, batch, progress):
     return scale";
     if let Some(job) = ScriptJob::linear(code) {
         job.assert_kill_changes_nothing(7, 2, "");
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch twice"]
-fn long_torchscript_function_gives_the_same_gradients_in_each_call() {
-    let code = "
-@torch.jit.script
-def mixture(values):
-    share = values.sigmoid()
-    return (share * values.cos() + (1 - share) * values.tanh()).pow(2).sum()
-def factor(state, batch, progress):
-    return mixture(state['model'].module[0].weight)";
-    if let Some(job) = ScriptJob::linear(code) {
-        job.expect("validate train.toml", 0, &["is valid"]);
     }
 }

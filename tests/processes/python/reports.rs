@@ -56,16 +56,6 @@ fn long_report_of_a_script_with_ranks_changes_no_result() {
 }
 
 #[test]
-#[ignore = "starts PyTorch three times"]
-fn long_report_that_changes_a_weight_is_refused() {
-    let code = "def report(model, progress):\n    model.rare.mul_(2)";
-    if let Some(job) = ScriptJob::tiny(code) {
-        let phrases = ["python.report = true", "report() changes model.rare"];
-        job.expect("new train.py --out new.toml", 1, &phrases);
-    }
-}
-
-#[test]
 #[ignore = "starts PyTorch six times"]
 fn long_script_sees_its_command_line_and_a_sweep_varies_it() {
     let code = "

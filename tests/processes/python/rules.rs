@@ -1,5 +1,5 @@
 //! Scripts whose results depend on more than state, step and shard are caught, and named as the
-//! cause. Each check starts PyTorch twice, so most cases are slow tests.
+//! cause. The single rules are tested in `worker/python/tests/test_rules.py`.
 
 use harness::python::ScriptJob;
 
@@ -58,87 +58,6 @@ def factor(model, progress):
     let Some(job) = job_with(code) else { return };
     let flags = "--workers 2 --set training.data_shards=3 --set checks.recompute_every_steps=7";
     assert_script_is_blamed(&job, flags, &["of step 7", "model.calls"]);
-}
-
-#[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_hidden_state_is_refused_with_its_name() {
-    let counter = "
-def factor(model, progress):
-    model.calls += 1
-    return model.calls";
-    assert_refused(counter, &["same micro-batch twice", "model.calls"]);
-    let average = "
-updates = 0
-def after_step(model, progress):
-    global updates
-    updates += 1
-    model.rare.mul_(1 - 0.1 / updates)";
-    assert_refused(
-        average,
-        &["the weights", "train.updates", "get_extra_state"],
-    );
-    let history = "
-plain_sample, Points.loaded = Points.__getitem__, 0
-def next_sample(self, index):
-    self.loaded += 1
-    return plain_sample(self, self.loaded % len(self))
-Points.__getitem__ = next_sample";
-    assert_refused(history, &["the samples of dataset()", "dataset.loaded"]);
-    let one_way = "
-def set_epoch(self, epoch):
-    if epoch == 3:
-        self.noise = 0
-Points.set_epoch = set_epoch
-dataset = lambda: torch.utils.data.Subset(Points(80, 0.1), range(70))";
-    assert_refused(
-        one_way,
-        &["set_epoch(0) is called", "dataset.dataset.noise"],
-    );
-    let by_epoch = "
-def erased(self, index):
-    self.points[index][self.epoch] = 0
-    return self.points[index], 0, index
-Points.__getitem__, Points.epoch = erased, 0
-Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
-    assert_refused(by_epoch, &["set_epoch(0) is called", "dataset.points"]);
-    let entropy = "
-def factor(model, progress):
-    return random.Random().random()";
-    assert_refused(entropy, &["same micro-batch twice", "Draw random numbers"]);
-    let in_place = "
-def factor(model, progress):
-    model.rare.data *= 0.5
-    return 1";
-    assert_refused(in_place, &["loss() changes model.rare", "after_step()"]);
-}
-
-#[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_breaches_of_the_contract_are_refused_with_a_cure() {
-    let cases = [
-        ("del optimizer", "must define optimizer(model, steps)"),
-        (
-            "dataset = lambda: torch.utils.data.ChainDataset([])",
-            "__getitem__ and __len__",
-        ),
-        (
-            "optimizer = lambda model, steps: torch.optim.LBFGS(model.parameters())",
-            "needs a closure",
-        ),
-        ("factor = lambda *_: torch.ones(2)", "a scalar tensor"),
-        (
-            "evaluate = lambda model, batch: {'accuracy': 93}",
-            "from 0 to 1",
-        ),
-        (
-            "torch.optim.SGD(model().parameters()).step()",
-            "trains while it is imported",
-        ),
-    ];
-    for (code, phrase) in cases {
-        assert_refused(code, &[phrase]);
-    }
 }
 
 #[test]
@@ -248,21 +167,6 @@ def collate(samples):
     let Some(job) = job_with(code) else { return };
     job.train("--workers 1");
     assert!(job.path("checked").exists());
-}
-
-#[test]
-#[ignore = "starts PyTorch for each optimizer"]
-fn long_every_optimizer_of_torch_continues_in_a_fresh_process() {
-    let code = "
-def optimizer(model, steps, name):
-    return getattr(torch.optim, name)([p for p in model.parameters() if p.dim() == 2], lr=0.01)";
-    let Some(job) = job_with(code) else { return };
-    // Other tests have SGD, AdamW and NAdam.
-    let names = "ASGD Adadelta Adafactor Adagrad Adam Adamax Muon RAdam RMSprop Rprop SparseAdam";
-    for name in names.split(' ') {
-        let command = format!("validate train.toml --set python.parameters.name={name}");
-        job.expect(&command, 0, &["96 trainable parameters"]);
-    }
 }
 
 #[test]

@@ -2,8 +2,6 @@
 
 use harness::python::ScriptJob;
 
-use super::run_with_worker_package;
-
 const ARCHIVE: &str = "
 import tempfile
 file = tempfile.TemporaryFile()
@@ -19,11 +17,6 @@ plain_loss = loss
 def loss(model, batch, progress):
     batch[0].mul_(2)
     return plain_loss(model, batch, progress)";
-
-#[test]
-fn loaders_share_no_offset_keep_caches_and_refuse_changes_in_place() {
-    run_with_worker_package(include_str!("loaders.py"));
-}
 
 #[test]
 #[ignore = "starts PyTorch seven times"]

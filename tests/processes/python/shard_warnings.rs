@@ -88,22 +88,6 @@ def evaluate(model, batch):
 }
 
 #[test]
-#[ignore = "compiles with PyTorch"]
-fn long_collective_in_compiled_code_gets_its_warning_and_breaks_no_graph() {
-    let code = "
-plain_loss = loss
-@torch.compile(backend='eager', fullgraph=True)
-def total(value):
-    torch.distributed.all_reduce(value)
-    return value / torch.distributed.get_world_size()
-def loss(model, batch, progress):
-    return plain_loss(model, batch, progress) * total(torch.ones(()))";
-    if let Some(job) = ScriptJob::tiny(code) {
-        job.expect("run train.toml --workers 1", 0, &EARLY_WARNINGS[..1]);
-    }
-}
-
-#[test]
 #[ignore = "trains twice"]
 fn long_fork_continues_with_the_corrected_script_after_an_exception() {
     let code = "

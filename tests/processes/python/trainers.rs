@@ -21,14 +21,28 @@ fn compare_with_trainer(job: &ScriptJob, arguments: &str) {
     ));
 }
 
-fn hugging_face_job(script: &str) -> Option<ScriptJob> {
-    ScriptJob::new(script)?.with_packages(&["trainer-packages", "example-packages", "torchvision"])
+fn hugging_face_job() -> Option<ScriptJob> {
+    let job = ScriptJob::new(include_str!("hugging_face_main.py"))?;
+    job.with_packages(&["trainer-packages", "example-packages", "torchvision"])
+}
+
+#[test]
+fn hugging_face_script_trains_with_its_own_loss_and_metrics() {
+    let Some(job) = hugging_face_job() else {
+        return;
+    };
+    let summary = job.train(
+        "--workers 1 --set python.main=true --set python.arguments.--output_dir=data/out \
+         --set python.arguments.--eval_strategy=epoch",
+    );
+    assert!(summary["metrics"]["first_logit"].is_f64(), "{summary:#}");
+    job.expect("metrics train-1", 0, &["train/brightness"]);
 }
 
 #[test]
 #[ignore = "needs more packages"]
 fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
-    let Some(job) = hugging_face_job(include_str!("hugging_face_main.py")) else {
+    let Some(job) = hugging_face_job() else {
         return;
     };
     // One batch has all samples, so their order does not matter.
@@ -60,30 +74,6 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
     job.expect("metrics train-2", 0, &["train/brightness"]);
     job.expect("fetch train-2 --files --out data/fetched", 0, &[]);
     compare_with_trainer(&job, arguments);
-    let changed = "validate train.toml --set python.arguments.num_train_epochs=7 \
-         --set python.arguments.max_grad_norm=0 --set python.arguments.--bf16=true";
-    let warnings = [
-        "training.epochs = 7, but the spec has 6",
-        "python.clip_norm = 0.05, which the script's Trainer does not use",
-        "implies training.precision = \"bf16\"",
-    ];
-    job.expect(changed, 0, &warnings);
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_hugging_face_generator_keeps_its_precision_lengths_and_configurations() {
-    let Some(job) = hugging_face_job(include_str!("hugging_face_generator.py")) else {
-        return;
-    };
-    let run = "run train.toml --workers 1 --set python.main=true --set training.precision=bf16 \
-               --set training.global_batch=8";
-    let text = job.expect(run, 0, &["validation batches have up to 2 samples"]);
-    assert!(!text.contains("methods of CheckingTrainer"), "{text}");
-    job.expect("fetch train-1 --files --out data/fetched", 0, &[]);
-    let generation = fs::read_to_string(job.path("data/fetched/generation_config.json")).unwrap();
-    assert!(generation.contains("\"min_length\": 24"), "{generation}");
-    assert!(job.path("data/fetched/tokenizer.json").exists());
 }
 
 fn lightning_job() -> Option<ScriptJob> {
@@ -114,55 +104,6 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
         job.expect("run train.toml --workers 2", 0, &unused);
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         compare_with_trainer(&job, arguments);
-    }
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_hydra_gets_its_overrides_and_writes_nothing_beside_the_script() {
-    let main = "
-import hydra
-@hydra.main(version_base=None)
-def main(config):
-    pl.Trainer(max_epochs=config.epochs, logger=False).fit(Module())
-if __name__ == '__main__':
-    main()";
-    let script = format!("{}\n{main}\n", include_str!("lightning_hooks.py"));
-    let packages = [&["trainer-packages"], EXAMPLE_PACKAGES].concat();
-    if let Some(job) = ScriptJob::new(&script).and_then(|job| job.with_packages(&packages)) {
-        write_spec(&job, "+epochs=7", &["epochs = 7"]);
-        assert!(!job.path("outputs").exists());
-    }
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_devices_of_a_lightning_trainer_multiply_its_batch_and_need_not_exist() {
-    if let Some(job) = lightning_job() {
-        let lines = ["global_batch = 12", "data_shards = 4"];
-        write_spec(&job, "--lr 0.1 --gpus 2", &lines);
-        job.expect(
-            "validate train.toml --set training.global_batch=24",
-            0,
-            &[
-                "global_rank, which is always 0",
-                "validation batches have up to 6 samples",
-            ],
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_compiled_lightning_module_with_a_batch_sampler_keeps_its_global_batch() {
-    let script = include_str!("lightning_main.py")
-        .replace("import torch\n", "import omegaconf, torch\n")
-        .replace("options.gpus or 1", "omegaconf.ListConfig([0, 1])")
-        .replace("fit(module,", "fit(torch.compile(module),")
-        .replace("3, shuffle=True", "batch_sampler=[[0, 1, 2]] * 8");
-    let packages = [&["trainer-packages"], EXAMPLE_PACKAGES].concat();
-    if let Some(job) = ScriptJob::new(&script).and_then(|job| job.with_packages(&packages)) {
-        write_spec(&job, "--lr 0.1", &["global_batch = 12", "data_shards = 4"]);
     }
 }
 

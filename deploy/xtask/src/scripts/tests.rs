@@ -1,4 +1,4 @@
-use std::{env, fs};
+use std::env;
 
 use tempfile::TempDir;
 
@@ -71,6 +71,13 @@ fn ruff_finds_errors_in_new_sources_and_tests() {
     let files = [("a/new.py", UNUSED_IMPORT), ("tests/t.py", UNUSED_IMPORT)];
     let expected = ["a/new.py:1:8: F401", "tests/t.py:1:8: F401"];
     assert_finds(Linter::Ruff, &files, &expected, &["old.py"]);
+}
+
+#[test]
+fn ruff_finds_new_files_that_are_not_formatted() {
+    let files = [("tests/t.py", "size=1\n")];
+    let expected = ["tests/t.py", "+size = 1"];
+    assert_finds(Linter::RuffFormat, &files, &expected, &["old.py"]);
 }
 
 #[test]

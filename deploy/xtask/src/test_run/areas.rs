@@ -7,9 +7,10 @@ use clap::ValueEnum;
 use super::argument_name;
 use super::suites::Suite;
 
-/// The module of the suite `processes` that belongs to no area, because it is a slow step of its
+/// These two modules of the suite `processes` belong to no area, because each is a slow step of its
 /// own.
 pub(super) const ACCURACY_MODULE: &str = "examples";
+pub(super) const VERSIONS_MODULE: &str = "versions";
 
 /// The areas, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
@@ -191,8 +192,9 @@ mod tests {
     #[test]
     fn every_process_test_belongs_to_an_area() {
         for TestModule { suite, path } in modules_with_tests() {
+            let is_step = [ACCURACY_MODULE, VERSIONS_MODULE].contains(&path.as_str());
             assert!(
-                Area::containing(suite, &path).is_some() || path == ACCURACY_MODULE,
+                Area::containing(suite, &path).is_some() || is_step,
                 "add the module {path} of {suite:?} to an area in {}",
                 file!()
             );

@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use convoy_setup::commands;
 use serde_json::Value;
 
+use super::pytest;
 use super::selection::Scope;
 use super::suites::{SUITES_PACKAGE, Suite};
 use crate::steps::{StepOutcome, Steps};
@@ -113,8 +114,8 @@ fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
     for scope in scopes {
         match scope {
             Scope::Crate(package) => crate_arguments.push(format!("--package={package}")),
-            // The dashboard's tests are JavaScript, and need no build.
-            Scope::Suite(Suite::Dashboard) => {}
+            // These tests are JavaScript and Python, and have no test program.
+            Scope::Suite(Suite::Dashboard | Suite::Python) => {}
             Scope::Suite(suite) => suite_arguments.push(format!("--test={}", suite.name())),
         }
     }
@@ -138,6 +139,12 @@ fn build_commands(workspace: &Workspace, scopes: &[Scope]) -> Vec<Command> {
             cargo.args(packages.map(|package| format!("--package={package}")));
             cargo.args(["--lib", "--bins"]);
         }
+        commands.push(cargo);
+    }
+    if scopes.contains(&Scope::Suite(Suite::Python)) && !pytest::is_extension_current(workspace) {
+        let mut cargo = narrowed(&[format!("--package={EXTENSION_PACKAGE}")]);
+        // Without a test target, dependencies would have other features and be built again.
+        cargo.args(["--lib", "--tests"]);
         commands.push(cargo);
     }
     commands

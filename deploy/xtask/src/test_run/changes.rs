@@ -20,6 +20,8 @@ use super::selection::Scope;
 use super::suites::{SUITES_PACKAGE, Suite};
 use crate::workspace::Workspace;
 
+const PYTHON_TESTS_FOLDER: &str = "worker/python/tests/";
+
 /// Rows of a path prefix and what a change below it affects.
 type Table<T> = [(&'static str, &'static [T])];
 

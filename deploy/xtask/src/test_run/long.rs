@@ -13,7 +13,7 @@ use super::areas::{ACCURACY_MODULE, Area};
 use super::needs::Need;
 use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{EXAMPLE_NEEDS, Suite};
-use super::{TestRun, argument_name, build};
+use super::{TestRun, argument_name, build, versions};
 use crate::steps::{Steps, combine_errors};
 use crate::workspace::Workspace;
 use crate::{dist, fuzz, git, launchers, lint, publishing, python, setup, system_packages};
@@ -25,12 +25,16 @@ const ACCURACY_NEEDS: &[Need] = &[Need::Libtorch, Need::Dataset];
 pub(crate) enum LongStep {
     /// The slow tests of every crate.
     UnitTests,
+    /// The slow unit tests of the Python worker.
+    Python,
     /// More simulated schedules, for --minutes.
     Simulation,
     /// The slow tests on real processes, area by area.
     ProcessTests,
     /// Train the examples to completion.
     Accuracy,
+    /// Scripts with the oldest and the newest supported Python and libraries; needs micromamba.
+    Versions,
     /// Upgrade a cluster from the last release, and compare weights with it.
     Upgrade,
     /// Jobs on a real Slurm; needs root.
@@ -99,6 +103,7 @@ impl LongStep {
         Ok(match self {
             // These record each of their tests.
             Self::UnitTests
+            | Self::Versions
             | Self::Simulation
             | Self::ProcessTests
             | Self::Accuracy
@@ -111,9 +116,12 @@ impl LongStep {
                 let commit = commands::capture(git.args(["rev-parse", "HEAD"]), "git")?;
                 Some(format!("dist of {}", commit.trim()))
             }
-            Self::Slurm | Self::Kubernetes | Self::Fuzz | Self::Publishing | Self::Quickstart => {
-                Some(self.name())
-            }
+            Self::Python
+            | Self::Slurm
+            | Self::Kubernetes
+            | Self::Fuzz
+            | Self::Publishing
+            | Self::Quickstart => Some(self.name()),
         })
     }
 
@@ -122,6 +130,8 @@ impl LongStep {
         let slow_tests = |suite| Selection::filtered(suite, SLOW_PREFIX);
         match self {
             Self::UnitTests => run.test(&[slow_tests(Suite::UnitTests)], steps),
+            Self::Python => run.test(&[slow_tests(Suite::Python)], steps),
+            Self::Versions => versions::test(run, steps),
             Self::Simulation => run.test(&[slow_tests(Suite::Simulation)], steps),
             Self::ProcessTests => {
                 let selections = areas.iter().copied().map(Selection::slow_area);

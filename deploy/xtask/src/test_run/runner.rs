@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail, ensure};
 use convoy_setup::commands;
 
-use super::TestRun;
 use super::build::TestProgram;
 use super::progress::Progress;
 use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{Queue, Suite};
+use super::{TestRun, pytest};
 use crate::steps::{Sequence, StepOutcome, Steps, combine_errors};
 use crate::timed_tests::{self, Outcome, TimedTest};
 use crate::workspace::cores;
@@ -78,6 +78,17 @@ fn run_selection(
                 "dashboard",
                 |test| tests.push(test),
                 &mut io::stdout(),
+            ));
+        }
+        if selection.scopes.contains(&Scope::Suite(Suite::Python)) {
+            let python = pytest::default_python(run.workspace)?;
+            let filter = selection.filter.as_deref();
+            results.push(pytest::run(
+                run.workspace,
+                python,
+                filter,
+                selection.is_slow(),
+                tests,
             ));
         }
         combine_errors(results).map_err(|error| describe_failure(&error, selection, tests))?;

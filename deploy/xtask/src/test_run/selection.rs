@@ -49,10 +49,11 @@ impl Scope {
         let package_name = name.replace('_', "-");
         let mut packages = workspace.packages.iter();
         match packages.find(|package| package.name == package_name || package.folder == folder) {
-            // The package of the suites stands for all suites but the unit tests.
+            // The package of the suites stands for all suites but those of unit tests.
             Some(package) if package.name == SUITES_PACKAGE => {
                 let suites = Suite::value_variants().iter().copied();
-                let suites = suites.filter(|suite| *suite != Suite::UnitTests);
+                let suites =
+                    suites.filter(|suite| !matches!(suite, Suite::UnitTests | Suite::Python));
                 suites.map(Self::Suite).collect()
             }
             Some(package) => vec![Self::Crate(package.name.clone())],
@@ -251,7 +252,9 @@ impl Selection {
     pub(super) fn is_slow(&self) -> bool {
         let filter = self.filter.as_deref().unwrap_or_default();
         let last_part = filter.rsplit("::").next().unwrap_or_default();
-        last_part.starts_with(SLOW_PREFIX)
+        // pytest needs this prefix before the name of each test.
+        let name = last_part.strip_prefix("test_").unwrap_or(last_part);
+        name.starts_with(SLOW_PREFIX)
     }
 
     pub(super) fn needs(&self) -> Vec<Need> {

@@ -2,19 +2,20 @@
 
 use clap::ValueEnum;
 
-use super::argument_name;
 use super::needs::Need;
+use super::{argument_name, pytest};
 use crate::python;
 
 /// The package whose test programs are suites of their own.
 pub(super) const SUITES_PACKAGE: &str = "cluster-tests";
 
-/// The suites, in the order in which they start. All but `UnitTests` and `Dashboard` are the test
-/// program of that name in [`SUITES_PACKAGE`].
+/// The suites, in the order in which they start. All but `UnitTests`, `Python` and `Dashboard` are
+/// the test program of that name in [`SUITES_PACKAGE`].
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Suite {
     Tidy,
     UnitTests,
+    Python,
     Compat,
     Simulation,
     Processes,
@@ -65,17 +66,18 @@ pub(super) const EXAMPLE_NEEDS: [Need; 2] = [
     Need::Python(&python::LIGHTNING),
 ];
 
-const PROCESS_NEEDS: [Need; 3] = [
+const PROCESS_NEEDS: [Need; 6] = [
+    Need::Python(&python::EXAMPLE_PACKAGES),
+    Need::Python(&python::LIGHTNING),
+    Need::Python(&python::TRAINER_PACKAGES),
     Need::Python(&python::UV),
     Need::Python(&python::TENSORBOARD),
     Need::Python(&python::SCHEMATHESIS),
 ];
 
-const SLOW_PROCESS_NEEDS: [Need; 8] = [
+const SLOW_PROCESS_NEEDS: [Need; 6] = [
     Need::Dataset,
     Need::Browser,
-    Need::Python(&python::TRAINER_PACKAGES),
-    Need::Python(&python::OLDEST_TORCH),
     Need::Python(&python::TRACKERS),
     Need::Python(&python::NOTEBOOK),
     Need::Python(&python::TORCHFT_DEPENDENCIES),
@@ -91,6 +93,7 @@ impl Suite {
         match self {
             Self::Tidy => "checking the source tree's conventions",
             Self::UnitTests => "the tests of each crate",
+            Self::Python => "the unit tests of the Python worker",
             Self::Compat => "compatibility with the interfaces and files of past releases",
             Self::Simulation => "coordinators and jobs under simulated random faults",
             Self::Processes => "clusters of real processes",
@@ -102,7 +105,7 @@ impl Suite {
     pub(super) fn queue(self) -> Queue {
         match self {
             Self::UnitTests | Self::Processes | Self::Gpu => Queue::Main,
-            Self::Tidy | Self::Compat | Self::Dashboard => Queue::Side,
+            Self::Tidy | Self::Python | Self::Compat | Self::Dashboard => Queue::Side,
             Self::Simulation => Queue::Background,
         }
     }
@@ -120,6 +123,10 @@ impl Suite {
             Self::UnitTests if is_slow => crate_needs("convoy-training"),
             Self::UnitTests => {
                 Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
+            }
+            Self::Python => {
+                let packages = pytest::PACKAGES.map(Need::Python);
+                [&[Need::Compilers, Need::Libtorch], &packages[..]].concat()
             }
             Self::Compat | Self::Gpu => CLUSTER_NEEDS.to_vec(),
             Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),

@@ -2,7 +2,7 @@
 
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 
-use super::{PROGRAM_FLAGS, assert_kills_at_every_collective_change_nothing};
+use super::PROGRAM_FLAGS;
 
 #[test]
 #[ignore = "starts PyTorch four times"]
@@ -46,89 +46,6 @@ fn long_attributes_of_a_lightning_module_survive_a_kill() {
         job.assert_kill_changes_nothing(7, 0, "");
         let logs = job.logs();
         assert!(!logs.contains("is not saved in checkpoints"), "{logs}");
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch"]
-fn long_rank_and_optimizer_outside_the_state_get_warnings() {
-    let code = "
-import os
-RANK = int(os.environ['RANK'])
-plain_setup = setup
-def setup(device):
-    state = plain_setup(device)
-    adam = torch.optim.Adam(state['model'].parameters())
-    return state | {'update': lambda: adam.step()}
-plain_step = step
-def step(state, batch, progress):
-    losses = plain_step(state, batch, progress)
-    if progress.step > 6:
-        state['update']()
-    return losses";
-    if let Some(job) = ScriptJob::linear(code) {
-        let phrases = ["train.RANK is 0 for all ranks", "the Adam in train.py:"];
-        job.expect("run train.toml --workers 1", 0, &phrases);
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch six times"]
-fn long_weights_inside_an_object_of_a_library_survive_kills() {
-    let code = "
-import copy, logging
-plain_setup = setup
-def setup(device):
-    state = plain_setup(device)
-    state['average'] = logging.Filter()
-    state['average'].model = copy.deepcopy(state['model'].module)
-    state['average'].model.register_buffer('unset', torch.empty(3), persistent=False)
-    return state
-def factor(state, batch, progress):
-    assert not state['average'].model.unset.any()
-    state['average'].model[0].weight.data.lerp_(state['model'].module[0].weight.data, 0.1)
-    return 1
-def evaluate(state, batch):
-    return {'loss': nn.functional.cross_entropy(state['average'].model(batch[0]), batch[1])}";
-    if let Some(job) = ScriptJob::linear(code) {
-        assert_kills_at_every_collective_change_nothing(&job, "--set training.epochs=5");
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_state_that_could_not_be_restored_is_refused() {
-    let view = "
-plain_setup = setup
-def setup(device):
-    state = plain_setup(device)
-    return state | {'average': list(state['model'].state_dict().values())}";
-    let object = "
-def factor(state, batch, progress):
-    state['prior'] = object()
-    return 1";
-    let group = "
-def factor(state, batch, progress):
-    if progress.epoch == 1:
-        state['sgd'].add_param_group({'params': []})
-    return 1";
-    let flag = "
-def factor(state, batch, progress):
-    if progress.step % progress.steps_per_epoch == 0:
-        state['model'].module.gain = 0.5
-    return getattr(state['model'].module, 'gain', 1)";
-    for (code, phrase) in [
-        (view, "average shares memory"),
-        (object, "into prior"),
-        (group, "size or type of sgd"),
-        (
-            flag,
-            "vary but are not saved with the job's state: model.gain",
-        ),
-    ] {
-        if let Some(job) = ScriptJob::linear(code) {
-            job.expect("validate train.toml", 1, &[phrase]);
-        }
     }
 }
 

@@ -176,6 +176,7 @@ pub(super) const TABLE: &Table<Area> = &[
     ("tests/processes/python/ranks/collectives.py", &[Security]),
     ("tests/processes/python/ranks/programs.py", &[GpuScripts]),
     ("tests/processes/sandbox.rs", &[Checkpoints, Commands]),
+    ("tests/processes/versions.rs", &[Trainers]),
     ("tests/scenarios/", &[Faults]),
     ("tests/simulation/", &[]),
     ("tests/skip/", &[]),

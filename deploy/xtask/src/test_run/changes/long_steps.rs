@@ -2,10 +2,10 @@
 
 use clap::ValueEnum;
 
-use super::{Table, is_unit_test, look_up};
+use super::{PYTHON_TESTS_FOLDER, Table, is_unit_test, look_up};
 use crate::test_run::long::LongStep::{
-    self, Accuracy, Advisories, Dist, Fuzz, Kubernetes, Publishing, Quickstart, Simulation, Slurm,
-    UnitTests, Upgrade,
+    self, Accuracy, Advisories, Dist, Fuzz, Kubernetes, Publishing, Python, Quickstart, Simulation,
+    Slurm, UnitTests, Upgrade, Versions,
 };
 
 #[rustfmt::skip]
@@ -34,6 +34,7 @@ pub(super) const TABLE: &Table<LongStep> = &[
     ("deploy/benchmarks/", &[]),
     ("deploy/debian/", &[Dist]),
     ("deploy/examples/fashion-mnist", &[Accuracy, Upgrade, Quickstart]),
+    ("deploy/examples/python/", &[Versions, Upgrade, Slurm, Dist]),
     ("deploy/examples/", &[Upgrade, Slurm, Dist]),
     ("deploy/gpu/", &[]),
     ("deploy/grafana/", &[]),
@@ -55,6 +56,7 @@ pub(super) const TABLE: &Table<LongStep> = &[
     ("deploy/xtask/src/quickstart", &[Quickstart, Dist]),
     ("deploy/xtask/src/scripts", &[]),
     ("deploy/xtask/src/steps", &[]),
+    ("deploy/xtask/src/test_run/versions", &[Versions]),
     ("deploy/xtask/src/test_run", &[]),
     ("deploy/xtask/src/timed_tests", &[]),
     ("docs/how-to/back-up-and-recover.md", &[Publishing, Kubernetes]),
@@ -73,19 +75,24 @@ pub(super) const TABLE: &Table<LongStep> = &[
     ("tests/lint/", &[]),
     ("tests/packages/", &[Dist]),
     ("tests/processes/examples.rs", &[Accuracy]),
+    ("tests/processes/python/", &[Python]),
+    ("tests/processes/versions.rs", &[Versions]),
     ("tests/simulation/", &[Simulation]),
     ("tests/tidy/", &[]),
     ("tests/", &[]),
     ("worker/agent/", &[Upgrade, Slurm, Kubernetes]),
     ("worker/checkpoint/", &[Simulation, Upgrade, Fuzz]),
     ("worker/membership/", &[Simulation, Upgrade, Fuzz]),
-    ("worker/python/", &[Upgrade, Slurm, Dist]),
+    ("worker/python/", &[Python, Versions, Upgrade, Slurm, Dist]),
     ("worker/session/", &[Simulation, Upgrade, Fuzz]),
     ("worker/torch/", &[UnitTests, Accuracy, Upgrade, Dist]),
     ("worker/", &[UnitTests, Accuracy, Upgrade, Fuzz]),
 ];
 
 pub(super) fn affected_by(path: &str) -> Vec<LongStep> {
+    if path.starts_with(PYTHON_TESTS_FOLDER) {
+        return vec![Python, Versions];
+    }
     let mut steps = look_up(TABLE, path)
         .unwrap_or(LongStep::value_variants())
         .to_vec();

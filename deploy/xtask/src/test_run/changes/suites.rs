@@ -1,9 +1,9 @@
 //! The suites and crates whose tests a changed file affects, besides the crate that contains it.
 
 use self::Tests::{Crate, Whole};
-use super::{Table, is_unit_test, look_up};
+use super::{PYTHON_TESTS_FOLDER, Table, is_unit_test, look_up};
 use crate::test_run::selection::Scope;
-use crate::test_run::suites::Suite::{self, Compat, Dashboard, Simulation, UnitTests};
+use crate::test_run::suites::Suite::{self, Compat, Dashboard, Python, Simulation, UnitTests};
 
 /// A [`Scope`] that can stand in a constant.
 pub(super) enum Tests {
@@ -22,6 +22,7 @@ const WORKER: Tests = Crate("convoy-worker");
 
 const EVERYTHING: &[Tests] = &[
     Whole(UnitTests),
+    Whole(Python),
     Whole(Compat),
     Whole(Simulation),
     Whole(Dashboard),
@@ -56,15 +57,18 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("deploy/kubernetes/", &[Crate("xtask")]),
     ("deploy/python/", &[Whole(Compat)]),
     ("deploy/", &[]),
+    ("docs/reference/python.md", &[CLI, Whole(Python)]),
     ("docs/", &[CLI]),
     ("proto/", &[COORDINATOR, AGENT, Whole(Compat), Whole(Simulation)]),
-    ("pyproject.toml", &[Crate("xtask")]),
+    ("pyproject.toml", &[Crate("xtask"), Whole(Python)]),
     ("tests/Cargo.toml", &[Whole(Compat), Whole(Simulation)]),
     ("tests/browser/", &[Whole(Dashboard)]),
     ("tests/compat/", &[Whole(Compat)]),
     ("tests/gpu-stand-in/", &[Crate("convoy-torch"), Crate("convoy-collective"), TRAINING, AGENT]),
+    ("tests/harness/python", &[Whole(Python), Whole(Compat)]),
     ("tests/harness/", &[Whole(Compat), Whole(Simulation)]),
     ("tests/lint/", &[Crate("xtask")]),
+    ("tests/processes/python/", &[Whole(Python)]),
     ("tests/scenarios/", &[CLI, FUZZ_TARGETS]),
     ("tests/simulation/", &[Whole(Simulation)]),
     ("tests/skip/", &[Crate("xtask")]),
@@ -78,7 +82,7 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("worker/graph/", &[WORKER, RUNTIME]),
     ("worker/membership/", &[RUNTIME, FUZZ_TARGETS, Whole(Simulation)]),
     ("worker/network/", &[TRAINING, FUZZ_TARGETS, Whole(Compat)]),
-    ("worker/python/", &[Whole(Compat)]),
+    ("worker/python/", &[Whole(Python), Whole(Compat)]),
     ("worker/replay/", &[FUZZ_TARGETS, Whole(Compat)]),
     ("worker/sandbox/", &[AGENT]),
     ("worker/session/", &[RUNTIME, FUZZ_TARGETS, Whole(Simulation)]),
@@ -89,6 +93,9 @@ pub(super) const TABLE: &Table<Tests> = &[
 ];
 
 pub(super) fn affected_by(path: &str) -> Vec<Scope> {
+    if path.starts_with(PYTHON_TESTS_FOLDER) {
+        return vec![Scope::Suite(Python)];
+    }
     if is_unit_test(path) {
         return Vec::new();
     }

@@ -15,9 +15,6 @@ SHARD_SIZE = 2
 DRAWS = RANKS * SHARD_SIZE
 DATASET = range(1000)
 
-Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"), print)
-Rank(0, []).activate()
-
 
 class Clock:
     """Advances by a second before each of the reads in `ticks`, which count from 0."""
@@ -48,6 +45,8 @@ def first_pass(create, seed_of_rank, clock):
     def call(_name, _dataset):
         return create(clock.read() + seed_of_rank(Rank.current.index))
 
+    Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"), print)
+    Rank(0, []).activate()
     script = types.SimpleNamespace(has_ranks=True, call=call, warnings=[], notes=[])
     sampler = Sampler(script, DATASET, {"seed": 7, "global_batch": RANKS * SHARD_SIZE}, RANKS)
     assert not script.warnings, script.warnings
@@ -66,7 +65,7 @@ def assert_same_pass_whenever_the_clock_advances(create, seed_of_rank):
     return expected
 
 
-def seed_from_the_clock_alone_gives_all_ranks_one_list():
+def test_seed_from_the_clock_alone_gives_all_ranks_one_list():
     for create in [with_global_generator, with_own_generator]:
         batches = assert_same_pass_whenever_the_clock_advances(create, lambda rank: 0)
         assert len(batches) == RANKS, batches
@@ -74,13 +73,13 @@ def seed_from_the_clock_alone_gives_all_ranks_one_list():
         assert first_pass(create, lambda rank: 0, Clock(range(1000))) == batches
 
 
-def seed_from_the_clock_and_the_rank_gives_each_rank_its_own_list():
+def test_long_seed_from_the_clock_and_the_rank_gives_each_rank_its_own_list():
     for create in [with_global_generator, with_own_generator]:
         batches = assert_same_pass_whenever_the_clock_advances(create, lambda rank: rank)
         assert len(set(map(tuple, batches))) == RANKS * RANKS, batches
 
 
-def ranks_that_add_the_same_number_to_the_clock_share_a_list():
+def test_ranks_that_add_the_same_number_to_the_clock_share_a_list():
     batches = assert_same_pass_whenever_the_clock_advances(
         with_own_generator, lambda rank: rank // 2
     )
@@ -91,8 +90,3 @@ def ranks_that_add_the_same_number_to_the_clock_share_a_list():
         2,
         2,
     ], batches
-
-
-seed_from_the_clock_alone_gives_all_ranks_one_list()
-seed_from_the_clock_and_the_rank_gives_each_rank_its_own_list()
-ranks_that_add_the_same_number_to_the_clock_share_a_list()

@@ -1,6 +1,4 @@
-"""Reads many kinds of dataset through real loader processes. One process has all cases, since
-importing torch costs more than any of them.
-"""
+"""Reads many kinds of dataset through real loader processes."""
 
 # ruff: noqa: SIM115 - datasets keep their files open
 
@@ -26,30 +24,33 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import numpy as np
+import pytest
 import torch
+from convoy_worker.data import contents, mutations, open_files, sample_check
+from convoy_worker.data.datasets import Datasets
+from convoy_worker.data.fork_hazards import fork_warnings
+from convoy_worker.data.loading import Loader, Request
+from convoy_worker.process import pins
+from convoy_worker.process.errors import NodeError, ScriptError
+from convoy_worker.process.memfd import memfd_create
+from convoy_worker.script.attributes import Attributes
+from convoy_worker.script.seeding import Seeder
 from PIL import Image
-
-# All cases run as in a Python that was built against an old glibc, such as conda's.
-for missing in ["memfd_create", "MFD_CLOEXEC"]:
-    vars(os).pop(missing, None)
-
-from convoy_worker.data import contents, mutations, open_files, sample_check  # noqa: E402
-from convoy_worker.data.datasets import Datasets  # noqa: E402
-from convoy_worker.data.fork_hazards import fork_warnings  # noqa: E402
-from convoy_worker.data.loading import Loader, Request  # noqa: E402
-from convoy_worker.process import pins  # noqa: E402
-from convoy_worker.process.errors import NodeError, ScriptError  # noqa: E402
-from convoy_worker.process.memfd import memfd_create  # noqa: E402
-from convoy_worker.script.attributes import Attributes  # noqa: E402
-from convoy_worker.script.seeding import Seeder  # noqa: E402
 
 # Longer than the part of a list that `Attributes` looks at.
 SAMPLES = 300
 BATCH = 4
-# Every batch is compared, however slow this machine is.
-sample_check.INITIAL_CREDIT_S = 1e9
-mutations.MAX_SEARCH_S = 1e9
-mutations.MAX_SEARCH_READS = 20
+
+
+@pytest.fixture(autouse=True)
+def strict_settings(project, monkeypatch):
+    # Every batch is compared, however slow this machine is.
+    monkeypatch.setattr(sample_check, "INITIAL_CREDIT_S", 1e9)
+    monkeypatch.setattr(mutations, "MAX_SEARCH_S", 1e9)
+    monkeypatch.setattr(mutations, "MAX_SEARCH_READS", 20)
+    # As in a Python that was built against an old glibc, such as conda's.
+    for missing in ["memfd_create", "MFD_CLOEXEC"]:
+        monkeypatch.delattr(os, missing, raising=False)
 
 
 class Samples:
@@ -128,7 +129,7 @@ def read_at(file, index):
     return file.read(len(record(0)))
 
 
-def loaders_have_their_own_offsets():
+def test_loaders_have_their_own_offsets():
     records = b"".join(map(record, range(SAMPLES)))
     with open("records", "wb") as file:
         file.write(records)
@@ -174,7 +175,7 @@ def loaders_have_their_own_offsets():
         )
 
 
-def logs_keep_the_lines_of_all_loaders():
+def test_logs_keep_the_lines_of_all_loaders():
     for mode in ["w", "a", "a+"]:
         with open(f"log-{mode}", mode) as log:
             load(log, lambda self, index: print(os.getpid(), file=self.data, flush=True), loaders=3)
@@ -190,7 +191,7 @@ def erase_sample(self, index):
     return erase(self.data[index])
 
 
-def changes_in_place_are_refused():
+def test_changes_in_place_are_refused():
     def move_box(self, index):
         self.data[index][0]["box"][0] += 1
         return self.data[index]
@@ -259,7 +260,7 @@ def changes_in_place_are_refused():
     )
 
 
-def caches_and_copies_change_no_sample():
+def test_caches_and_copies_change_no_sample():
     def decode(index):
         return [float(index)] * 8
 
@@ -295,7 +296,7 @@ def caches_and_copies_change_no_sample():
     assert len(decoded) == 3 * BATCH, "a cache lasts for all epochs"
 
 
-def unseeded_randomness_is_refused_only_in_bitwise_training():
+def test_unseeded_randomness_is_refused_only_in_bitwise_training():
     def read(self, index):
         return random.SystemRandom().random()
 
@@ -305,7 +306,7 @@ def unseeded_randomness_is_refused_only_in_bitwise_training():
         assert len(warnings) == 1 and "differ when they are read again" in warnings[0], warnings
 
 
-def caches_and_logs_do_not_make_unseeded_randomness_an_error():
+def test_caches_and_logs_do_not_make_unseeded_randomness_an_error():
     def count(data, index):
         data["reads"] += 1
 
@@ -350,7 +351,7 @@ def caches_and_logs_do_not_make_unseeded_randomness_an_error():
             assert len(warnings) == 1, warnings
 
 
-def read_errors_in_comparisons_end_no_job():
+def test_read_errors_in_comparisons_end_no_job():
     def substitute(self, index):
         self.data.log.append(index)
         return index + (len(self.data.log) in self.data.failing)
@@ -376,7 +377,7 @@ def read_errors_in_comparisons_end_no_job():
     load(set(), substitute_once_in_each_epoch, loaders=0)
 
 
-def pools_and_subprocesses_that_loaders_would_share_are_named():
+def test_pools_and_subprocesses_that_loaders_would_share_are_named():
     def warnings(data):
         return list(fork_warnings(Attributes({"dataset": Samples(data, None)})))
 
@@ -390,7 +391,7 @@ def pools_and_subprocesses_that_loaders_would_share_are_named():
     assert not warnings([helper, pool, executor, threading.Lock()])
 
 
-def crash_of_a_loader_names_its_samples_and_line():
+def test_crash_of_a_loader_names_its_samples_and_line():
     def crash(self, index):
         return ctypes.string_at(0) if index == SAMPLES - 1 else index
 
@@ -404,42 +405,32 @@ def crash_of_a_loader_names_its_samples_and_line():
         raise AssertionError("the crash was not noticed")
 
 
-def pool_of_a_loader_ends_with_it():
+PIDFD_OPEN = 434
+
+
+def test_pool_of_a_loader_ends_with_it():
     def pids(self, index):
         if not self.data:
             self.data.append(multiprocessing.Pool(1))
         return os.getpid(), self.data[0].apply(os.getpid)
 
     [(loader, child), *_], _ = load([], pids)
-    exit_of_child = os.pidfd_open(child)
+    # `os.pidfd_open` is missing from Pythons that were built for old kernels.
+    exit_of_child = ctypes.CDLL(None).syscall(PIDFD_OPEN, child, 0)
     os.kill(loader, signal.SIGKILL)
     assert select.select([exit_of_child], [], [], 120)[0]
 
 
-def only_memory_files_of_pinned_code_are_inherited():
+def test_only_memory_files_of_pinned_code_are_inherited():
     assert not os.get_inheritable(memfd_create("batch"))
     table = pins.memory_file("table", b"content")
     assert os.get_inheritable(table) and os.pread(table, 100, 0) == b"content"
 
 
-def failure_to_create_a_memory_file_has_its_cause():
+def test_failure_to_create_a_memory_file_has_its_cause():
     try:
         memfd_create("a name that is too long" * 20)
     except OSError as error:
         assert error.errno == errno.EINVAL, error
     else:
         raise AssertionError("the failure was not noticed")
-
-
-only_memory_files_of_pinned_code_are_inherited()
-failure_to_create_a_memory_file_has_its_cause()
-loaders_have_their_own_offsets()
-pool_of_a_loader_ends_with_it()
-crash_of_a_loader_names_its_samples_and_line()
-pools_and_subprocesses_that_loaders_would_share_are_named()
-logs_keep_the_lines_of_all_loaders()
-changes_in_place_are_refused()
-caches_and_copies_change_no_sample()
-unseeded_randomness_is_refused_only_in_bitwise_training()
-caches_and_logs_do_not_make_unseeded_randomness_an_error()
-read_errors_in_comparisons_end_no_job()

@@ -1,0 +1,101 @@
+//! With the oldest and with the newest supported libraries, a script gives the same weights on one
+//! worker, and on two of which one is killed.
+
+use std::fs;
+
+use harness::python::{KILLS_MODULE, ScriptJob, assert_same_results};
+
+const SMALL_STEP_FORM: &str = "--set training.steps=4 --set training.evaluate_every_steps=4 \
+     --set training.global_batch=4 --set python.parameters.width=8";
+
+/// Makes `job` use `environment`, and fail if it has another Python.
+fn in_environment(job: Option<ScriptJob>, environment: &str) -> Option<ScriptJob> {
+    let job = job?.with_environment(environment)?;
+    let check = format!("import torch\nassert '/{environment}/' in torch.__file__\n");
+    let script = fs::read_to_string(job.path("train.py")).unwrap();
+    assert!(script.contains("import torch\n"));
+    job.write("train.py", &script.replacen("import torch\n", &check, 1));
+    Some(job)
+}
+
+fn check_example(name: &str, environment: &str) {
+    if let Some(job) = in_environment(ScriptJob::example(name), environment) {
+        fs::create_dir(job.path("data")).unwrap();
+        job.assert_kill_changes_nothing(2, 0, SMALL_STEP_FORM);
+    }
+}
+
+/// The `script` must kill a worker if it finds the file `3.kill`.
+fn check_trainer(script: &str, arguments: &str, environment: &str) {
+    let Some(job) = in_environment(ScriptJob::new(script), environment) else {
+        return;
+    };
+    job.write("kills.py", KILLS_MODULE);
+    fs::remove_file(job.path("train.toml")).unwrap();
+    job.expect(&format!("new train.py -- {arguments}"), 0, &[]);
+    let reference = job.train("--workers 1");
+    job.write("3.kill", "");
+    assert_same_results(&job.train("--workers 2"), &reference);
+    assert!(!job.path("3.kill").exists());
+}
+
+fn check_lightning(environment: &str) {
+    let with_kills = "import kills\nkills.install(globals())\ndef main():";
+    let script = include_str!("python/lightning_main.py").replace("def main():", with_kills);
+    check_trainer(&script, "--lr 0.1", environment);
+}
+
+fn check_hugging_face(environment: &str) {
+    let arguments = "--output_dir data/out --per_device_train_batch_size 4 \
+                     --gradient_accumulation_steps 2 --eval_strategy epoch --report_to none";
+    let script = include_str!("python/hugging_face_main.py");
+    check_trainer(script, arguments, environment);
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_gan_survives_a_kill_with_the_oldest_versions() {
+    check_example("gan", "oldest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_simclr_survives_a_kill_with_the_oldest_versions() {
+    check_example("simclr", "oldest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_lightning_trainer_survives_a_kill_with_the_oldest_versions() {
+    check_lightning("oldest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_hugging_face_trainer_survives_a_kill_with_the_oldest_versions() {
+    check_hugging_face("oldest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_gan_survives_a_kill_with_the_newest_versions() {
+    check_example("gan", "newest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_simclr_survives_a_kill_with_the_newest_versions() {
+    check_example("simclr", "newest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_lightning_trainer_survives_a_kill_with_the_newest_versions() {
+    check_lightning("newest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_hugging_face_trainer_survives_a_kill_with_the_newest_versions() {
+    check_hugging_face("newest-versions");
+}

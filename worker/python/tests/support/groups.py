@@ -1,0 +1,198 @@
+"""Trains a script with ranks on forked workers, without a cluster.
+
+The test's process stands in for the Rust half: it assigns the data shards, and performs the
+all-reduces of the workers, which it can kill at any of them. There are no evaluations.
+"""
+
+import functools
+import json
+import multiprocessing
+import os
+import signal
+from typing import NamedTuple
+
+import convoy_native
+import numpy
+import torch
+from convoy_worker import interface
+from convoy_worker.process.errors import classify
+from convoy_worker.tensors.packing import pack, unpack
+
+from support.forks import fork, wait_for
+
+
+class ScriptFailed(Exception):
+    """Its message is what the job would fail with."""
+
+
+class Reduction(NamedTuple):
+    values: numpy.ndarray
+    is_max: bool
+
+
+class Exchange:
+    """Stands in for `convoy_native.Exchange`. Each all-reduce is complete when `submit` returns."""
+
+    def __init__(self, connection):
+        self.connection = connection
+
+    def submit(self, tensor, is_max):
+        self.connection.send(Reduction(tensor.numpy(), is_max))
+        result = self.connection.recv()
+        if result is None:
+            raise convoy_native.GroupBroken("a worker was killed")
+        tensor.numpy()[...] = result
+
+    def wait(self):
+        pass
+
+    confirm = check = wait
+
+
+class Worker:
+    """The part that runs in a worker's process."""
+
+    def __init__(self, spec, connection):
+        training = spec["training"]
+        self.exchange = Exchange(connection)
+        self.shards = training["data_shards"]
+        self.shard_size = training["global_batch"] // self.shards
+        self.replica = interface.import_script(json.dumps(spec), True, False, None, self.shards)
+        self.steps_per_epoch = self.replica.sample_counts()[0] // training["global_batch"]
+        steps = self.steps_per_epoch * training["epochs"]
+        self.replica.build(self.steps_per_epoch, steps, 0, None)
+
+    def batch(self, step, shard):
+        """Without a sampler, the samples come in their order."""
+        epoch, step_in_epoch = divmod(step, self.steps_per_epoch)
+        position = (step_in_epoch * self.shards + shard) * self.shard_size
+        if self.replica.sampler:
+            return self.replica.request_draws(epoch, position)[0]
+        indexes = list(range(position, position + self.shard_size))
+        return self.replica.request_batch(True, epoch, indexes)
+
+    def train(self, step, shards):
+        self.replica.own_ranks(shards)
+        batches = [(shard, self.batch(step, shard), self.shard_size) for shard in shards]
+        try:
+            self.replica.train(step, batches, False, False, self.exchange)
+        except convoy_native.GroupBroken:
+            self.replica.roll_back()
+        else:
+            self.replica.commit()
+
+    def save(self):
+        return pack(self.replica.state_tensors("")).numpy()
+
+    def load(self, packed):
+        self.replica.load_state(unpack(torch.from_numpy(packed)), False)
+
+    def digest(self):
+        return self.replica.digest_state(self.replica.state_tensors(""))
+
+    def warnings(self):
+        return "\n".join(self.replica.script.warnings)
+
+    def draws(self, epoch):
+        return [list(keys) for keys in self.replica.sampler.batches(epoch)]
+
+
+class WorkerProcess:
+    def __init__(self, spec):
+        self.connection, own_end = multiprocessing.Pipe()
+        self.pid = fork(functools.partial(serve, spec, own_end))
+        own_end.close()
+        self.receive()
+
+    def call(self, method, *arguments):
+        self.connection.send((method, arguments))
+        return self.receive()
+
+    def receive(self):
+        message = self.connection.recv()
+        if isinstance(message, ScriptFailed):
+            raise message
+        return message
+
+    def kill(self):
+        os.kill(self.pid, signal.SIGKILL)
+        wait_for(self.pid)
+
+
+def serve(spec, connection):
+    try:
+        worker = Worker(spec, connection)
+        connection.send(None)
+        while True:
+            method, arguments = connection.recv()
+            connection.send(getattr(worker, method)(*arguments))
+    except Exception as error:  # noqa: BLE001 - the test raises it
+        connection.send(ScriptFailed(str(classify(error))))
+
+
+class Group:
+    def __init__(self, project, workers=1):
+        self.spec = project.spec
+        self.workers = [WorkerProcess(self.spec) for _ in range(workers)]
+        self.steps = 0
+        # The number of all-reduces in the latest complete step.
+        self.reductions = 0
+
+    def train(self, steps):
+        for _ in range(steps):
+            self.step()
+        return self
+
+    def step(self, kill_at=None):
+        """Trains one step, unless the last worker is killed at the all-reduce with this index."""
+        shards = numpy.array_split(range(self.spec["training"]["data_shards"]), len(self.workers))
+        for worker, own in zip(self.workers, shards, strict=True):
+            worker.connection.send(("train", (self.steps, own.tolist())))
+        count = 0
+        while all(messages := [worker.receive() for worker in self.workers]):
+            if count == kill_at:
+                self.workers.pop().kill()
+                self.answer(None)
+            else:
+                operation = numpy.maximum if messages[0].is_max else numpy.add
+                self.answer(functools.reduce(operation, [message.values for message in messages]))
+            count += 1
+        assert not any(messages), "the workers made different numbers of all-reduces"
+        if kill_at is None or kill_at >= count:
+            self.steps += 1
+            self.reductions = count
+
+    def answer(self, result):
+        for worker in self.workers:
+            worker.connection.send(result)
+
+    def add_worker(self):
+        """Starts a worker, and hands it the state of the first."""
+        worker = WorkerProcess(self.spec)
+        worker.call("load", self.workers[0].call("save"))
+        self.workers.append(worker)
+
+    def digest(self):
+        """The digest of the whole state, which all workers must agree on."""
+        (digest,) = {worker.call("digest") for worker in self.workers}
+        return digest
+
+    def warnings(self):
+        return self.workers[0].call("warnings")
+
+    def draws(self, epoch=0):
+        """The keys of each data shard of an epoch, in the order of the steps."""
+        return self.workers[0].call("draws", epoch)
+
+
+def assert_kills_change_nothing(project):
+    """Kills one of two workers at each all-reduce of a step in turn, with a step in between. The
+    survivor and the replacement must end with the state of one undisturbed worker.
+    """
+    group = Group(project, workers=2).train(2)
+    for reduction in range(group.reductions):
+        group.step(kill_at=reduction)
+        if len(group.workers) == 1:
+            group.add_worker()
+        group.step()
+    assert group.digest() == Group(project).train(group.steps).digest()

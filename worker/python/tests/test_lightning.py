@@ -1,0 +1,101 @@
+"""What the adapter for Lightning takes from a script, what it refuses, and what it warns of."""
+
+from pathlib import Path
+
+import pytest
+from support.groups import assert_kills_change_nothing
+from support.projects import assert_contains, read_script
+
+pytestmark = pytest.mark.usefixtures("lightning")
+
+BATCH_KEYS = ("python.main", "training.global_batch", "training.data_shards")
+REFUSED = {
+    'set python.form = "step"': "Module.automatic_optimization = False",
+    "automatic_optimization = False": (
+        "Module.configure_optimizers = "
+        "lambda self: [torch.optim.SGD([p]) for p in self.parameters()]"
+    ),
+    "validation_step changes self.seen": (
+        "Module.validation_step = "
+        "lambda self, batch: setattr(self, 'seen', getattr(self, 'seen', 0) + 1)"
+    ),
+}
+
+
+def test_long_parts_that_are_not_run_are_listed(project):
+    code = """
+Module.configure_callbacks = lambda self: pl.callbacks.EarlyStopping('val_loss')
+weighted = torch.utils.data.WeightedRandomSampler([1] * 16, 16)
+Module.train_dataloader = lambda self: DataLoader(
+    self.splits[0], sampler=weighted, collate_fn=as_dict
+)
+plain_step = Module.training_step
+Module.training_step = lambda self, batch, index: self.all_gather(plain_step(self, batch, index))
+if __name__ == '__main__':
+    Module(learning_rate=0.1)"""
+    assert_contains(
+        project.write("lightning_hooks.py", code).warnings(),
+        "all_gather() in train.py:",
+        "EarlyStopping",
+        "WeightedRandomSampler",
+        "Module(learning_rate=0.1)",
+        "gradient_clip_val=0.5 (use python.clip_norm)",
+        "on_train_epoch_end (use after_step",
+    )
+
+
+@pytest.mark.parametrize("phrase", REFUSED)
+def test_long_module_that_would_train_wrongly_is_refused_with_a_cure(project, phrase):
+    assert_contains(project.write("lightning_hooks.py", REFUSED[phrase]).error(), phrase)
+
+
+def test_long_devices_of_the_trainer_multiply_its_batch_and_need_not_exist(project):
+    project.write("lightning_main.py").set(python={"arguments": ["--lr=0.1", "--gpus=2"]})
+    chosen = project.choose(*BATCH_KEYS)
+    assert chosen == dict(zip(BATCH_KEYS, [True, 12, 4], strict=True))
+    assert_contains(
+        project.set(training={"global_batch": 24}).warnings(),
+        "global_rank, which is always 0",
+        "validation batches have up to 6 samples",
+    )
+
+
+def test_long_module_with_manual_optimization_continues_in_a_fresh_process(project):
+    project.write("ranks/lightning_state.py")
+    assert project.choose("python.form") == {"python.form": "step"}
+    assert "is not saved in checkpoints" not in project.warnings()
+
+
+def test_long_hydra_gets_its_overrides_and_writes_nothing_beside_the_script(project):
+    main = """
+import hydra
+@hydra.main(version_base=None)
+def main(config):
+    pl.Trainer(max_epochs=config.epochs, logger=False).fit(Module())
+if __name__ == '__main__':
+    main()"""
+    project.write("lightning_hooks.py", main)
+    project.set(python={"main": True, "arguments": ["+epochs=7"]})
+    assert project.choose("training.epochs") == {"training.epochs": 7}
+    assert not Path("outputs").exists()
+
+
+def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(project):
+    script = read_script("lightning_main.py")
+    for old, new in [
+        ("import torch\n", "import omegaconf, torch\n"),
+        ("options.gpus or 1", "omegaconf.ListConfig([0, 1])"),
+        ("fit(module,", "fit(torch.compile(module),"),
+        ("3, shuffle=True", "batch_sampler=[[0, 1, 2]] * 8"),
+    ]:
+        assert old in script
+        script = script.replace(old, new)
+    Path("train.py").write_text(script)
+    project.set(python={"main": True, "arguments": ["--lr=0.1"]}, training={"data_shards": 1})
+    chosen = project.choose("python.sampler", "training.data_shards")
+    assert chosen == {"python.sampler": True, "training.data_shards": 4}
+
+
+def test_long_gan_is_unchanged_by_a_kill_at_any_collective(project):
+    project.write("ranks/lightning_gan.py").set(python={"form": "step", "sampler": True})
+    assert_kills_change_nothing(project)

@@ -1,0 +1,155 @@
+"""A script without ranks is refused if it breaks the contract or keeps hidden state."""
+
+import pytest
+import torch
+from support.projects import assert_contains
+
+# Lets a case scale the loss of the tiny script, by defining `factor`.
+SCALED_LOSS = """
+plain_loss, Network.gain, Network.calls = loss, 1.0, 0
+def factor(model, progress):
+    return model.gain
+def loss(model, batch, progress):
+    return plain_loss(model, batch, progress) * factor(model, progress)
+"""
+
+HIDDEN_STATE = {
+    "counter": (
+        """
+def factor(model, progress):
+    model.calls += 1
+    return model.calls""",
+        ["same micro-batch twice", "model.calls"],
+    ),
+    "global in after_step": (
+        """
+updates = 0
+def after_step(model, progress):
+    global updates
+    updates += 1
+    model.rare.mul_(1 - 0.1 / updates)""",
+        ["the weights", "train.updates", "get_extra_state"],
+    ),
+    "dataset with a position": (
+        """
+plain_sample, Points.loaded = Points.__getitem__, 0
+def next_sample(self, index):
+    self.loaded += 1
+    return plain_sample(self, self.loaded % len(self))
+Points.__getitem__ = next_sample""",
+        ["the samples of dataset()", "dataset.loaded"],
+    ),
+    "set_epoch that can't go back": (
+        """
+def set_epoch(self, epoch):
+    if epoch == 3:
+        self.noise = 0
+Points.set_epoch = set_epoch
+dataset = lambda: torch.utils.data.Subset(Points(80, 0.1), range(70))""",
+        ["set_epoch(0) is called", "dataset.dataset.noise"],
+    ),
+    "sample that each epoch changes": (
+        """
+def erased(self, index):
+    self.points[index][self.epoch] = 0
+    return self.points[index], 0, index
+Points.__getitem__, Points.epoch = erased, 0
+Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)""",
+        ["set_epoch(0) is called", "dataset.points"],
+    ),
+    "unseeded generator": (
+        "factor = lambda model, progress: random.Random().random()",
+        ["same micro-batch twice", "Draw random numbers"],
+    ),
+    "weight that loss changes": (
+        """
+def factor(model, progress):
+    model.rare.data *= 0.5
+    return 1""",
+        ["loss() changes model.rare", "after_step()"],
+    ),
+}
+
+BREACHES = {
+    "del optimizer": "must define optimizer(model, steps)",
+    "dataset = lambda: torch.utils.data.ChainDataset([])": "__getitem__ and __len__",
+    "optimizer = lambda model, steps: torch.optim.LBFGS(model.parameters())": "needs a closure",
+    "factor = lambda *_: torch.ones(2)": "a scalar tensor",
+    "evaluate = lambda model, batch: {'accuracy': 93}": "from 0 to 1",
+    "torch.optim.SGD(model().parameters()).step()": "trains while it is imported",
+}
+
+# Other tests have SGD, AdamW and NAdam. Older versions of torch lack Muon.
+OPTIMIZERS = "ASGD Adadelta Adafactor Adagrad Adam Adamax Muon RAdam RMSprop Rprop SparseAdam"
+
+
+@pytest.mark.parametrize("case", HIDDEN_STATE)
+def test_hidden_state_is_refused_with_its_name(project, case):
+    code, phrases = HIDDEN_STATE[case]
+    assert_contains(project.tiny(SCALED_LOSS, code).error(), *phrases)
+
+
+@pytest.mark.parametrize("code", BREACHES, ids=BREACHES.get)
+def test_breach_of_the_contract_is_refused_with_a_cure(project, code):
+    assert_contains(project.tiny(SCALED_LOSS, code).error(), BREACHES[code])
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in OPTIMIZERS.split() if hasattr(torch.optim, name)]
+)
+def test_long_every_optimizer_of_torch_continues_in_a_fresh_process(project, name):
+    code = f"""
+def optimizer(model, steps):
+    return torch.optim.{name}([p for p in model.parameters() if p.dim() == 2], lr=0.01)"""
+    assert project.tiny(code).validate()["trained_values"] == 96
+
+
+def test_released_script_may_use_the_names_of_the_newer_functions(project):
+    code = """
+def setup(): raise AssertionError
+def step(state, batch, progress): raise AssertionError
+def sampler(dataset): raise AssertionError"""
+    assert project.tiny(code).validate()["train_samples"] == 80
+
+
+def test_report_that_changes_a_weight_is_refused(project):
+    project.tiny("def report(model, progress):\n    model.rare.mul_(2)")
+    assert project.validate(["python.report"])["needed_keys"] == {"python.report": "true"}
+    assert_contains(project.set(python={"report": True}).error(), "report() changes model.rare")
+
+
+@pytest.mark.parametrize(
+    ("code", "parameters", "batch"),
+    [
+        ("BATCH_SIZE = 20", {}, 20),
+        ("from torch.utils.data import DistributedSampler\nBATCH_SIZE = 10", {}, 40),
+        ("dataset = lambda batch_size=20: Points(80, 0.1)", {"batch_size": 30}, 30),
+    ],
+    ids=["global", "per rank", "parameter"],
+)
+def test_batch_size_that_a_script_states_is_found(project, code, parameters, batch):
+    project.tiny(code).set(python={"parameters": parameters})
+    assert project.validate()["stated_batch"] == batch
+
+
+def test_every_collective_of_the_installed_torch_gets_a_warning(project):
+    code = """
+plain_loss = loss
+def loss(model, batch, progress):
+    dist = torch.distributed
+    gather = getattr(dist, 'all_gather_single', dist.all_gather_into_tensor)
+    gather(torch.ones(1), torch.ones(1))
+    return plain_loss(model, batch, progress)"""
+    assert_contains(project.tiny(code).warnings(), "() in train.py:", "sees only one of the 4")
+
+
+def test_long_collective_in_compiled_code_gets_its_warning_and_breaks_no_graph(project):
+    code = """
+plain_loss = loss
+@torch.compile(backend='eager', fullgraph=True)
+def total(value):
+    torch.distributed.all_reduce(value)
+    return value / torch.distributed.get_world_size()
+def loss(model, batch, progress):
+    return plain_loss(model, batch, progress) * total(torch.ones(()))"""
+    assert_contains(project.tiny(code).warnings(), "all_reduce() in train.py:")
