@@ -92,8 +92,12 @@ def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(projec
         script = script.replace(old, new)
     Path("train.py").write_text(script)
     project.set(python={"main": True, "arguments": ["--lr=0.1"]}, training={"data_shards": 1})
-    chosen = project.choose("python.sampler", "training.data_shards")
-    assert chosen == {"python.sampler": True, "training.data_shards": 4}
+    chosen = project.choose("python.sampler", "training.data_shards", "training.global_batch")
+    assert chosen == {
+        "python.sampler": True,
+        "training.data_shards": 4,
+        "training.global_batch": 12,
+    }
 
 
 def test_long_gan_is_unchanged_by_a_kill_at_any_collective(project):

@@ -16,7 +16,9 @@ class CheckingTrainer(transformers.Seq2SeqTrainer):
             model(**inputs)
         outputs = model(**inputs)
         similarities = outputs.logits @ outputs.logits.mT
-        assert similarities.dtype == torch.float32, "only the model runs in bf16"
+        # Older Trainers enable autocast for this whole method on CPUs.
+        if not getattr(self, "use_cpu_amp", False):
+            assert similarities.dtype == torch.float32, "only the model runs in bf16"
         # This fails if autocast has kept the weights of the pass without gradients.
         torch.autograd.grad(
             outputs.loss, model.model.encoder.layers[0].fc1.weight, retain_graph=True
