@@ -19,7 +19,12 @@ from convoy_worker.state.handover import Handover
 def import_script(
     spec_json: str, has_ranks: bool, on_gpu: bool, classes: int | None, data_shards: int
 ) -> LossReplica | RankReplica:
-    """`classes` is given only if the data comes from Convoy's own readers."""
+    """Imports the script that the job spec names, and returns this worker's *replica* of it.
+
+    With `has_ranks`, each of the `data_shards` (the fixed parts of a batch) acts as one
+    `torch.distributed` rank. `classes` is the number of classes, and is given only if the data
+    comes from Convoy's own readers.
+    """
     replica_type = RankReplica if has_ranks else LossReplica
     return replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
 
@@ -30,10 +35,12 @@ def create_checks(replica: LossReplica | RankReplica) -> Checks:
 
 
 def create_handover(replica: LossReplica | RankReplica) -> Handover:
+    """Creates the buffers through which one worker sends its training state to another."""
     return Handover(replica.device)
 
 
 def create_trial(checks: Checks) -> Trial:
+    """Creates the single-process test of a script that `convoy new` and `convoy validate` run."""
     return Trial(checks)
 
 
@@ -42,4 +49,7 @@ def start_profiler(on_gpu: bool) -> Profiler:
 
 
 def wait_for_batch(source: BatchSource) -> None:
-    source()
+    """Blocks until the batch is loaded, and discards it. Rust calls this to warm up the loader
+    processes, since datasets often open their files on first use.
+    """
+    source()  # A source is a function that waits for its batch and returns it.

@@ -36,10 +36,10 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
-            found = "does not set this key" if given is None else f"has {json.dumps(given)}"
+            spec_state = "does not set this key" if given is None else f"has {json.dumps(given)}"
             self.script.warnings.append(
-                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found}. "
-                "The spec takes precedence, so change it to match the Trainer"
+                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec "
+                f"{spec_state}. The spec takes precedence, so change it to match the Trainer"
             )
 
     def state_optional(self, key: str, value: object | None) -> None:
@@ -64,22 +64,20 @@ class Recipe:
     ) -> None:
         """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
         shard, or is split into several if the job needs more shards for its workers.
+
+        `size` is the batch size on each of the Trainer's `devices`, and `accumulation` the number
+        of batches that each device processes per optimizer step.
         """
         batches_per_step = accumulation * devices
         shards = self.script.training["data_shards"]
-        # Choose the fewest equal parts per batch that give at least the requested number of shards.
-        divisors = (
-            [
-                parts
-                for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1)
-                if size % parts == 0
-            ]
-            if may_split
-            else [1]
-        )
-        parts = next(
-            (parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1]
-        )
+        divisors = [1]
+        if may_split:
+            max_parts = max(size // MIN_SHARD_SAMPLES, 1)
+            divisors = [parts for parts in range(1, max_parts + 1) if size % parts == 0]
+        # Choose the fewest equal parts per batch that give at least the requested number of shards,
+        # or else as many as possible.
+        sufficient = [parts for parts in divisors if parts * batches_per_step >= shards]
+        parts = sufficient[0] if sufficient else divisors[-1]
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
         shard_size = self.shard_size()
@@ -115,10 +113,11 @@ class Recipe:
     def state_length(
         self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None
     ) -> None:
-        has_whole_epochs = steps % steps_per_pass == 0 and evaluate_every_steps in (
-            None,
-            steps_per_pass,
-        )
+        """Declares the length in epochs if possible, or else in steps. A *pass* is one of the
+        Trainer's epochs, that is, one pass over the training data.
+        """
+        evaluates_once_per_pass = evaluate_every_steps in (None, steps_per_pass)
+        has_whole_epochs = steps % steps_per_pass == 0 and evaluates_once_per_pass
         if has_whole_epochs and "steps" not in self.script.training:
             self.state("training.epochs", steps // steps_per_pass)
             return
@@ -126,6 +125,7 @@ class Recipe:
         self.state("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
 
     def state_ranking(self, metric: str, is_highest_best: bool) -> None:
+        """Declares the metric that selects the best epoch."""
         self.state("training.best_by", metric)
         if metric not in STANDARD_METRICS:
             self.state("training.best_is", "highest" if is_highest_best else "lowest")
@@ -133,11 +133,9 @@ class Recipe:
 
 def sampler_of(loader: Any) -> Any:
     """The loader's sampler. A plain BatchSampler is unwrapped, since Convoy forms the batches."""
-    return (
-        loader.batch_sampler.sampler
-        if type(loader.batch_sampler) is data.BatchSampler
-        else loader.batch_sampler
-    )
+    if type(loader.batch_sampler) is data.BatchSampler:
+        return loader.batch_sampler.sampler
+    return loader.batch_sampler
 
 
 def batch_count(loader: Any) -> int | None:

@@ -1,4 +1,9 @@
-"""Chooses the adapter for a script. It is imported only then, since it imports its framework."""
+"""Chooses the *adapter* for a Hugging Face or Lightning script: the code that builds the functions
+that Convoy calls, such as `model()` and `loss()`, out of the framework's objects.
+
+An adapter is imported only once it is chosen, because it imports libraries that other scripts may
+not have installed.
+"""
 
 import sys
 
@@ -10,11 +15,14 @@ LIGHTNING_PACKAGES = ("lightning", "pytorch_lightning")
 
 def adapt(script: Script) -> None:
     """Adds the functions that an adapter supplies for Hugging Face or Lightning, if any."""
+    # The script's intercepted call of `Trainer.train()` or `Trainer.fit()`, if it made one.
     call = script.trainer_call
-    # Each form is named after its main function.
+    # The form is "loss" or "step", after the function that trains. A script that defines that
+    # function itself needs no adapter, even if it imports Lightning.
     has_main_function = script.form in script.functions
     lightning_packages = [name for name in LIGHTNING_PACKAGES if name in sys.modules]
     if call and not call.is_lightning:
+        # The only other Trainer that Convoy intercepts is Hugging Face's.
         check_version(script, versions.TRANSFORMERS, "transformers")
         from convoy_worker.frameworks.hugging_face import adapter
 
@@ -27,6 +35,7 @@ def adapt(script: Script) -> None:
 
 
 def check_version(script: Script, library: versions.Library, package: str) -> None:
+    """Rejects an unsupported version of the imported `package`, and adds any notes about it."""
     installed = getattr(sys.modules[package], "__version__", "")
     library.require(installed)
     script.notes += library.notes(installed)

@@ -36,13 +36,11 @@ class Evaluation:
                 "metrics) to update them"
             )
         # The metrics by name. A single metric or collection gets the name "".
-        self.named: dict[str, Any] = (
-            dict(self.metrics)
-            if isinstance(self.metrics, dict)
-            else {}
-            if self.metrics is None
-            else {"": self.metrics}
-        )
+        self.named: dict[str, Any] = {}
+        if isinstance(self.metrics, dict):
+            self.named = dict(self.metrics)
+        elif self.metrics is not None:
+            self.named = {"": self.metrics}
         for metric in self.named.values():
             if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
                 raise ScriptError(
@@ -91,11 +89,10 @@ class Evaluation:
         for name, value in (results or {}).items():
             # A value is either a (sum, count) pair or a mean over the batch's samples.
             is_pair = isinstance(value, tuple | list) and len(value) == 2
-            total, count = (
-                (as_number(name, value[0]), as_number(name, value[1]))
-                if is_pair
-                else (as_number(name, value) * samples, samples)
-            )
+            if is_pair:
+                total, count = as_number(name, value[0]), as_number(name, value[1])
+            else:
+                total, count = as_number(name, value) * samples, samples
             self.sums.append((name, total, count))
 
     def enter_shard(self, shard: int | None) -> None:
@@ -112,9 +109,8 @@ class Evaluation:
         """Describes each result of the current shard, for comparisons."""
         digests = {name: repr((total, count)) for name, total, count in add_up(self.sums)}
         for index, metric in enumerate(self.all_metrics()):
-            digests[f"metric {index} ({type(metric).__name__})"] = digest(
-                Encoder(copy_states(metric)).tensors.values()
-            )
+            tensors = Encoder(copy_states(metric)).tensors
+            digests[f"metric {index} ({type(metric).__name__})"] = digest(tensors.values())
         return digests
 
     def export(self) -> Tensor:
@@ -124,37 +120,29 @@ class Evaluation:
 
     def merge(self, exports: list[Tensor]) -> dict[str, float]:
         """The metrics over the shards of all workers."""
-        shards = {
-            shard: result
-            for packed in exports
-            for shard, result in Decoder(unpack(packed), self.device, {}).value.items()
-        }
+        shards: dict[int, Any] = {}
+        for packed in exports:
+            shards.update(Decoder(unpack(packed), self.device, {}).value)
         # Per shard, in shard order: its rows of sums, and its list with a state per metric.
         sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
         # The outputs of all batches, keyed by each batch's first sample.
         outputs = dict(batch for parts in shards.values() for batch in parts[2:])
-        results = {
-            name: total / count if count else float("nan")
-            for name, total, count in add_up([row for rows in sums for row in rows])
-        }
+        all_rows = [row for rows in sums for row in rows]
+        results = {}
+        for name, total, count in add_up(all_rows):
+            results[name] = total / count if count else float("nan")
         for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
             merge_states(metric, metric_states)
-        summary = (
-            self.script.call("summarize", self.metrics)
-            if "summarize" in self.script.functions
-            else self.scalars()
-        )
+        if "summarize" in self.script.functions:
+            summary = self.script.call("summarize", self.metrics)
+        else:
+            summary = self.scalars()
         if outputs and self.script.summarize_outputs:
-            summary = self.script.summarize_outputs(
-                [outputs[first_sample] for first_sample in sorted(outputs)]
-            )
+            ordered_outputs = [outputs[first_sample] for first_sample in sorted(outputs)]
+            summary = self.script.summarize_outputs(ordered_outputs)
         results.update((name, as_number(name, value)) for name, value in summary.items())
         self.begin()
-        # "Loss" and "Accuracy" are recognized in any case; other names are kept as they are.
-        return {
-            str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value
-            for name, value in results.items()
-        }
+        return {standard_name(str(name)): value for name, value in results.items()}
 
     def scalars(self) -> dict[str, Any]:
         """Computes the metrics and returns those that are a single number."""
@@ -162,11 +150,10 @@ class Evaluation:
         for name, metric in self.named.items():
             value = metric.compute()
             prefix = f"{name}." if len(self.named) > 1 else ""
-            results.update(
-                {prefix + key: item for key, item in value.items()}
-                if isinstance(value, Mapping)
-                else {name or type(metric).__name__: value}
-            )
+            if isinstance(value, Mapping):
+                results.update({prefix + key: item for key, item in value.items()})
+            else:
+                results[name or type(metric).__name__] = value
         # Exclude the per-class results of mean average precision by name, because they look like
         # scalars if there is only one class.
         return {
@@ -174,6 +161,11 @@ class Evaluation:
             for name, value in results.items()
             if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))
         }
+
+
+def standard_name(name: str) -> str:
+    """Recognizes "Loss" and "Accuracy" in any case, and keeps other names as they are."""
+    return name.lower() if name.lower() in ("loss", "accuracy") else name
 
 
 def as_number(name: str, value: Any) -> float:
@@ -212,9 +204,7 @@ def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
             setattr(metric, name, reduction(stacked) if reduction else stacked)
     # Mark the metric as updated, drop its cached result, and stop compute() from synchronizing
     # state that is already merged.
-    metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = (
-        len(states),
-        None,
-        False,
-        False,
-    )
+    metric._update_count = len(states)
+    metric._computed = None
+    metric._to_sync = False
+    metric.sync_on_compute = False

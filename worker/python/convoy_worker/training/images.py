@@ -28,11 +28,11 @@ class ImageTooLarge(Exception):
 
 
 def encode(name: str, image: Any) -> bytes:
-    file = (
-        encode_figure(image)
-        if hasattr(image, "savefig")
-        else encode_pixels(as_grid(as_bytes(as_batch(name, image))))
-    )
+    if hasattr(image, "savefig"):  # A Matplotlib figure.
+        file = encode_figure(image)
+    else:
+        batch = as_bytes(as_batch(name, image))
+        file = encode_pixels(as_grid(batch))
     if len(file) > MAX_FILE_BYTES:
         raise ImageTooLarge(f"its file is larger than {MAX_FILE_BYTES >> 20} MiB")
     return file
@@ -57,14 +57,11 @@ def encode_pixels(planes: Tensor) -> bytes:
 
 def as_batch(name: str, image: Any) -> Tensor:
     """Converts any supported image except a figure to a tensor of shape [N, 3, H, W]."""
-    if hasattr(image, "convert") and hasattr(image, "tobytes"):
+    if hasattr(image, "convert") and hasattr(image, "tobytes"):  # A PIL image.
         check_size(image.width, image.height)
         content = bytearray(image.convert("RGB").tobytes())
-        return (
-            torch.frombuffer(content, dtype=torch.uint8)
-            .view(1, image.height, image.width, 3)
-            .permute(0, 3, 1, 2)
-        )
+        pixels = torch.frombuffer(content, dtype=torch.uint8)
+        return pixels.view(1, image.height, image.width, 3).permute(0, 3, 1, 2)
     if not isinstance(image, Tensor) and hasattr(image, "__array__"):
         # Copy the array, since it may have negative strides, which torch does not support.
         image = torch.from_numpy(image.__array__().copy())
@@ -100,6 +97,7 @@ def as_bytes(batch: Tensor) -> Tensor:
 
 
 def as_grid(batch: Tensor) -> Tensor:
+    """Arranges a batch [N, C, H, W] in a roughly square grid, as one image with channels first."""
     count, channels, height, width = batch.shape
     columns = math.ceil(math.sqrt(count))
     rows = math.ceil(count / columns)

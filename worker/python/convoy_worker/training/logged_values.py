@@ -51,6 +51,7 @@ class ShardValues:
             else:
                 self.values[name] = number
         self.unread_names = list(on_gpu)
+        # Either empty, or one vector with a value for each of `unread_names`.
         self.unread = [torch.stack(list(on_gpu.values()))] if on_gpu else []
 
     def complete(self, vectors: list[list[float]]) -> list[tuple[str, float]]:
@@ -76,10 +77,11 @@ def as_scalar(value: Any) -> float | Tensor | None:
     if isinstance(value, Real):
         return float(value)
     if not isinstance(value, Tensor):
-        is_numpy_number = (
-            getattr(value, "size", None) == 1
-            and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf"
-        )
+        if getattr(value, "size", None) != 1:
+            return None
+        # NumPy's kinds "b", "i", "u" and "f" are booleans, integers, unsigned integers and floats.
+        dtype = getattr(value, "dtype", None)
+        is_numpy_number = getattr(dtype, "kind", "?") in "biuf"
         return float(value.item()) if is_numpy_number else None
     if value.is_complex() or (value.numel() != 1 and (value.ndim != 1 or not len(value))):
         return None
@@ -91,19 +93,24 @@ def as_scalar(value: Any) -> float | Tensor | None:
 
 
 def describe(value: Any) -> str:
-    return (
-        f"tensor with {value.ndim} dimensions"
-        if isinstance(value, Tensor)
-        else type(value).__name__
-    )
+    if isinstance(value, Tensor):
+        return f"tensor with {value.ndim} dimensions"
+    return type(value).__name__
 
 
 def read_with_values(
     vectors: list[Tensor], shards: list[ShardValues]
 ) -> tuple[list[list[Any]], list[list[tuple[str, float]]]]:
-    """Reads `vectors` and the values of each shard with one wait for the GPU."""
-    lists = read_vectors([*vectors, *(vector for shard in shards for vector in shard.unread)])
-    unread = iter(lists[len(vectors) :])
-    return lists[: len(vectors)], [
-        shard.complete([next(unread) for _ in shard.unread]) for shard in shards
-    ]
+    """Reads `vectors` and the values of each shard with one wait for the GPU. Returns the vectors
+    as lists, and each shard's (name, value) pairs.
+    """
+    all_vectors = list(vectors)
+    for shard in shards:
+        all_vectors += shard.unread
+    lists = read_vectors(all_vectors)
+    shard_lists = iter(lists[len(vectors) :])
+    shard_values = []
+    for shard in shards:
+        own_lists = [next(shard_lists) for _ in shard.unread]
+        shard_values.append(shard.complete(own_lists))
+    return lists[: len(vectors)], shard_values

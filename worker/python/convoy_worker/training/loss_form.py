@@ -19,9 +19,8 @@ def build_model(script: Script) -> nn.Module:
         model = model.module
     if not isinstance(model, nn.Module):
         raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
-    if lazy := [
-        name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)
-    ]:
+    lazy = [name for name, value in model.named_parameters() if nn.parameter.is_lazy(value)]
+    if lazy:
         raise ScriptError(
             f"the shape of {list_names(lazy)} is not known yet: call the model once in model() to "
             "initialise its lazy layers"
@@ -82,13 +81,12 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
     ):
         return loss.float().mean(), sample_results(loss)
     if not isinstance(loss, Tensor) or loss.numel() != 1:
-        found = (
-            f"a tensor of shape {list(loss.shape)}"
-            if isinstance(loss, Tensor)
-            else type(loss).__name__
-        )
+        if isinstance(loss, Tensor):
+            description = f"a tensor of shape {list(loss.shape)}"
+        else:
+            description = type(loss).__name__
         raise ScriptError(
             "loss() must return a scalar tensor (the batch mean) or one loss per sample, not "
-            f"{found}"
+            f"{description}"
         )
     return loss.float().reshape(()), None

@@ -66,6 +66,7 @@ class Replica(ABC):
         self.python = spec["python"]
         self.training = spec["training"]
         self.data_shards = self.training["data_shards"] = data_shards
+        # Whether `SampleCheck` goes on comparing samples after its first comparison.
         self.keeps_comparing = spec.get("checks", {}).get("recompute_every_steps") != 0
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
         self.device = torch.device("cuda:0" if on_gpu else "cpu")
@@ -76,23 +77,20 @@ class Replica(ABC):
         if on_gpu:
             torch.cuda.init()
         self.seeder = Seeder(self.training["seed"])
+        # The values that a script's functions receive if they have a parameter of that name.
         provided = {
             "epochs": self.training["epochs"],
             "global_batch": self.training["global_batch"],
             "device": self.device,
         }
+        if classes:
+            provided["classes"] = classes
         path = Path(self.python["script"]).absolute()
         self.warning_log = WarningLog()
         self.join_world(path)
         self.seeder.seed("import")
         self.sources = Sources(self.warning_log.warn)
-        self.script = Script(
-            path,
-            spec,
-            provided | ({"classes": classes} if classes else {}),
-            self.warning_log,
-            adapt,
-        )
+        self.script = Script(path, spec, provided, self.warning_log, adapt)
         self.script.notes += versions.PYTHON.notes(platform.python_version())
         self.script.notes += versions.TORCH.notes(torch.__version__)
         self.adapt_script()
@@ -100,14 +98,13 @@ class Replica(ABC):
         self.sampler: Sampler | None = None
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
-        if (
-            (self.script.has_ranks or self.sampler)
-            and not self.script.is_main
-            and (stated := stated_batch(self.script, data_shards))
-        ):
-            # Such scripts tend to rely on their batch size, so even a trial run needs it. Round it
-            # up to a multiple of the number of data shards.
-            need("training.global_batch", stated + -stated % data_shards)
+        if (self.script.has_ranks or self.sampler) and not self.script.is_main:
+            stated = stated_batch(self.script, data_shards)
+            if stated:
+                # Such scripts tend to rely on their batch size, so even a trial run needs it. Round
+                # it up to a multiple of the number of data shards.
+                padding = -stated % data_shards
+                need("training.global_batch", stated + padding)
 
     @abstractmethod
     def join_world(self, script: Path) -> None:
@@ -162,7 +159,7 @@ class Replica(ABC):
         self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]
     ) -> Any:
         """Calls `function` with the first argument of the script's `evaluate`. Leaves the buffers
-        and flags unchanged.
+        and *flags* (each module's `training` and each parameter's `requires_grad`) unchanged.
         """
 
     @abstractmethod
@@ -204,17 +201,10 @@ class Replica(ABC):
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
-        script.warnings.extend(
-            fork_warnings(
-                Attributes(
-                    {"dataset": datasets.training, "validation_dataset": datasets.validation},
-                    modules,
-                )
-            )
-        )
-        self.loader = Loader(
-            SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes
-        )
+        dataset_roots = {"dataset": datasets.training, "validation_dataset": datasets.validation}
+        script.warnings.extend(fork_warnings(Attributes(dataset_roots, modules)))
+        sample_check = SampleCheck(datasets, modules, rules, self.warning_log.warn)
+        self.loader = Loader(sample_check.load, loader_processes)
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
 
@@ -279,11 +269,9 @@ class Replica(ABC):
         return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
 
     def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:
-        return (
-            self.debugger.examining_exceptions(subject)
-            if self.debugger
-            else contextlib.nullcontext()
-        )
+        if self.debugger:
+            return self.debugger.examining_exceptions(subject)
+        return contextlib.nullcontext()
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
@@ -304,6 +292,7 @@ class Replica(ABC):
         return torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
 
     def begin_evaluation(self, steps: int) -> None:
+        # The evaluation gets the progress of the last step that was completed.
         self.script.provided["progress"] = self.progress(max(steps - 1, 0))
         self.evaluation.begin()
 
@@ -323,9 +312,8 @@ class Replica(ABC):
             with torch.no_grad(), self.autocast():
                 return self.script.call("report", model, self.progress(max(steps - 1, 0)))
 
-        save_images(
-            self.run_in_eval_mode(call_report, 0, ("report",)), steps, self.warning_log.warn_once
-        )
+        images = self.run_in_eval_mode(call_report, shard=0, seed=("report",))
+        save_images(images, steps, self.warning_log.warn_once)
 
     def call_evaluate(self, model: Any, batch: Any) -> Any:
         script = self.script
@@ -351,11 +339,10 @@ class Replica(ABC):
     def check_monitors(self, names: list[str]) -> None:
         for monitor in self.monitors():
             if monitor not in names:
-                cure = (
-                    f'set its "monitor" to one of {", ".join(names)}'
-                    if names
-                    else "define validation_dataset()"
-                )
+                if names:
+                    cure = f'set its "monitor" to one of {", ".join(names)}'
+                else:
+                    cure = "define validation_dataset()"
                 raise ScriptError(
                     f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}"
                 )

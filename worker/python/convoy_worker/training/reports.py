@@ -19,7 +19,9 @@ MAX_NAME_BYTES = 64
 
 
 def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
-    """An image that exceeds a limit or can't be written causes only a warning."""
+    """Saves what `report()` has `returned` after `steps` steps. An image that exceeds a limit or
+    can't be written causes only a warning.
+    """
     if not isinstance(returned, Mapping | None):
         raise ScriptError(
             'report() must return a dict of images, such as {"samples": tensor}, or None, not '
@@ -50,10 +52,14 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
 
 
 def save_model_files(script: Script) -> None:
-    """Each worker that reports saves these once, since earlier copies may be on a lost node."""
+    """Saves the files that are needed besides the weights to load a Hugging Face model. Each worker
+    that reports saves them once, since earlier copies may be on a lost node.
+    """
+    # Only the Hugging Face adapter sets this callback.
     if script.save_model_files:
         try:
             script.save_model_files(OUTPUT_FOLDER)
+            # Clear the callback, so that later reports skip this. After an error, they try again.
             script.save_model_files = None
         except OSError as error:
             script.warn_once(
@@ -63,11 +69,13 @@ def save_model_files(script: Script) -> None:
 
 def image_path(name: str, steps: int) -> Path:
     encoded = quote(name, safe="")
+    # `quote` keeps dots, but a leading one would hide the file.
     visible = f"%2E{encoded[1:]}" if encoded.startswith(".") else encoded
     return OUTPUT_FOLDER / "images" / f"step-{steps:08}" / f"{visible}.png"
 
 
 def write_whole(path: Path, content: bytes) -> None:
+    """Writes the file atomically, so that no reader sees only a part of it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     # Use a unique temporary name, because a worker that was evicted from the job may still be
     # writing the same image.

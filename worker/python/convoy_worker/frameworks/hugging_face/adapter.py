@@ -72,6 +72,7 @@ class Adapter:
         # random generators to seed.
         vars(script.module)["data_collator()"] = self.train_loader.collate_fn
         script.ignored_objects.append(self.trainer.state)
+        # What the script passes to `Trainer.log` during `loss`. The patch below fills it.
         self.logged: dict[str, Any] = {}
         patches.HUGGING_FACE_LOG.replace(
             lambda _trainer, values, *_, **__: self.logged.update(values)
@@ -82,11 +83,12 @@ class Adapter:
                 "it without streaming=True"
             )
         sampler = sampler_of(self.train_loader)
-        if (
-            not isinstance(sampler, data.RandomSampler)
-            or len(sampler) != len(self.train_loader.dataset)
-            or sampler.replacement
-        ):
+        is_plain_shuffle = (
+            isinstance(sampler, data.RandomSampler)
+            and len(sampler) == len(self.train_loader.dataset)
+            and not sampler.replacement
+        )
+        if not is_plain_shuffle:
             need("python.sampler", True)
             if not script.has_sampler:
                 script.warnings.append(
@@ -108,7 +110,8 @@ class Adapter:
             and not model.is_gradient_checkpointing
         ):
             model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
-        if dtype := AUTOCAST_TYPES.get(self.script.training["precision"]):
+        dtype = AUTOCAST_TYPES.get(self.script.training["precision"])
+        if dtype:
             # Disable the cast cache: a weight that was cast in a pass without gradients would stay
             # cached, without its gradient, for the whole data shard.
             autocast = torch.autocast(self.device_type, dtype, cache_enabled=False)
@@ -161,18 +164,16 @@ class Adapter:
         # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
         # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
         # the loss divides by that count.
-        scale = (
-            trainer.args.gradient_accumulation_steps
-            if sums_accumulated_losses(trainer, items)
-            else 1
-        )
+        scale = 1
+        if sums_accumulated_losses(trainer, items):
+            scale = trainer.args.gradient_accumulation_steps
+        scaled_items = None if items is None else items * scale
         with self.in_full_precision(), trainer.compute_loss_context_manager():
-            loss = trainer.compute_loss(
-                model, inputs, num_items_in_batch=None if items is None else items * scale
-            )
+            loss = trainer.compute_loss(model, inputs, num_items_in_batch=scaled_items)
         return self.logged | {"loss": loss * scale}
 
     def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
+        # Evaluation follows the step, so it sees the step as completed.
         self.set_position(progress.step + 1)
         with self.in_full_precision():
             return self.predict(model, batch)
@@ -191,6 +192,7 @@ class Adapter:
         return BatchOutputs(means, copy_to_host((predictions, labels)))
 
     def compute_metrics(self, outputs: list[Any]) -> dict[str, Any]:
+        """Runs the script's `compute_metrics` on what `predict` kept from all batches."""
         predictions = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
         labels = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
         for batch_predictions, batch_labels in outputs:
@@ -202,7 +204,8 @@ class Adapter:
             )
         )
         numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
-        if others := [name for name, value in metrics.items() if not is_number(value)]:
+        others = [name for name, value in metrics.items() if not is_number(value)]
+        if others:
             self.script.warn_once(
                 "these results of compute_metrics are not scalars, so they are not recorded: "
                 f"{', '.join(others)}"
@@ -298,8 +301,10 @@ def copy_to_host(value: Any) -> Any:
     """Copies nested tensors to the CPU, and turns mappings into dicts that workers can exchange."""
     if isinstance(value, Mapping):
         return {key: copy_to_host(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return (tuple if isinstance(value, tuple) else list)(map(copy_to_host, value))
+    if isinstance(value, tuple):
+        return tuple(map(copy_to_host, value))
+    if isinstance(value, list):
+        return list(map(copy_to_host, value))
     return value.to("cpu", copy=True) if isinstance(value, torch.Tensor) else value
 
 

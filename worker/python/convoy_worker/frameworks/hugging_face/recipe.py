@@ -50,26 +50,28 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     recipe.state_batch(
         size,
         accumulation,
-        1,
-        trainer.model,
+        devices=1,
+        model=trainer.model,
         may_split=sampler_of(loader) is not loader.batch_sampler,
     )
     recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
     batches = batch_count(loader) or len(loader.dataset) / size
+    # A pass is one of the Trainer's epochs.
     steps_per_pass = math.ceil(batches / accumulation)
-    steps = (
-        arguments.max_steps
-        if arguments.max_steps > 0
-        else math.ceil(arguments.num_train_epochs * steps_per_pass)
-    )
+    if arguments.max_steps > 0:
+        steps = arguments.max_steps
+    else:
+        steps = math.ceil(arguments.num_train_epochs * steps_per_pass)
     recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
     # Only suggest the seed. The script has already used it, so a different seed in the spec is not
     # a conflict.
     need("training.seed", arguments.seed)
-    precisions = {"bf16": arguments.bf16, "f16": arguments.fp16}
-    recipe.state_optional(
-        "training.precision", next((name for name, is_on in precisions.items() if is_on), None)
-    )
+    precision = None
+    if arguments.bf16:
+        precision = "bf16"
+    elif arguments.fp16:
+        precision = "f16"
+    recipe.state_optional("training.precision", precision)
     clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
     recipe.state_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
     if arguments.metric_for_best_model and trainer.eval_dataset is not None:
@@ -81,11 +83,8 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         "these TrainingArguments have no effect",
         [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)],
     )
-    base = (
-        transformers.Seq2SeqTrainer
-        if isinstance(trainer, transformers.Seq2SeqTrainer)
-        else transformers.Trainer
-    )
+    is_seq2seq = isinstance(trainer, transformers.Seq2SeqTrainer)
+    base = transformers.Seq2SeqTrainer if is_seq2seq else transformers.Trainer
     overridden = [
         name
         for name in UNUSED_METHODS
@@ -102,22 +101,15 @@ def evaluation_interval(arguments: Any, steps: int) -> int | None:
     if arguments.eval_strategy != "steps":
         return None
     # A value below 1 is a fraction of all steps.
-    return (
-        math.ceil(arguments.eval_steps * steps)
-        if arguments.eval_steps < 1
-        else int(arguments.eval_steps)
-    )
+    if arguments.eval_steps < 1:
+        return math.ceil(arguments.eval_steps * steps)
+    return int(arguments.eval_steps)
 
 
 def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
-    stopper = next(
-        (
-            callback
-            for callback in callbacks
-            if isinstance(callback, transformers.EarlyStoppingCallback)
-        ),
-        None,
-    )
+    stopper_type = transformers.EarlyStoppingCallback
+    stoppers = [callback for callback in callbacks if isinstance(callback, stopper_type)]
+    stopper = stoppers[0] if stoppers else None
     recipe.state_optional("training.patience", stopper.early_stopping_patience if stopper else None)
     if stopper and stopper.early_stopping_threshold:
         recipe.script.warnings.append(
@@ -130,4 +122,5 @@ def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
 
 
 def metric_name(name: str) -> str:
+    """Convoy's name for a metric, which lacks the prefix that the Trainer adds."""
     return name.removeprefix("eval_")

@@ -82,6 +82,7 @@ class Adapter:
             vars(self.trainer).pop(name, None)
 
     def all_gather(self, tensor: Any, **_: Any) -> Any:
+        """Stands in for `self.all_gather` without ranks, where there is nothing to gather."""
         self.script.note_collective("all_gather")
         return tensor
 
@@ -142,6 +143,7 @@ class Adapter:
         takes_iterator = hooks.takes(module.training_step, "dataloader_iter")
         if not overrides(module, "training_step") or takes_iterator:
             raise ScriptError(f"{name} needs a training_step(batch, batch_idx)")
+        # In the "loss" form Convoy updates the weights, and in the "step" form the script does.
         form = "loss" if module.automatic_optimization else "step"
         if form != self.script.form:
             need("python.form", form)
@@ -186,6 +188,7 @@ class Adapter:
         return loaders.read_loader(self.script, source, hook)
 
     def read_training_loader(self, loader: Any) -> None:
+        """Records the loader's batch size. `MainAdapter` also reads the Trainer's settings here."""
         self.script.loader_batch_size = loader.batch_size
 
     @cached_property
@@ -247,6 +250,7 @@ class Adapter:
         return {path: child for path, child in children if isinstance(child, Metric)}
 
     def metrics(self) -> dict[str, Any]:
+        """The metrics that Convoy merges across workers, including the calls of `self.log`."""
         return {"self.log": self.records, **self.module_metrics}
 
     def epoch_progress(self, progress: Progress) -> Progress:
@@ -256,12 +260,13 @@ class Adapter:
     def enter(self, model: Any, progress: Progress, training: bool) -> None:
         """Updates the stand-in trainer before a training or validation hook runs."""
         progress = self.epoch_progress(progress)
+        # Validation follows the step, so it sees the step as completed.
+        global_step = progress.step if training else progress.step + 1
         # With ranks, the module has a trainer of its own.
         for trainer in (self.trainer, model.trainer):
-            # Validation follows the step, so it sees the step as completed.
             vars(trainer).update(
                 current_epoch=progress.epoch,
-                global_step=progress.step + (not training),
+                global_step=global_step,
                 is_last_batch=progress.ends_epoch,
             )
             trainer.training = training
@@ -314,6 +319,7 @@ class Adapter:
 
     def evaluate(self, model: Any, batch: Any, progress: Progress) -> None:
         self.enter(model, progress, training=False)
+        # `Evaluation` resets all metrics, and so the records, between data shards.
         starts_shard = not self.records.batches
         if starts_shard:
             model.on_validation_epoch_start()
@@ -331,6 +337,9 @@ class Adapter:
         self.records.update(logged, collected)
 
     def summarize(self, metrics: Any, progress: Progress) -> dict[str, Any]:
+        """Returns the validation results, once all workers' metrics are merged. `metrics` is
+        unused, since it holds the same objects as `self.records` and `self.module_metrics`.
+        """
         has_hook = overrides(self.module, "on_validation_epoch_end")
         module = self.module
         if has_hook and self.script.has_ranks:

@@ -33,7 +33,9 @@ class ModuleAttributes:
     """Saves the attributes that consist of numbers, strings, tensors and arrays; ignores others."""
 
     def __init__(self, module: Any, global_ids: set[int]) -> None:
+        # This is the module's own `__dict__`, so changing it changes the module.
         self.attributes: dict[str, Any] = vars(module)
+        # Leave out Lightning's own attributes, the hyperparameters, and long data.
         self.excluded = {
             *vars(lightning_package(module).LightningModule()),
             "_hparams",
@@ -66,25 +68,27 @@ class ModuleAttributes:
         }
 
     def storable(self) -> dict[str, Any]:
-        storable = {
-            name: value for name, value in self.own_attributes().items() if is_storable(value)
-        }
-        return {
-            name: value
-            for name, value in storable.items()
-            if name in self.initial or may_be_added(value)
-        }
+        """The attributes that `state_dict` covers, with their current values."""
+        storable = {}
+        for name, value in self.own_attributes().items():
+            if is_storable(value) and (name in self.initial or may_be_added(value)):
+                storable[name] = value
+        return storable
 
     def saved_names(self) -> set[str]:
-        return {
-            *self.storable(),
-            *(name for name, value in self.objects.items() if self.attributes.get(name) is value),
-        }
+        """The names of the storable attributes, and of the `objects` that no step has replaced."""
+        names = set(self.storable())
+        for name, value in self.objects.items():
+            if self.attributes.get(name) is value:
+                names.add(name)
+        return names
 
     def state_dict(self) -> dict[str, Any]:
-        if names := [name for name, value in self.initial.items() if not is_storable(value)]:
+        # A step may have changed an initial container in place.
+        unstorable = [name for name, value in self.initial.items() if not is_storable(value)]
+        if unstorable:
             raise ScriptError(
-                f"a step puts an object into self.{names[0]}, which can't be stored in a "
+                f"a step puts an object into self.{unstorable[0]}, which can't be stored in a "
                 "checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
         described = self.values.describe(StateParts(self.initial | self.storable()))
@@ -94,11 +98,9 @@ class ModuleAttributes:
         # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
         # parameters.
         for name, initial in self.initial_arrays.items():
-            if (
-                changed[name] is self.initial[name]
-                and changed[name].shape == initial.shape
-                and (changed[name] == initial).all()
-            ):
+            current = changed[name]
+            is_same_object = current is self.initial[name]
+            if is_same_object and current.shape == initial.shape and (current == initial).all():
                 del changed[name]
         return described
 
@@ -112,13 +114,9 @@ class ModuleAttributes:
         # ones. An attribute that remains is overwritten only if it was saved.
         for name in self.storable():
             del self.attributes[name]
-        self.attributes.update(
-            {
-                name: value
-                for name, value in entries.items()
-                if name in changed or name not in self.attributes
-            }
-        )
+        for name, value in entries.items():
+            if name in changed or name not in self.attributes:
+                self.attributes[name] = value
 
 
 def copy_of(array: Any) -> Any:
@@ -126,6 +124,9 @@ def copy_of(array: Any) -> Any:
 
 
 def is_long(value: Any) -> bool:
+    """Whether `value` exceeds MAX_INITIAL_LENGTH. For an instance of one of the script's classes,
+    its attributes are measured instead.
+    """
     parts = vars(value).values() if is_script_object(value) else [value]
     sized = [
         part

@@ -17,6 +17,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.contract import is_function
 from convoy_worker.script.script import Script
 
+# Common parameters of a script's DataLoaders, and the spec keys that replace them.
 LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "training.data_threads"}
 
 

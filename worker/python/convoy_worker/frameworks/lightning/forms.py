@@ -25,6 +25,7 @@ def adapt(script: Script) -> None:
         functions.setdefault("optimizer", adapter.optimizer)
     if script.has_sampler:
         functions.setdefault("sampler", adapter.sampler)
+    # `has_data` means that the spec's [data] table supplies the data instead of the script.
     if not script.has_data:
         functions["dataset"] = lambda: adapter.training_split.dataset
         functions["validation_dataset"] = adapter.validation_dataset

@@ -1,4 +1,8 @@
-"""Knows Lightning's classes, and which hooks of a module or data module Convoy runs."""
+"""Knows Lightning's classes, and which hooks of a module or data module Convoy runs.
+
+A *hook* is a method that Lightning's Trainer would call, such as `on_train_start`. Its *owner* is
+the LightningModule or LightningDataModule that has it.
+"""
 
 import inspect
 import re
@@ -25,6 +29,7 @@ TRAINING_HOOKS = (
     "on_train_batch_start",
     "on_train_batch_end",
 )
+# The method names that cause a warning if a script overrides them and they are not supported.
 HOOK_NAME = re.compile(
     r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step"
 )
@@ -71,16 +76,20 @@ def overrides(owner: Any, hook: str) -> bool:
 
 def unsupported_hooks(owner: Any, form: str) -> list[str]:
     """The hooks of `owner` that Convoy does not run, each with what to use instead."""
-    supported = SUPPORTED_HOOKS + TRAINING_HOOKS if form == "step" else SUPPORTED_HOOKS
+    supported: tuple[str, ...] = SUPPORTED_HOOKS
+    if form == "step":  # This is `python.form` for manual optimization.
+        supported += TRAINING_HOOKS
     hooks = []
     for name in dir(type(owner)):
         if HOOK_NAME.fullmatch(name) and name not in supported and overrides(owner, name):
-            hooks.append(with_replacement(name, name))
+            hooks.append(with_replacement(name, text=name))
     return hooks
 
 
 def with_replacement(name: str, text: str) -> str:
-    """Adds to `text` what replaces the hook or Trainer argument `name`, if anything does."""
+    """Appends "(use ...)" to `text` if Convoy has a replacement for the hook or Trainer argument
+    `name`. `text` is how a warning shows it: a hook by its name, an argument as `max_epochs=3`.
+    """
     for pattern, replacement in REPLACEMENTS.items():
         if re.fullmatch(pattern, name):
             return f"{text} (use {replacement})"
@@ -89,12 +98,14 @@ def with_replacement(name: str, text: str) -> str:
 
 def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
     """Calls `training_step` or `validation_step`, which need not take the batch's index."""
+    # A lone `*args`, as in a decorator's wrapper, counts as one parameter but accepts the index.
     if len(inspect.signature(step).parameters) == 1 and not takes(step, "args"):
         return step(batch)
     return step(batch, index)
 
 
 def takes(function: Callable[..., Any], argument: str) -> bool:
+    """Whether `function` has a parameter with this name. For `*args`, the name is "args"."""
     return argument in inspect.signature(function).parameters
 
 

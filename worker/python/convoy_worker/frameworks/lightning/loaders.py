@@ -49,7 +49,8 @@ def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
 
 
 def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Split:
-    # Convoy searches the script's globals for random generators to seed.
+    # Expose the collate function as a global of the script, because Convoy searches the globals for
+    # random generators to seed.
     vars(script.module)[f"{hook}().collate_fn"] = loader.collate_fn
     sampler = sampler_of(loader)
     if isinstance(sampler, data.SubsetRandomSampler):

@@ -39,6 +39,7 @@ class Logs:
         if self.trainer.training:
             self.log_training(name, value)
             return
+        # `reduce_fx` is a name such as "max", or a function such as `torch.max`.
         reduction = getattr(reduce_fx, "__name__", reduce_fx)
         if isinstance(value, Metric):
             logged = LoggedValue(name, "metric", self.path_of(name, value), 1)
@@ -81,4 +82,5 @@ class Logs:
         if isinstance(value, torch.Tensor):
             # Copy the tensor, because the step may go on to change it in place.
             value = value.detach().clone()
+        # Outside `collecting_values`, the rank has no dict, and the value is dropped.
         self.training_values.get(self.current_rank(), {})[name] = value

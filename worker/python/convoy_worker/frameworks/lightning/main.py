@@ -23,6 +23,8 @@ from convoy_worker.training.progress import Progress
 
 
 class MainAdapter(Adapter):
+    """The adapter for `python.main = true`, with which the script's `__main__` block runs."""
+
     def __init__(self, script: Script, call: TrainerCall) -> None:
         self.call = call
         # The number of steps in one of the Trainer's epochs. It is set only if the job uses
@@ -84,9 +86,9 @@ class MainAdapter(Adapter):
 
     def read_training_loader(self, loader: Any) -> None:
         super().read_training_loader(loader)
-        steps_per_pass = LightningRecipe(
-            Recipe(self.script), self.call, uncompiled(self.call.arguments["model"])
-        ).state(loader)
+        module = uncompiled(self.call.arguments["model"])
+        recipe = LightningRecipe(Recipe(self.script), self.call, module)
+        steps_per_pass = recipe.state(loader)
         if "steps" in self.script.training and self.script.form == "loss":
             self.steps_per_pass = steps_per_pass
 
@@ -124,9 +126,10 @@ class MainAdapter(Adapter):
             # The number of steps between two updates of the scheduler.
             period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
             if isinstance(options["scheduler"], ReduceLROnPlateau):
-                options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))
+                evaluations_per_update = max(round(period / evaluation_steps), 1)
+                options.update(interval="epoch", frequency=evaluations_per_update)
                 if period % evaluation_steps:
-                    actual = options["frequency"] * evaluation_steps
+                    actual = evaluations_per_update * evaluation_steps
                     self.script.warn_once(
                         "ReduceLROnPlateau steps only after an evaluation, so it advances every "
                         f"{actual} steps instead of every {period}"
@@ -139,12 +142,13 @@ class MainAdapter(Adapter):
 def only_loader(given: Any, name: str) -> Any:
     """Unwraps an argument of `fit()` to a DataLoader, a LightningDataModule or None."""
     loaders = as_list(given)
-    if len(loaders) > 1 or any(
-        not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader")
-        for loader in loaders
-    ):
+    if len(loaders) > 1 or not all(map(is_loader_or_data_module, loaders)):
         raise ScriptError(
             f"the argument {name} of fit() must be one DataLoader; combine several datasets with "
             "ConcatDataset or StackDataset"
         )
-    return next(iter(loaders), None)
+    return loaders[0] if loaders else None
+
+
+def is_loader_or_data_module(value: Any) -> bool:
+    return isinstance(value, data.DataLoader) or hasattr(value, "train_dataloader")

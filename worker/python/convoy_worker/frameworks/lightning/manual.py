@@ -1,7 +1,8 @@
 """Runs a LightningModule that uses manual optimization.
 
 It is presented to Convoy as a script in the "step" form: `setup()` builds the state of one rank,
-and `step()` runs the training hooks, which update the weights themselves.
+and `step()` runs the training hooks, which update the weights themselves. A *rank* is one of
+the job's `torch.distributed` ranks, each with its own copy of the module.
 """
 
 from numbers import Real
@@ -24,9 +25,11 @@ from convoy_worker.training.loss_form import enter_training_mode
 class ManualOptimization:
     def __init__(self, adapter: Adapter) -> None:
         self.adapter = adapter
+        # The checks for unsaved state skip these attributes, since the rank's state includes them.
         adapter.script.saved_attributes = lambda state: state["attributes"].saved_names()
 
     def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
+        """Returns the state of one rank, which Convoy saves in checkpoints and passes to `step`."""
         module = self.adapter.model(steps_per_epoch).to(device)
         enter_training_mode(self.adapter.script, module)
         optimizers, schedulers = parse_manual(module.configure_optimizers())
@@ -36,10 +39,12 @@ class ManualOptimization:
         average = GradientAverage(module, overlaps=False)
 
         def backward(loss: Tensor, _optimizer: Any, *arguments: Any, **options: Any) -> None:
+            """Runs for `self.manual_backward()`, and averages the gradients over all ranks."""
             average.arm()
             loss.backward(*arguments, **options)
             average.disarm()
 
+        # `self.optimizers()` returns these wrappers, whose `step` calls `Strategy.optimizer_step`.
         wrap = lightning_package(module).core.optimizer.LightningOptimizer._to_lightning_optimizer
         trainer.optimizers = optimizers
         trainer.lr_scheduler_configs = [
@@ -57,6 +62,8 @@ class ManualOptimization:
             "optimizers": optimizers,
             "schedulers": schedulers,
             "attributes": attributes,
+            # The module's attributes that are objects, such as an image pool. No code looks up this
+            # key: `StateParts` walks the whole dict, and saves them under paths like `self.pool`.
             "self": dict(attributes.objects),
             # As in Lightning, this counts the updates of all optimizers together.
             "global_step": 0,
@@ -64,6 +71,7 @@ class ManualOptimization:
         }
 
     def step(self, state: dict[str, Any], batch: Any, progress: Any) -> dict[str, Any]:
+        """Trains on one batch. Returns the logged values and the loss."""
         with self.adapter.logs.collecting_values() as values:
             output = self.run_hooks(state, batch, progress)
         loss = output.get("loss") if isinstance(output, dict) else output
@@ -73,14 +81,18 @@ class ManualOptimization:
         """Runs the hooks for one batch, and returns the result of `training_step`."""
         module = state["model"]
         self.adapter.enter(module, progress, training=True)
+        # `Strategy.optimizer_step` increments the trainer's counter whenever a hook steps an
+        # optimizer. The trainer is not saved, so the counter is kept in `state` between steps.
         module.trainer.global_step = state["global_step"]
         metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
-        module.trainer.callback_metrics = metrics | (
-            dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {}
-        )
+        if "loss" in metrics:
+            # `progress.metrics` holds the last evaluation, in which `metric_name` has renamed the
+            # validation loss to "loss". Hooks look it up by its original name, such as "val_loss".
+            metrics |= dict.fromkeys(LOSS_NAMES, metrics["loss"])
+        module.trainer.callback_metrics = metrics
         # This is the first step of a new epoch.
         if state["started_epochs"] <= progress.epoch:
-            start_epoch(module, state["started_epochs"] > 0, progress)
+            start_epoch(module, ends_previous=state["started_epochs"] > 0, progress=progress)
             state["started_epochs"] = progress.epoch + 1
         index = progress.step % progress.steps_per_epoch
         batch = self.adapter.transfer(module, batch)
@@ -99,7 +111,8 @@ def logged_loss(values: dict[str, Any]) -> Any:
         for name, value in values.items()
         if "loss" in name.lower() and isinstance(value, Tensor | Real)
     }
-    loss = losses.get("loss", next(iter(losses.values()), None))
+    first_loss = next(iter(losses.values()), None)
+    loss = losses.get("loss", first_loss)
     return loss.float().mean() if isinstance(loss, Tensor) else loss
 
 

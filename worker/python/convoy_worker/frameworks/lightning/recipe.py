@@ -1,6 +1,8 @@
 """Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
 similar settings. The `state*` methods declare each one as the job spec key that replaces it, and
 warn about settings that Convoy ignores.
+
+A *pass* is one of the Trainer's epochs, that is, one pass over the training data.
 """
 
 import math
@@ -15,6 +17,7 @@ from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
 from convoy_worker.script.takeover import TrainerCall
 
+# Maps the Trainer's `precision` to `training.precision`.
 PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
 # Options that cause no warning: they are either read directly here, or only control how the Trainer
 # logs, saves and uses its hardware.
@@ -74,6 +77,7 @@ class LightningRecipe:
         return steps_per_pass
 
     def state_batch(self, loader: Any) -> int | None:
+        """States the batch settings. Returns the number of steps per pass, if known."""
         size = getattr(loader.batch_sampler, "batch_size", None)
         accumulation = self.call.trainer.accumulate_grad_batches
         devices = devices_per_node(self.call) * node_count(self.call)
@@ -99,7 +103,9 @@ class LightningRecipe:
         # the hooks need whole epochs.
         has_steps = self.module.automatic_optimization and "max_steps" in self.options
         # Each limit is a number of steps. In `epochs`, -1 stands for no limit.
-        limits = [self.options.pop("max_steps")] if has_steps else []
+        limits = []
+        if has_steps:
+            limits.append(self.options.pop("max_steps"))
         epochs = self.call.options.get("max_epochs", -1)
         if epochs == -1 and not limits:
             epochs = DEFAULT_EPOCHS
@@ -113,11 +119,9 @@ class LightningRecipe:
         if steps_per_pass and epochs != -1:
             limits.append(epochs * steps_per_pass)
         steps = min(limits)
-        interval = (
-            self.evaluation_interval(steps_per_pass or steps)
-            if self.module.automatic_optimization
-            else None
-        )
+        interval = None
+        if self.module.automatic_optimization:
+            interval = self.evaluation_interval(steps_per_pass or steps)
         if steps_per_pass:
             self.recipe.state_length(steps, steps_per_pass, interval)
         else:
@@ -125,19 +129,20 @@ class LightningRecipe:
             self.recipe.state("training.evaluate_every_steps", interval or steps)
 
     def evaluation_interval(self, steps_per_pass: int) -> int | None:
+        """Converts `val_check_interval` to a number of steps, if the Trainer sets it."""
         interval = self.options.get("val_check_interval")
         if not isinstance(interval, int | float):
             return None
         del self.options["val_check_interval"]
         # A float is a fraction of an epoch, and an int is a number of batches.
-        steps = (
-            int(interval * steps_per_pass)
-            if isinstance(interval, float)
-            else interval // self.call.trainer.accumulate_grad_batches
-        )
+        if isinstance(interval, float):
+            steps = int(interval * steps_per_pass)
+        else:
+            steps = interval // self.call.trainer.accumulate_grad_batches
         return max(steps, 1)
 
     def state_update(self) -> None:
+        """States the precision and the gradient clipping."""
         precision = str(self.options.get("precision", "32"))
         if precision in ("32", "32-true"):
             self.recipe.state_optional("training.precision", None)
@@ -149,10 +154,11 @@ class LightningRecipe:
             del self.options["precision"]
         if self.options.get("gradient_clip_algorithm", "norm") == "norm":
             self.options.pop("gradient_clip_algorithm", None)
-            limit = self.options.pop("gradient_clip_val", None)
-            self.recipe.state_optional("python.clip_norm", float(limit) if limit else None)
+            max_norm = self.options.pop("gradient_clip_val", None)
+            self.recipe.state_optional("python.clip_norm", float(max_norm) if max_norm else None)
 
     def state_callbacks(self) -> None:
+        """States how the best epoch is chosen and when to stop early. Warns of other callbacks."""
         kinds = lightning_package(self.module).callbacks
         callbacks = self.call.trainer.callbacks
         monitoring = [
@@ -175,12 +181,10 @@ class LightningRecipe:
         ]
         # A job ranks its epochs by a single metric, both for early stopping and for the best
         # checkpoint.
-        rankings = list(
-            dict.fromkeys(
-                (callback.monitor, callback.mode) for callback in stoppers + of_validation
-            )
-        )
-        for monitor, mode in rankings[:1]:
+        monitored = [(callback.monitor, callback.mode) for callback in stoppers + of_validation]
+        rankings = list(dict.fromkeys(monitored))  # Removes duplicates, and keeps the order.
+        if rankings:
+            monitor, mode = rankings[0]
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
         self.recipe.script.warn_of(
             "only the first monitored metric selects the best epoch, so these are ignored",
@@ -188,13 +192,13 @@ class LightningRecipe:
         )
         if not stoppers:
             self.recipe.state_optional("training.patience", None)
-        for stopper in stoppers[:1]:
+        else:
+            stopper = stoppers[0]
             # The stopper's patience counts validation runs. Convoy evaluates after every epoch, so
             # convert it to epochs.
-            self.recipe.state(
-                "training.patience",
-                max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1),
-            )
+            epochs_per_validation = self.call.trainer.check_val_every_n_epoch or 1
+            patience = max(stopper.patience, 1) * epochs_per_validation
+            self.recipe.state("training.patience", patience)
             thresholds = [
                 name
                 for name in ("min_delta", "stopping_threshold", "divergence_threshold")
@@ -219,14 +223,12 @@ class LightningRecipe:
 
     def is_validation_metric(self, name: str) -> bool:
         """Guesses from the name, since the metrics that validation logs are not known yet."""
-        has_validation = (
-            type(self.module).validation_step
-            is not lightning_package(self.module).LightningModule.validation_step
-        )
+        base = lightning_package(self.module).LightningModule
+        has_validation = type(self.module).validation_step is not base.validation_step
+        # "train" must start a word, so that a name such as "constraint" does not match.
         is_of_training = re.search(r"(?<![a-z])train", name.lower())
-        return (
-            has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
-        )
+        is_counter = name in ("step", "epoch", "global_step")
+        return has_validation and not is_of_training and not is_counter
 
 
 def devices_per_node(call: TrainerCall) -> int:

@@ -25,6 +25,7 @@ class Trainer(SimpleNamespace):
     validating = sanity_checking = testing = predicting = fast_dev_run = False
     logger = progress_bar_callback = None
     loggers = callbacks = ()
+    # Called with the attribute's name when a script without ranks reads a rank, to warn about it.
     on_rank_read: Callable[[str], None] | None = None
 
     def __getattr__(self, name: str) -> Any:
@@ -33,6 +34,7 @@ class Trainer(SimpleNamespace):
                 self.on_rank_read(name)
             return 0
         if name in ("current_epoch", "global_step"):
+            # These are missing only in loader processes; see `Adapter.remove_progress`.
             raise ScriptError(
                 f"{name} is unknown while data is being loaded; to get the epoch, add a "
                 "set_epoch(epoch) method to the dataset"
@@ -73,11 +75,13 @@ class Strategy(SimpleNamespace):
     def reduce(self, tensor: Any, group: Any = None, reduce_op: Any = "mean") -> Any:
         if not self.trainer.training or not isinstance(tensor, Tensor):
             return tensor
-        name = "avg" if reduce_op == "mean" else reduce_op or "sum"
+        operation = reduce_op or "sum"
+        if operation == "mean":
+            operation = "avg"
         result = tensor.detach().clone()
-        dist.all_reduce(
-            result, getattr(dist.ReduceOp, name.upper()) if isinstance(name, str) else name
-        )
+        if isinstance(operation, str):
+            operation = getattr(dist.ReduceOp, operation.upper())
+        dist.all_reduce(result, operation)
         return result
 
     def broadcast(self, value: Any, src: int = 0) -> Any:
@@ -87,6 +91,7 @@ class Strategy(SimpleNamespace):
         return values[0]
 
     def optimizer_step(self, optimizer: Any, closure: Any, **options: Any) -> Any:
+        """With manual optimization, Lightning's wrapper calls this for `optimizer.step()`."""
         self.trainer.global_step += 1
         return optimizer.step(closure=closure, **options)
 

@@ -63,10 +63,12 @@ class Records(Metric):
 
 
 def metric_name(logged_name: str) -> str:
+    """Convoy's name for a logged metric. The validation loss is always named "loss"."""
     return "loss" if logged_name in LOSS_NAMES else logged_name
 
 
 def own_attributes(module: Any) -> Snapshot:
+    """Describes the module's attributes, apart from those of every `nn.Module`, for comparison."""
     attributes = vars(module).items()
     roots = {f"self.{name}": value for name, value in attributes if name not in MODULE_INTERNALS}
     return Attributes(roots).snapshot()
@@ -86,7 +88,8 @@ def run_validation_step(
         if not is_empty_list(getattr(module, name)):
             collected[name] = getattr(module, name)
         vars(module)[name] = []
-    if before and (changed := differences(before, own_attributes(module))):
+    changed = differences(before, own_attributes(module)) if before else []
+    if changed:
         raise ScriptError(
             f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would "
             "see only one worker's changes; use self.log, a torchmetrics Metric, or append to "
@@ -138,6 +141,7 @@ def summarize_state(module: Any) -> list[Any]:
     for optimizer in module.trainer.optimizers:
         summary += [group.get("lr") for group in optimizer.param_groups]
     for tensor in (*module.parameters(), *module.buffers()):
+        # Torch increments `_version` when a tensor is changed in place.
         summary.append((tensor._version, tensor.requires_grad))
     return summary
 
