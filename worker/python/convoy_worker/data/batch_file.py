@@ -22,7 +22,9 @@ LENGTH_BYTES = 8
 
 class Writer(pickle.Pickler):
     def __init__(self, file: BinaryIO) -> None:
-        self.file, self.rest = file, io.BytesIO()
+        self.file = file
+        # The pickle of everything but the tensors' elements. `write_batch` appends it to the file.
+        self.rest = io.BytesIO()
         super().__init__(self.rest, pickle.HIGHEST_PROTOCOL)
 
     def persistent_id(self, value: Any) -> Any:
@@ -46,7 +48,8 @@ class Writer(pickle.Pickler):
             return NotImplemented
         # Replace PyTorch's recipe, which rebuilds the tensor from its storage, by one that takes a
         # plain tensor. That tensor then goes through `persistent_id`.
-        match reduced := value.__reduce_ex__(pickle.HIGHEST_PROTOCOL):
+        reduced = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+        match reduced:
             case (rebuild, (torch._utils._rebuild_tensor_v2, subclass, _, state)) if (
                 not value.requires_grad
             ):
@@ -94,6 +97,7 @@ def should_pin() -> bool:
 
 
 def memory_of(dense: Tensor) -> Any:
+    """A writable buffer over the tensor's memory. The tensor must stay alive while it is used."""
     return (ctypes.c_char * dense.nbytes).from_address(dense.data_ptr())
 
 

@@ -58,9 +58,8 @@ class Contents(Attributes):
         # Bypass the `__getitem__` of subclasses, which may have side effects.
         if isinstance(value, dict) and is_long(value):
             return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
-        if (type(value) in (list, tuple) and is_long(value)) or (
-            self.indexes and has_rows(value) and len(value) >= self.samples
-        ):
+        is_long_sequence = type(value) in (list, tuple) and is_long(value)
+        if is_long_sequence or (self.indexes and has_rows(value) and len(value) >= self.samples):
             return [
                 (f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)
             ]
@@ -71,11 +70,12 @@ def contents_of(batch: Any) -> Snapshot:
     """A description of each value, by its path."""
     values = dict(Contents({"batch": batch}).walk())
     limit = byte_limit(values.values())
-    return {
-        path: description
-        for path, value in values.items()
-        if (description := describe_whole(value, limit)) is not None
-    }
+    snapshot = {}
+    for path, value in values.items():
+        description = describe_whole(value, limit)
+        if description is not None:
+            snapshot[path] = description
+    return snapshot
 
 
 def byte_limit(values: Iterable[Any]) -> int:
@@ -85,6 +85,7 @@ def byte_limit(values: Iterable[Any]) -> int:
 
 
 def describe_whole(value: Any, limit: int) -> str | None:
+    """Like `describe`, but gives large values a checksum of about their first `limit` bytes."""
     if not needs_checksum(value):
         return describe(value, None)
     checksum = Checksum(limit)
@@ -114,6 +115,7 @@ def is_long(value: Any) -> bool:
 
 
 def has_rows(value: Any) -> bool:
+    """Whether `value` is a dense CPU array whose rows are arrays with one dimension fewer."""
     if isinstance(value, torch.Tensor) and (
         not value.is_cpu or value.is_nested or value.layout != torch.strided
     ):
@@ -181,7 +183,6 @@ class ContentPickler(pickle.Pickler):
         if isinstance(array, torch.Tensor) and not array.is_cpu:
             # A forked loader must not touch the GPU.
             return
-        description = (
-            f"{tuple(array.shape)} {describe(array, self.checksum.bytes_left // array.itemsize)}"
-        )
+        max_elements = self.checksum.bytes_left // array.itemsize
+        description = f"{tuple(array.shape)} {describe(array, max_elements)}"
         self.checksum.add(description.encode(), array.nbytes)

@@ -28,9 +28,9 @@ class Datasets:
         self.script, self.seeder = script, seeder
         self.training: Any = None if script.has_data else self.open("dataset")
         self.validation = self.open("validation_dataset")
-        self.samples, self.validation_samples = (
-            0 if dataset is None else len(dataset) for dataset in (self.training, self.validation)
-        )
+        self.samples = 0 if self.training is None else len(self.training)
+        self.validation_samples = 0 if self.validation is None else len(self.validation)
+        # The parts of the training dataset that have `set_epoch`, and the epoch last set on them.
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
         # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
@@ -88,11 +88,10 @@ class Datasets:
         self.seeder.seed(
             f"variant {variant}" if variant else "batch", epoch if is_training else None, number
         )
-        samples = (
-            dataset.__getitems__(keys or indexes)
-            if getattr(dataset, "__getitems__", None)
-            else read_samples(dataset, request)
-        )
+        if getattr(dataset, "__getitems__", None):
+            samples = dataset.__getitems__(keys or indexes)
+        else:
+            samples = read_samples(dataset, request)
         if rows is not None:
             # Select rows only after reading all samples, so that each gets its usual random
             # numbers.
@@ -105,17 +104,19 @@ class Datasets:
 
     def describe(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
         """The file and the image of a training sample, as far as they can be found."""
-        # Load the sample as a training batch of epoch 0 that holds it twice (rows 0 and 0).
-        images = find_images(self.load(Request(True, 0, [index], [0, 0])), 2) if with_image else []
+        images = []
+        if with_image:
+            # Load the sample as a batch that holds it twice.
+            request = Request(is_training=True, epoch=0, indexes=[index], rows=[0, 0])
+            images = find_images(self.load(request), samples=2)
         return file_of(self.training, index), next(iter(images), None)
 
     def class_names(self) -> list[str]:
-        names = getattr(innermost(self.training, 0)[0], "classes", None)
-        return (
-            [os.fsencode(str(name)).decode(errors="replace") for name in names]
-            if isinstance(names, list | tuple)
-            else []
-        )
+        dataset, _ = innermost(self.training, 0)
+        names = getattr(dataset, "classes", None)
+        if not isinstance(names, list | tuple):
+            return []
+        return [os.fsencode(str(name)).decode(errors="replace") for name in names]
 
 
 def read_samples(dataset: Any, request: Request) -> list[Any]:
@@ -140,14 +141,11 @@ def with_set_epoch(dataset: Any) -> list[Any]:
     """The datasets that have a `set_epoch` method, including those in a Subset or ConcatDataset."""
     if hasattr(dataset, "set_epoch"):
         return [dataset]
-    parts = (
-        [dataset.dataset]
-        if isinstance(dataset, Subset)
-        else dataset.datasets
-        if isinstance(dataset, ConcatDataset)
-        else []
-    )
-    return [found for part in parts for found in with_set_epoch(part)]
+    if isinstance(dataset, Subset):
+        return with_set_epoch(dataset.dataset)
+    if isinstance(dataset, ConcatDataset):
+        return [inner for part in dataset.datasets for inner in with_set_epoch(part)]
+    return []
 
 
 def reader_batch(
@@ -185,6 +183,7 @@ def to_device(batch: Any, device: torch.device) -> Any:
         if isinstance(value, torch.Tensor):
             return value.to(device, non_blocking=True)
         moved = value.to(device)
+        # A `to` method that works in place may return nothing.
         return value if moved is None else moved
 
     return map_leaves(batch, move)

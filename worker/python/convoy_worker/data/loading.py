@@ -59,8 +59,10 @@ class Batch:
 
     def __init__(self, request: Request, wait: Callable[["Batch"], None]) -> None:
         self.request, self.wait = request, wait
+        # The descriptor of the batch's file (see `batch_file`). It is set from outside, by
+        # `LoaderProcess.receive` or `load_here`, once the batch is loaded.
         self.file: int | None = None
-        # The function that closes the file. It can be replaced, because closing frees the file's
+        # The function that closes the file. `Replica` replaces it, because closing frees the file's
         # memory, which takes tens of milliseconds.
         self.close: Callable[[int], None] = os.close
 
@@ -131,6 +133,7 @@ class LoaderProcess:
         stacks.register()
         child_socket.close()
         self.requests = Connection(os.dup(self.replies.fileno()))
+        # The batches that were requested but not yet received. Replies arrive in this order.
         self.pending: deque[Batch] = deque()
         # How long the latest training batch took to load.
         self.training_batch_ns = 0

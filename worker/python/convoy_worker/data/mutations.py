@@ -64,6 +64,7 @@ class Watch:
         self.objects = {
             path: value for path, value in contents.walk() if not issubclass(type(value), PLAIN)
         }
+        # How many bytes of each object are fingerprinted.
         self.limit = byte_limit(self.objects.values())
         self.latest = {path: self.observe(value) for path, value in self.objects.items()}
 
@@ -96,6 +97,7 @@ class Search:
     def __init__(self, datasets: Datasets, modules: list[types.ModuleType]) -> None:
         self.datasets = datasets
         self.modules = modules
+        # Values for `Request.variant`. They start at 1, since 0 gives the seeds of training.
         self.variants = itertools.count(1)
 
     def read(self, request: Request) -> Snapshot | None:
@@ -128,45 +130,41 @@ class Search:
         return Mutations([], accumulate=False)
 
     def read_and_watch(self, request: Request) -> Mutations:
+        """Reads different samples in turn, and classifies the objects that each turn changes."""
         dataset = self.datasets.training if request.is_training else self.datasets.validation
         watch = self.watch(dataset, request.indexes)
         before = self.read_steadily(request)
         # Read some new samples, because some changes happen only on the first read of a sample.
-        self.read_variant(
-            request._replace(
-                indexes=[(index + len(request.indexes)) % len(dataset) for index in request.indexes]
-            )
-        )
+        new_indexes = [(index + len(request.indexes)) % len(dataset) for index in request.indexes]
+        self.read_variant(request._replace(indexes=new_indexes))
         early = watch.changes()
         # Read the even and the odd half of the batch separately, and see what each half changes.
         self.read_repeatedly(request._replace(indexes=request.indexes[::2]))
-        first = watch.changes()
-        self.read_repeatedly(
-            request._replace(
-                indexes=request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]
-            )
-        )
-        second = watch.changes()
+        even = watch.changes()
+        # A batch of one sample has no odd half, so use the next sample of the dataset.
+        odd_indexes = request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]
+        self.read_repeatedly(request._replace(indexes=odd_indexes))
+        odd = watch.changes()
         after = self.read_steadily(request)
-        resized = first.resized | second.resized
+        resized = even.resized | odd.resized
         # A log, counter or cache changes whichever samples are read. An object that only one half
         # changes probably holds a sample.
-        data = [
+        sample_paths = [
             path
-            for path in (first.objects ^ second.objects) - resized
+            for path in (even.objects ^ odd.objects) - resized
             if is_entry(path, watch.objects[path])
         ]
-        if not data and before and after and changed_paths(before, after):
+        if not sample_paths and before and after and changed_paths(before, after):
             # The batch is deterministic but differs now, so the reads in between have modified its
             # data.
-            data = [
+            sample_paths = [
                 path
-                for path in (first.objects | second.objects) - resized
+                for path in (even.objects | odd.objects) - resized
                 if needs_checksum(watch.objects[path])
             ]
-        if data:
-            return Mutations(sorted(data), accumulate=True)
-        return Mutations(first.paths + second.paths + early.paths, accumulate=False)
+        if sample_paths:
+            return Mutations(sorted(sample_paths), accumulate=True)
+        return Mutations(even.paths + odd.paths + early.paths, accumulate=False)
 
     def watch(self, dataset: Any, indexes: list[int]) -> Watch:
         # For each index: the dataset inside any wrappers that holds the sample, and its index

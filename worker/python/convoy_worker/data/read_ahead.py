@@ -23,6 +23,7 @@ MAX_PREPARED_BATCHES = 2
 
 class PreparedBatch:
     def __init__(self) -> None:
+        # `ReadAhead.prepare` fills in these fields on its thread. This stays False if it fails.
         self.is_valid = False
         self.value: Any = None
         # The CUDA event that follows the upload.

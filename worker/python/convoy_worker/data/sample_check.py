@@ -53,6 +53,7 @@ class Reference(NamedTuple):
 
 
 class Rules(NamedTuple):
+    # Whether `training.reproducibility` is "bitwise" rather than "fast".
     is_bitwise: bool
     # If False, only the first batch of each split is compared, and a difference causes only a
     # warning.
@@ -159,15 +160,13 @@ class SampleCheck:
         """
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)
-        cure = (
-            f"{IN_PLACE_CURE} {DATASET_CURE}"
-            if mutations.accumulate
-            else f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
-        )
+        if mutations.accumulate:
+            cure = f"{IN_PLACE_CURE} {DATASET_CURE}"
+        else:
+            cure = f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
         must_be_equal = self.rules.is_bitwise and request.is_training
-        if self.rules.keeps_comparing and (
-            mutations.accumulate or (must_be_equal and split.latest_differed)
-        ):
+        is_error = mutations.accumulate or (must_be_equal and split.latest_differed)
+        if self.rules.keeps_comparing and is_error:
             raise ScriptError(f"{fault}\n{cure} {OPT_OUT_HINT}")
         if not split.has_warned:
             self.warn(f"{fault}. {cure}")
@@ -181,5 +180,8 @@ class SampleCheck:
 def describe_fault(request: Request, mutated_paths: list[str]) -> str:
     function = "dataset()" if request.is_training else "validation_dataset()"
     fault = f"the samples of {function} differ when they are read again with the same seed"
+    if not mutated_paths:
+        return fault
+    # Strip trailing indexes and keys, so that `dataset.cache['a'][0]` becomes `dataset.cache`.
     containers = (re.sub(r"(\[[^\]]*\])+$", "", path) for path in mutated_paths)
-    return f"{fault}, and reading them changes {list_names(containers)}" if mutated_paths else fault
+    return f"{fault}, and reading them changes {list_names(containers)}"

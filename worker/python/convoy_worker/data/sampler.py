@@ -49,12 +49,13 @@ class Sampler:
         self.data_shards = data_shards
         self.shard_size: int = training["global_batch"] // data_shards
         # Whether the sampler has no length and still had draws left at the end of a pass.
+        # `list_batches` sets this each time that it runs.
         self.is_cut_off = False
         # The ranks that are compared with rank 0 to see whether the sampler depends on the rank.
         # The last rank also reveals a dependence such as `rank // 2`.
-        self.compared_ranks = (
-            sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
-        )
+        self.compared_ranks: list[int] = []
+        if script.has_ranks and data_shards > 1:
+            self.compared_ranks = sorted({1, data_shards - 1})
         self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
         first = self.list_pass(0)
         if len(first) < data_shards:
@@ -66,6 +67,7 @@ class Sampler:
         # The data shards in each pass, rounded down to whole steps.
         self.batch_count = len(first) - len(first) % data_shards
         self.draws = self.batch_count * self.shard_size
+        # `self.batches(epoch)` gives the keys of each data shard in that pass.
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
         # `first` is pass 0. If pass 1 equals it, every epoch has the same order.
         if self.batches(1) == first[: self.batch_count]:
@@ -118,7 +120,7 @@ class Sampler:
 
     def find_rank_generators(self, states_of_rank: Callable[[int], Snapshot]) -> set[str]:
         """The generators whose state after `sampler()` depends on the rank."""
-        found: set[str] = set()
+        rank_dependent: set[str] = set()
         before = states_of_rank(0)
         for _ in range(MAX_SEED_COMPARISONS):
             differing = {
@@ -132,11 +134,11 @@ class Sampler:
             # Generators that differ even for the same rank have no seed, or one from a clock that
             # has just advanced.
             unstable = set(differences(before, after))
-            found |= differing - unstable
+            rank_dependent |= differing - unstable
             if not unstable:
                 break
             before = after
-        return found
+        return rank_dependent
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
         problem = (
@@ -159,6 +161,7 @@ class Sampler:
         return len(indexes) > max(len(self.dataset) - self.shard_size * self.data_shards, 0)
 
     def request(self, epoch: int, position: int) -> Request:
+        """The request for the data shard at `position`, which counts samples within the pass."""
         keys = self.batches(epoch)[position // self.shard_size]
         if isinstance(keys, array.array):
             return Request(True, epoch, keys.tolist(), position=position)
@@ -222,9 +225,8 @@ class Sampler:
                 f"{type(sampler).__name__}"
             )
         # Don't search a list, which has no generator and may be long.
-        seeder.find_generators(
-            Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler})
-        )
+        roots = {} if isinstance(sampler, Sequence) else {"sampler": sampler}
+        seeder.find_generators(Attributes(roots))
         return sampler
 
     def list_batches(self, epoch: int, parts: int) -> list[Keys]:
@@ -246,7 +248,8 @@ class Sampler:
             self.script.notes.append(
                 "sampler() has no length, so each epoch is limited to len(dataset) samples"
             )
-            length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
+            samples_per_draw = len(first[0]) if is_batched else 1
+            length = len(self.dataset) // parts // samples_per_draw
         if not is_batched:
             self.warn_if_batches_are_split(sampler)
         of_pass = itertools.islice(draws, length)
@@ -303,8 +306,8 @@ class Sampler:
 def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
     """Compares only the sample indexes, since keys may differ in other parts, such as the rank."""
     return all(
-        list(map(index_of, one)) == list(map(index_of, other))
-        for one, other in zip(first, second, strict=False)
+        list(map(index_of, first_keys)) == list(map(index_of, second_keys))
+        for first_keys, second_keys in zip(first, second, strict=False)
     )
 
 

@@ -5,7 +5,7 @@ targets and prediction. Scripts don't declare these, so they are guessed from co
 import bisect
 import dataclasses
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -16,6 +16,8 @@ from torch.utils.data import ConcatDataset, Subset
 MAX_IMAGE_SIDE = 160
 # These masks of Hugging Face's processors mark padding, not classes.
 PADDING_MASKS = ("['pixel_mask']", "['attention_mask']")
+# The autograd node of the negative log-likelihood (NLL) loss, which is part of a cross-entropy.
+NLL_LOSS_NODE = "NllLossBackward0"
 # How far to search the autograd graph for the NLL loss. Label smoothing puts a few nodes before it.
 MAX_SEARCHED_NODES = 8
 # The value of unlabelled pixels in Pascal VOC, Cityscapes and torchvision's references.
@@ -25,6 +27,7 @@ IGNORED_PIXEL = 255
 class Image(NamedTuple):
     """A downscaled image with its targets. `boxes` and `mask` are empty unless they were found."""
 
+    # Channels, height and width. `planes` holds the pixels, flattened in that order.
     shape: list[int]
     planes: list[float]
     # Left, top, right, bottom, class and 0 for each box, as in the batches of Convoy's readers.
@@ -51,16 +54,14 @@ def sample_results(losses: Tensor) -> SampleResults:
     nodes: list[Any] = [losses.grad_fn]
     labels = predictions = torch.empty(0, dtype=torch.long)
     # Search breadth-first. If the NLL loss is found, it is `nodes[0]`.
-    while (
-        len(nodes) < MAX_SEARCHED_NODES and nodes and type(nodes[0]).__name__ != "NllLossBackward0"
-    ):
-        nodes += [following for following, _ in getattr(nodes.pop(0), "next_functions", ())]
-    if (
-        nodes
-        and type(nodes[0]).__name__ == "NllLossBackward0"
-        and nodes[0]._saved_target.shape == losses.shape
-    ):
-        labels, predictions = nodes[0]._saved_target, nodes[0]._saved_self.detach().argmax(1)
+    while nodes and len(nodes) < MAX_SEARCHED_NODES and type(nodes[0]).__name__ != NLL_LOSS_NODE:
+        node = nodes.pop(0)
+        nodes += [following for following, _ in getattr(node, "next_functions", ())]
+    if nodes and type(nodes[0]).__name__ == NLL_LOSS_NODE:
+        nll_loss = nodes[0]
+        if nll_loss._saved_target.shape == losses.shape:
+            labels = nll_loss._saved_target
+            predictions = nll_loss._saved_self.detach().argmax(1)
     return SampleResults(losses.detach(), labels, predictions)
 
 
@@ -69,7 +70,9 @@ def named_tensors(value: Any, path: str) -> Iterator[tuple[str, Tensor]]:
     if isinstance(value, Tensor):
         yield path, value
     elif isinstance(value, Mapping | list | tuple):
-        for key, item in value.items() if isinstance(value, Mapping) else enumerate(value):
+        entries: Iterable[tuple[Any, Any]]
+        entries = value.items() if isinstance(value, Mapping) else enumerate(value)
+        for key, item in entries:
             yield from named_tensors(item, f"{path}[{key!r}]")
     elif dataclasses.is_dataclass(value):
         for field in dataclasses.fields(value):
@@ -130,6 +133,7 @@ def detection_targets(value: Any) -> Iterator[Mapping[str, Any]]:
 def to_image(image: Tensor, target: Mapping[str, Any]) -> Image:
     is_channels_last = image.shape[2] <= 4 < image.shape[0]
     planes = (image.permute(2, 0, 1) if is_channels_last else image)[:3].detach().cpu().float()
+    # The integer factor by which both sides shrink. The two negations round the division up.
     factor = -(-max(planes.shape[1:]) // MAX_IMAGE_SIDE)
     small = torch.nn.functional.avg_pool2d(planes, factor, ceil_mode=True)
     boxes = shrunken_boxes(target, factor)
@@ -175,7 +179,8 @@ def innermost(dataset: Any, index: int) -> tuple[Any, int]:
         return innermost(dataset.dataset, int(dataset.indices[index]))
     if isinstance(dataset, ConcatDataset):
         part = bisect.bisect_right(dataset.cumulative_sizes, index)
-        return innermost(dataset.datasets[part], index - [0, *dataset.cumulative_sizes][part])
+        part_starts = [0, *dataset.cumulative_sizes]
+        return innermost(dataset.datasets[part], index - part_starts[part])
     return dataset, index
 
 

@@ -9,11 +9,12 @@ from convoy_worker.data.samples import named_tensors
 from convoy_worker.diagnostics.inspection import Inspection
 from convoy_worker.tensors.compilation import without_compilation
 
-# A layer without gradients saves nothing for the backward pass, but three tensors still exist at
-# once: its input, its output and the residual.
+# A layer without gradients saves nothing for the backward pass, but up to three activations are
+# assumed to exist at once: its input, its output, and an earlier one kept for a skip connection.
 LIVE_OUTPUTS = 3
-# The rows of a small and a large test batch. BatchNorm needs at least two samples. Taking the
-# difference between the two sizes cancels out the memory of the weights.
+# The rows (positions in one data shard) that make up a small and a large test batch. Both use the
+# same two samples, so the large batch differs only in its length, even if samples vary in size.
+# BatchNorm needs at least two samples.
 SMALL_ROWS = [0, 1]
 LARGE_ROWS = [0, 1, 0, 1]
 
@@ -21,15 +22,21 @@ LARGE_ROWS = [0, 1, 0, 1]
 def bytes_per_sample(inspection: Inspection) -> int | None:
     """The activation memory of a forward pass per sample, or None if it can't be measured."""
     try:
-        growth = activation_bytes(inspection, LARGE_ROWS) - activation_bytes(inspection, SMALL_ROWS)
+        large_bytes = activation_bytes(inspection, LARGE_ROWS)
+        small_bytes = activation_bytes(inspection, SMALL_ROWS)
     except Exception:  # noqa: BLE001 - the script may need batches of its usual size
         return None
-    return growth // (len(LARGE_ROWS) - len(SMALL_ROWS)) if growth > 0 else None
+    # Autograd also saves weights. They are the same in both passes, so the difference omits them.
+    growth = large_bytes - small_bytes
+    if growth <= 0:
+        return None
+    return growth // (len(LARGE_ROWS) - len(SMALL_ROWS))
 
 
 def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
     """Estimates a forward pass's memory as the tensors saved for backward plus live outputs."""
     replica = inspection.replica
+    # The bytes of each saved storage, by its address, so that views of one storage count once.
     storages: dict[int, int] = {}
     output_sizes = [0]
 

@@ -4,6 +4,9 @@ Any worker may compute any *data shard* (a fixed part of a batch), so results mu
 the saved training state, the step and the shard. The checks compare *probes*: digests of one
 shard's batch and of what the model computes from it. To explain a mismatch, they look at *drift*:
 Python attributes outside the saved state that have changed since startup.
+
+"bitwise" and "fast" are the values of `training.reproducibility`. Only "bitwise" requires equal
+results from the model. A *cure* is the advice at the end of an error message.
 """
 
 import hashlib
@@ -31,6 +34,7 @@ from convoy_worker.tensors.kernel_settings import needs_unfused_attention
 from convoy_worker.training.replica import Replica
 from convoy_worker.training.reports import save_model_files
 
+# The digests "batch" and "result" of one shard. Some checks compare other digests in this form.
 Probe = dict[str, str]
 
 GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
@@ -42,6 +46,17 @@ class Checks(ABC):
     function: str
     result: str
     model_cure: str
+
+    # Set by `check_start`:
+    # The attributes after startup. `drift` compares later snapshots with this one.
+    baseline: Snapshot
+    # The paths of attributes that depend only on the latest batch, such as the latest loss. They
+    # are expected to differ between workers, and are excluded from drift.
+    recorded: set[str]
+    # The digests that all workers must agree on, by name.
+    start: dict[str, str]
+    # The versions of Python and of the script's packages, by name.
+    versions: dict[str, str]
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -95,26 +110,21 @@ class Checks(ABC):
         self.review_first_batches()
         after_other = self.attribute_snapshot()
         repeated = self.probe(again, step, 0)
-        # `drift` compares later snapshots with this one.
         self.baseline = self.attribute_snapshot()
         self.require_unchanged(state, self.function)
         # Attributes that differ although the same batch was just computed, such as call counters.
         counters = differences(after_first, self.baseline)
-        # Attributes that depend only on the latest batch, such as the latest loss, are expected to
-        # differ between workers. They are excluded from drift.
         self.recorded = set(differences(after_first, after_other)) - set(counters)
         self.judge(
             "when a determinism check runs the same micro-batch twice", [probe, repeated], counters
         )
         # In "fast", only the state and the order of the samples must be equal on all workers.
-        compared = (
-            ["batch", "result"]
-            if self.replica.is_bitwise
-            else ["batch"]
-            if probe["batch"] == repeated["batch"]
-            else []
-        )
-        # The digests that all workers must agree on, by name.
+        if self.replica.is_bitwise:
+            compared = ["batch", "result"]
+        elif probe["batch"] == repeated["batch"]:
+            compared = ["batch"]
+        else:
+            compared = []
         self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
         if self.replica.sampler:
             self.start["the order of sampler()"] = self.replica.sampler.digest(0)
@@ -202,20 +212,16 @@ class Checks(ABC):
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
         """Builds the error for differing probes, blaming either the dataset or the model."""
         is_data = not all_equal(probe.get("batch") for probe in probes)
-        subject = (
-            "the samples of dataset()"
-            if is_data
-            else self.result
-            if "result" in probes[0]
-            else "the weights or the optimizer's state"
-        )
+        if is_data:
+            subject = "the samples of dataset()"
+        elif "result" in probes[0]:
+            subject = self.result
+        else:
+            subject = "the weights or the optimizer's state"
         # Keep only the suspects on the side at fault: not the model's for a data mismatch, and not
         # the datasets' otherwise.
-        related = [
-            path
-            for path in suspects
-            if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))
-        ]
+        unrelated_roots = ("model",) if is_data else ("dataset", "validation_dataset")
+        related = [path for path in suspects if not path.startswith(unrelated_roots)]
         cure = DATASET_CURE if is_data else self.model_cure
         if self.replica.device.type != "cpu" and not is_data:
             cure += f" {GPU_CURE}"
@@ -249,6 +255,7 @@ class Checks(ABC):
         return self.replica.warning_log.new_lines()
 
     def not_yet_named(self, paths: Iterable[str]) -> str:
+        """Lists the attributes that no warning has named yet, and marks them as named."""
         names = [name for name in map(container_of, paths) if name not in self.named]
         self.named.update(names)
         return list_names(names)
@@ -258,8 +265,10 @@ class Checks(ABC):
         returns if faulty hardware is likelier, which would affect one worker and no attributes.
         """
         suspects = explaining(drifts, probes)
-        # The second condition: there are more than two workers, and no two of them agree.
-        if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
+        distinct_probes = {hash_of(probe) for probe in probes}
+        # With only two workers, one faulty node would also make all of them differ.
+        all_disagree = len(probes) > 2 and len(distinct_probes) == len(probes)
+        if suspects or all_disagree:
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
     def blame_shard(
@@ -322,4 +331,5 @@ def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
 
 
 def differing(snapshots: list[Snapshot]) -> list[str]:
+    """The paths at which any snapshot differs from the first. A path may be listed repeatedly."""
     return [path for other in snapshots[1:] for path in differences(snapshots[0], other)]

@@ -73,14 +73,14 @@ class Inspection(ABC):
         # Repeat a single row, because BatchNorm needs two samples.
         rows = list(range(start, end)) * (2 if end - start == 1 else 1)
         try:
-            return not self.compute(
-                self.replica.fetch(self.select(rows)), len(rows), None
-            ).is_finite
+            batch = self.replica.fetch(self.select(rows))
+            return not self.compute(batch, len(rows), None).is_finite
         except (ConvoyError, RuntimeError, ValueError, IndexError, AssertionError):
             # The script may need batches of its usual size.
             return False
 
     def select(self, rows: list[int]) -> BatchSource:
+        """A batch of the samples at these positions in the shard. A row may be repeated."""
         if isinstance(self.source, Batch):
             return self.replica.loader.submit(self.source.request._replace(rows=rows))
         return lambda: tree_map(lambda tensor: tensor[rows], self.source())
@@ -91,17 +91,14 @@ class Inspection(ABC):
         return find_images(self.source(), self.samples, with_targets=isinstance(self.source, Batch))
 
     def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:
+        """The largest absolute value of each float tensor in a batch of these rows, by name."""
+        if not rows:
+            return []
+        # As in `fails`, a single row is repeated.
+        batch_rows = rows * 2 if len(rows) == 1 else rows
         with contextlib.suppress(ConvoyError):
-            # As in `fails`, a single row is repeated.
-            return (
-                largest_values(
-                    list(
-                        named_tensors(self.select(rows * 2 if len(rows) == 1 else rows)(), "batch")
-                    )
-                )
-                if rows
-                else []
-            )
+            source = self.select(batch_rows)
+            return largest_values(list(named_tensors(source(), "batch")))
         return []
 
     def largest_weights(self) -> list[tuple[str, float]]:
@@ -109,4 +106,10 @@ class Inspection(ABC):
 
 
 def largest_values(tensors: list[tuple[str, Tensor]]) -> list[tuple[str, float]]:
-    return [(name, size[1]) for name, tensor in tensors if (size := size_of(tensor))]
+    values = []
+    for name, tensor in tensors:
+        size = size_of(tensor)
+        if size is not None:
+            _, largest = size
+            values.append((name, largest))
+    return values

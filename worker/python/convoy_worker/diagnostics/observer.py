@@ -1,6 +1,9 @@
 """Records each ATen call of a forward pass, with its module, its line of code and the size of its
 output, and then the gradients that pass through it. Convoy uses this to find where a NaN or an
 overflow first appears.
+
+ATen is PyTorch's library of low-level operators: `nn.Linear`, for example, calls `addmm`. The
+*size* of a tensor here is how large its values are, not its shape.
 """
 
 import contextlib
@@ -21,7 +24,7 @@ from torch.utils._pytree import tree_leaves
 
 from convoy_worker.script.importing import is_job_code
 
-# The root mean square and the largest absolute value.
+# (root mean square, largest absolute value). Both are NaN or infinite if any value is.
 Size = tuple[float, float]
 # Maps ATen operators to the PyTorch functions that users know them by.
 FUNCTIONS = {
@@ -35,14 +38,23 @@ FUNCTIONS = {
 
 @dataclass
 class Operation:
-    """Documented at `convoy_replay::inspection::Operation`."""
+    """One recorded ATen call. Rust converts it to `convoy_replay::inspection::Operation`."""
 
+    # PyTorch's name for the call, such as `linear`.
     name: str
+    # The module that the call belongs to, such as `layer1.0.conv1`. Outside all modules, it is
+    # "input" before the first one has run, and "loss" afterwards.
     layer: str
+    # Whether the call runs after `layer` instead of inside it.
     follows_layer: bool
+    # The line of the user's code that led to the call, such as "train.py:12, `x.log()`".
     source: str | None
+    # The earlier operations whose results it reads, as indexes in `Observer.operations`.
     reads: list[int]
+    # None unless the call writes floats.
     output: Size | None
+    # `note_backward` sets the last two fields during the backward pass: the size of the output's
+    # gradient, and whether the call's backward function returned a non-finite gradient.
     gradient: Size | None = None
     has_bad_backward: bool = False
 
@@ -61,30 +73,40 @@ def size_of(values: Any) -> Size | None:
             largest = absolute.max().item()
             if not math.isfinite(largest):
                 return largest, largest
-            # Divide by the largest value first, so that the squares don't overflow.
-            sizes.append(
-                (
-                    largest and largest * absolute.div_(largest).square_().mean().item() ** 0.5,
-                    largest,
-                )
-            )
+            root_mean_square = 0.0
+            if largest > 0:
+                # Divide by the largest value first, so that the squares don't overflow.
+                scaled_mean_square = absolute.div_(largest).square_().mean().item()
+                root_mean_square = largest * scaled_mean_square**0.5
+            sizes.append((root_mean_square, largest))
     return max(sizes, key=lambda size: size[1], default=None)
 
 
 def is_finite(values: Any) -> bool:
-    return math.isfinite((size_of(values) or (0.0, 0.0))[1])
+    size = size_of(values)
+    if size is None:
+        return True
+    _, largest = size
+    return math.isfinite(largest)
 
 
 class Observer(TorchDispatchMode):
+    """Inside `observing()`, PyTorch passes every ATen call through `__torch_dispatch__`, which
+    runs it and appends it to `operations`.
+    """
+
     def __init__(self, model: Any, script: Path) -> None:
         """`model` need only have the method `named_modules`."""
         super().__init__()
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
         self.script = script
         self.operations: list[Operation] = []
+        # While this is set, calls are not recorded. `ranks.inspection` sets it, for example during
+        # the backward pass and the optimizer's step.
         self.is_paused = False
         # The names of the modules whose `forward` is running, outermost first.
         self.modules: list[str] = []
+        # The name of the module whose `forward` returned last.
         self.latest_module: str | None = None
         # Both map to an index in `operations`: `writers` from a storage to the latest operation
         # that wrote it, and `by_node` from an autograd node's sequence number to its first
@@ -140,20 +162,22 @@ class Observer(TorchDispatchMode):
         # nothing.
         is_written = "empty" not in name and not function.is_view
         output = size_of(result) if is_written else None
-        self.operations.append(
-            Operation(
-                FUNCTIONS.get(name, name.lstrip("_")),
-                *self.current_layer(),
-                self.current_line(),
-                reads,
-                output,
-            )
+        layer, follows_layer = self.current_layer()
+        operation = Operation(
+            name=FUNCTIONS.get(name, name.lstrip("_")),
+            layer=layer,
+            follows_layer=follows_layer,
+            source=self.current_line(),
+            reads=reads,
+            output=output,
         )
+        self.operations.append(operation)
         if not function.is_view:
             self.writers.update(dict.fromkeys(storages(result), index))
         return result
 
     def current_line(self) -> str | None:
+        """The location and text of the innermost line of the job's code on the stack."""
         frame = inspect.currentframe()
         while frame and not is_job_code(frame.f_code.co_filename, self.script):
             frame = frame.f_back
@@ -166,18 +190,22 @@ class Observer(TorchDispatchMode):
         )
 
     def writer_of(self, tensor: Tensor) -> int | None:
+        """The index of the latest recorded operation that wrote the tensor's storage."""
         return next(map(self.writers.get, storages(tensor)), None)
 
     def watch_backward(self, loss: Tensor) -> None:
         """Adds hooks that record each operation's gradient when `loss.backward()` runs."""
         pending, seen = [loss.grad_fn], set()
         while pending:
-            if (node := pending.pop()) is None or node in seen:
+            node = pending.pop()
+            if node is None or node in seen:
                 continue
             seen.add(node)
             following = [next_node for next_node, _ in node.next_functions]
             pending += following
-            if (index := self.by_node.get(node._sequence_nr())) is not None:
+            index = self.by_node.get(node._sequence_nr())
+            if index is not None:
+                # An input that requires no gradient has no next node.
                 is_needed = [next_node is not None for next_node in following]
                 node.register_hook(
                     functools.partial(note_backward, self.operations[index], is_needed)
@@ -190,6 +218,9 @@ def note_backward(
     returned: tuple[Tensor | None, ...],
     received: tuple[Tensor | None, ...],
 ) -> None:
+    """The hook of an autograd node, which `received` the gradients of the operation's outputs and
+    `returned` those of its inputs. `is_needed` says which inputs require a gradient.
+    """
     operation.gradient = size_of(received)
     operation.has_bad_backward |= not is_finite(
         [gradient for gradient, needed in zip(returned, is_needed, strict=False) if needed]
@@ -197,6 +228,7 @@ def note_backward(
 
 
 def storages(values: Any) -> list[int]:
+    """An id for the storage of each plain tensor in `values`. A view has the id of its base."""
     return [
         tensor.untyped_storage()._cdata
         for tensor in tree_leaves(values)

@@ -25,7 +25,9 @@ class Profiler:
             # Silence Kineto, because a CUDA build of torch would report the missing driver as an
             # error.
             os.environ.setdefault("KINETO_LOG_LEVEL", SILENT_LOG_LEVEL)
-        activities = [ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if on_gpu else [])]
+        activities = [ProfilerActivity.CPU]
+        if on_gpu:
+            activities.append(ProfilerActivity.CUDA)
         options: dict[str, Any] = {}
         # Profile all threads, since each of a worker's ranks runs on its own. Older versions of
         # torch lack this option, and record only the current thread.

@@ -31,6 +31,10 @@ SAMPLES_IN_EACH_EPOCH = 2
 
 
 class Trial:
+    """`src/trial.rs` trains the steps and calls these methods. The first process calls `save_state`
+    and `start_fresh_process`. The fresh one calls `load_state` and `compare`, and then reports.
+    """
+
     def __init__(self, checks: Checks) -> None:
         self.checks = checks
         self.replica = checks.replica
@@ -39,10 +43,12 @@ class Trial:
         warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
 
     def save_state(self, engine: str) -> None:
+        """Keeps the state for `start_fresh_process`. `engine` is Rust's part of it, as JSON."""
         self.packed = pack(self.replica.state_tensors(engine))
         self.saved = self.checks.state_digests()
 
     def observe(self, probe: Probe) -> dict[str, Any]:
+        """Collects what `compare` needs from each of the two processes."""
         checks = self.checks
         return {
             "start": checks.start,
@@ -78,7 +84,8 @@ class Trial:
         # time, are suspected only if there are no such attributes.
         changed = [path for path in different if path in earlier["drift"] or path in fresh["drift"]]
         is_equal = earlier["probe"] == probe
-        checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
+        suspects = changed or different
+        checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else suspects)
         # In "fast", a GPU may give other gradients each time.
         if (
             is_equal
@@ -86,7 +93,7 @@ class Trial:
             and (self.replica.is_bitwise or self.replica.device.type == "cpu")
         ):
             # An empty probe makes the error name the weights and the optimizer's state.
-            raise checks.fault(WHEN, [{}], changed or different)
+            raise checks.fault(WHEN, [{}], suspects)
         if names := differences(earlier["start"], fresh["start"]):
             raise ScriptError(
                 "two processes start with different values for "
@@ -104,11 +111,11 @@ class Trial:
         if not datasets.epoch_aware:
             return
         sampler = self.replica.sampler
-        request = (
-            sampler.request(0, 0)
-            if sampler
-            else Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
-        )
+        if sampler:
+            request = sampler.request(0, 0)
+        else:
+            indexes = list(range(min(datasets.samples, CHECKED_SAMPLES)))
+            request = Request(is_training=True, epoch=0, indexes=indexes)
         before = batch_digest(datasets.load(request))
         attributes = self.checks.attribute_snapshot()
         for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
@@ -126,18 +133,16 @@ class Trial:
         )
 
     def is_validation_random(self) -> bool:
-        datasets, digests = self.replica.datasets, set()
-        for seed in range(CHECKED_SEEDS if datasets.validation_samples else 0):
+        """Whether a validation batch depends on the seed. This overwrites the seeder's job seed."""
+        datasets = self.replica.datasets
+        if not datasets.validation_samples:
+            return False
+        digests = set()
+        for seed in range(CHECKED_SEEDS):
             datasets.seeder.job_seed = seed
-            digests.add(
-                batch_digest(
-                    datasets.load(
-                        Request(
-                            False, 0, list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
-                        )
-                    )
-                )
-            )
+            indexes = list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
+            batch = datasets.load(Request(is_training=False, epoch=0, indexes=indexes))
+            digests.add(batch_digest(batch))
         return len(digests) > 1
 
     def batch_advice(
@@ -154,8 +159,8 @@ class Trial:
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, notes and warnings."""
         script = self.replica.script
-        if found := self.replica.seeder.found:
-            script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
+        if generators := self.replica.seeder.found:
+            script.notes.append(f"Convoy seeds {list_names(generators)} for each batch")
         if outside := self.replica.sources.outside_names():
             script.notes.append(
                 "these modules are outside the job's code, so they are checked for changes but not "

@@ -25,11 +25,13 @@ MAX_ENTRIES = 256
 MAX_ELEMENTS = 1 << 20
 MAX_OBJECTS = 200_000
 
+# *Plain* values are compared directly, and the walk does not look inside them.
 PLAIN = (type(None), str, bytes, numbers.Number, PurePath)
 COLLECTIONS = (list, tuple, deque, set, frozenset)
 # These types are not inspected. Parameters and optimizers are part of the training state, which is
 # compared separately.
 IGNORED = (types.ModuleType, logging.Logger, torch.nn.Parameter, torch.optim.Optimizer)
+# The attributes that every `nn.Module` has, such as `_parameters` and `training`.
 MODULE_INTERNALS = frozenset(vars(torch.nn.Module()))
 
 # Maps the path of each value, such as `model.layers[0].scale`, to a description of the value.
@@ -41,11 +43,12 @@ class Attributes:
 
     def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = ()) -> None:
         self.roots, self.modules = roots, {module.__name__: module for module in modules}
+        # Callers add the ids of objects that the walk must neither yield nor look inside.
         self.skipped_ids: set[int] = set()
 
     def walk(self) -> Iterator[tuple[str, Any]]:
         """Yields each object once, under its shortest path from the first root that reaches it."""
-        names = [
+        module_globals = [
             (f"{name}.{key}", value)
             for name, module in self.modules.items()
             for key, value in public_items(module)
@@ -53,7 +56,7 @@ class Attributes:
         ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
         # Storing the objects keeps them alive, so that their ids are not reused during the walk.
         seen: dict[int, Any] = dict.fromkeys(self.skipped_ids)
-        for root in [*self.roots.items(), *names]:
+        for root in [*self.roots.items(), *module_globals]:
             queue, visited = deque([root]), 0
             while queue and visited < MAX_OBJECTS:
                 path, value = queue.popleft()
@@ -74,11 +77,13 @@ class Attributes:
     def children(self, value: Any) -> list[tuple[str, Any]]:
         """The objects that `value` refers to, each with the suffix that it adds to the path."""
         if isinstance(value, dict):
-            entries = enumerate(itertools.islice(dict.items(value), MAX_ENTRIES))
-            return [
-                (f"[{key if isinstance(key, PLAIN) else index!r}]", item)
-                for index, (key, item) in entries
-            ]
+            entries = itertools.islice(dict.items(value), MAX_ENTRIES)
+            children = []
+            for index, (key, item) in enumerate(entries):
+                # The repr of other keys may contain an address, which differs between workers.
+                label = key if isinstance(key, PLAIN) else index
+                children.append((f"[{label!r}]", item))
+            return children
         if isinstance(value, COLLECTIONS):
             return [
                 (f"[{index}]", item)
@@ -87,6 +92,9 @@ class Attributes:
         return [(f".{name}", item) for name, item in self.members(value)]
 
     def members(self, value: Any) -> list[tuple[str, Any]]:
+        """The attributes of `value` to visit, by name. Classes and functions of libraries have
+        none.
+        """
         if isinstance(value, torch.utils.data.ConcatDataset):
             # List all parts regardless of MAX_ENTRIES, since each may have its own random
             # generator.
@@ -118,11 +126,12 @@ class Attributes:
 
     def snapshot(self, max_elements: int | None = MAX_ELEMENTS) -> Snapshot:
         """A short description of each value, by its path."""
-        return {
-            path: description
-            for path, value in self.walk()
-            if (description := describe(value, max_elements)) is not None
-        }
+        snapshot = {}
+        for path, value in self.walk():
+            description = describe(value, max_elements)
+            if description is not None:
+                snapshot[path] = description
+        return snapshot
 
 
 def global_ids(modules: Iterable[types.ModuleType]) -> set[int]:
@@ -166,6 +175,7 @@ def describe(value: Any, max_elements: int | None) -> str | None:
 
 
 def differences(first: Snapshot, second: Snapshot) -> list[str]:
+    """The paths whose descriptions differ, including those that only one snapshot has."""
     return [path for path in {**first, **second} if first.get(path) != second.get(path)]
 
 

@@ -20,9 +20,10 @@ def with_hydra_folder(arguments: list[str], script: Path) -> list[str]:
     would create one beside the script, which would be uploaded with the next job's code, and would
     fail in a sandbox.
     """
-    if b"hydra.main" not in script.read_bytes() or any(
-        word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments
-    ):
+    if b"hydra.main" not in script.read_bytes():
+        return arguments
+    # Keep a folder that the user has chosen. Hydra's overrides may begin with "+" or "++".
+    if any(word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments):
         return arguments
     folder = tempfile.mkdtemp(prefix="convoy-hydra-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)

@@ -28,6 +28,7 @@ class Debugger:
         # The shard to stop in. Set to None after the first stop, since a step may be run twice.
         self.shard: int | None = shard
         self.has_ended = False
+        # What `close` undoes.
         self.exits = contextlib.ExitStack()
         # The worker's own standard input carries its requests, so replace it until `close`.
         try:
@@ -97,12 +98,14 @@ def until_job_code(first: types.TracebackType | None, script: Path) -> types.Tra
     while first:
         entries.append(first)
         first = first.tb_next
-    own = [
+    job_indexes = [
         index
         for index, entry in enumerate(entries)
         if is_job_code(entry.tb_frame.f_code.co_filename, script)
     ]
+    if job_indexes:
+        entries = entries[job_indexes[0] : job_indexes[-1] + 1]
     chain = None
-    for entry in reversed(entries[own[0] : own[-1] + 1] if own else entries):
+    for entry in reversed(entries):
         chain = types.TracebackType(chain, entry.tb_frame, entry.tb_lasti, entry.tb_lineno)
     return chain

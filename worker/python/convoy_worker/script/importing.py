@@ -91,11 +91,12 @@ def import_script(
             )
         raise trains_at_import(path)
 
-    name = (
-        path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
-    )
     if is_main:
         name = "__main__"
+    elif path.stem.isidentifier() and path.stem not in sys.modules:
+        name = path.stem
+    else:
+        name = "convoy_script"
     loader = UncachedLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None

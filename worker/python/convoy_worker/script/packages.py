@@ -39,10 +39,13 @@ def versions(script: Script) -> dict[str, str]:
         *ALWAYS,
         *(module.__name__.partition(".")[0] for module in modules),
     }
-    found = {
-        name: f"{version}" for name in [*ALWAYS, *sorted(imported)] if (version := version_of(name))
-    }
-    return {"Python": f"{sys.version_info.major}.{sys.version_info.minor}", **found}
+    version_by_name = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
+    for name in [*ALWAYS, *sorted(imported)]:
+        version = version_of(name)
+        if version:
+            # A module's `__version__` need not be a string.
+            version_by_name[name] = f"{version}"
+    return version_by_name
 
 
 def imported_names(file: Path) -> Iterator[str]:

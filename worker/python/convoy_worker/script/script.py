@@ -1,7 +1,10 @@
 """Imports the user's script, checks it against its contract (see `contract`), and calls its
 functions with their parameters filled in.
 
-For Lightning and Hugging Face scripts, an *adapter* supplies these functions instead.
+A function's extra arguments are either *provided* by Convoy, such as `device`, or are *parameters*,
+which the spec sets in `python.parameters`. `need` records a spec key for `convoy new` to write.
+
+For Lightning and Hugging Face scripts, an *adapter* supplies the functions instead.
 """
 
 import copy
@@ -38,6 +41,9 @@ from convoy_worker.script.importing import (
 )
 from convoy_worker.script.takeover import starts_a_trainer
 
+# A script must define those of these functions that are in its contract.
+REQUIRED_FUNCTIONS = ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report")
+
 
 class Script:
     def __init__(
@@ -53,7 +59,9 @@ class Script:
         self.python = python
         self.training: dict[str, Any] = spec["training"]
         self.parameters: dict[str, Any] = python.get("parameters", {})
+        # `steps_per_epoch`, `progress` and `metrics` are added by `training` once they are known.
         self.provided = provided
+        # "loss" or "step": which set of functions the script defines. See `contract`.
         self.form: str = python.get("form", "loss")
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
         self.has_sampler: bool = python.get("sampler", False)
@@ -109,6 +117,7 @@ class Script:
         self.note_unused_functions()
         adapt(self)
         self.check_functions()
+        # The same functions, wrapped by `bind` to need only their positional arguments.
         self.bound = {
             name: self.bind(function, len(self.contract[name]))
             for name, function in self.functions.items()
@@ -180,9 +189,10 @@ class Script:
     def defines_report(self) -> bool:
         """The name is common, so `report` counts only if its second argument is `progress`."""
         function: Any = vars(self.module).get("report")
-        return accepts(function, REPORT_FUNCTION["report"]) and list(
-            inspect.signature(function).parameters
-        )[1:2] == ["progress"]
+        if not accepts(function, REPORT_FUNCTION["report"]):
+            return False
+        argument_names = list(inspect.signature(function).parameters)
+        return argument_names[1:2] == ["progress"]
 
     def schedule_settings(self) -> list[object]:
         """The values that a scheduler may depend on. Existing checkpoints store a digest of the
@@ -198,19 +208,19 @@ class Script:
         """Registers the arguments of `function` after the first `positional` as parameters, and
         returns a function that fills them in.
         """
+        extra = list(inspect.signature(function).parameters.values())[positional:]
         named = [
-            a
-            for a in list(inspect.signature(function).parameters.values())[positional:]
-            if a.kind in (a.POSITIONAL_OR_KEYWORD, a.KEYWORD_ONLY)
+            argument
+            for argument in extra
+            if argument.kind in (argument.POSITIONAL_OR_KEYWORD, argument.KEYWORD_ONLY)
         ]
         for argument in named:
             if argument.name not in (*PROVIDED, *self.provided):
                 default = as_json(argument.default)
                 # `convoy new` writes defaults into the spec, where they apply to all functions. So
                 # record none if two functions have different defaults.
-                self.defaults[argument.name] = (
-                    default if self.defaults.get(argument.name, default) == default else None
-                )
+                is_consistent = self.defaults.get(argument.name, default) == default
+                self.defaults[argument.name] = default if is_consistent else None
 
         def bound(*arguments: Any) -> Any:
             return function(
@@ -228,11 +238,11 @@ class Script:
             # TOML has no tuples, so if the value equals the default, pass the default itself to
             # keep its type.
             value = self.parameters[name]
-            if isinstance(value, list | dict):
-                return (
-                    argument.default if value == as_json(argument.default) else copy.deepcopy(value)
-                )
-            return value
+            if not isinstance(value, list | dict):
+                return value
+            if value == as_json(argument.default):
+                return argument.default
+            return copy.deepcopy(value)
         if argument.default is not argument.empty:
             return argument.default
         subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
@@ -247,49 +257,30 @@ class Script:
         )
 
     def check_functions(self) -> None:
-        required = [
-            name
-            for name in (
-                "model",
-                "setup",
-                "dataset",
-                "loss",
-                "step",
-                "optimizer",
-                "sampler",
-                "report",
-            )
-            if name in self.contract
-        ]
+        required = [name for name in REQUIRED_FUNCTIONS if name in self.contract]
         if self.has_data:
             required.remove("dataset")
-        if missing := [
+        missing = [
             f"{name}({', '.join(self.contract[name])})"
             for name in required
             if name not in self.functions
-        ]:
-            other_form = next(
-                (
-                    form
-                    for form, functions in TRAINING_FUNCTIONS.items()
-                    if form != self.form and self.defines(functions)
-                ),
-                None,
-            )
-            cure = (
-                f'to use the functions that it already defines, set python.form = "{other_form}"'
-                if other_form
-                else "see docs/reference/python.md"
-            )
+        ]
+        if missing:
+            cure = "see docs/reference/python.md"
+            for form, functions in TRAINING_FUNCTIONS.items():
+                if form != self.form and self.defines(functions):
+                    cure = (
+                        f'to use the functions that it already defines, set python.form = "{form}"'
+                    )
+                    break
             if self.may_need_main():
                 cure = "to use its Trainer instead, set python.main = true"
             raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
-        if self.has_data and (
-            unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]
-        ):
+        data_functions = [name for name in self.functions if name.endswith(("dataset", "collate"))]
+        if self.has_data and data_functions:
             raise ScriptError(
-                f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one "
-                "of them"
+                f"{self.path.name} defines {data_functions[0]}(), but the job spec has [data]: "
+                "remove one of them"
             )
         for name, function in self.functions.items():
             if not accepts(function, self.contract[name]):
@@ -301,13 +292,9 @@ class Script:
             self.warn_of_similar_names()
 
     def warn_of_similar_names(self) -> None:
+        undefined = [name for name in self.contract if name not in self.functions]
         for name, value in vars(self.module).items():
-            similar = difflib.get_close_matches(
-                name,
-                [known for known in self.contract if known not in self.functions],
-                n=1,
-                cutoff=0.75,
-            )
+            similar = difflib.get_close_matches(name, undefined, n=1, cutoff=0.75)
             if (
                 similar
                 and name not in self.contract
@@ -319,11 +306,10 @@ class Script:
     def check_parameters(self) -> None:
         for name in self.parameters:
             if name not in self.defaults:
-                known = (
-                    f"its parameters are {', '.join(sorted(self.defaults))}"
-                    if self.defaults
-                    else "it has no parameters"
-                )
+                if self.defaults:
+                    known = f"its parameters are {', '.join(sorted(self.defaults))}"
+                else:
+                    known = "it has no parameters"
                 raise ScriptError(
                     f"python.parameters.{name} is not a parameter of any function in "
                     f"{self.path.name}; {known}"

@@ -29,6 +29,7 @@ class Seeder:
         # The script's own generators, by the path at which they were found.
         self.found: dict[str, Any] = {}
         # For each generator whose seed should differ between ranks, the rank to mix into the seed.
+        # Only `Sampler.list_batches` sets this.
         self.rank_by_generator: dict[str, int] = {}
 
     def find_generators(self, attributes: Attributes) -> None:
@@ -37,6 +38,7 @@ class Seeder:
         self.find_again()
 
     def find_again(self) -> None:
+        """Repeats the search of `find_generators`, which must have been called before."""
         self.found = {
             path: value
             for path, value in self.attributes.walk()
@@ -47,13 +49,12 @@ class Seeder:
         """Seeds all generators for `place`, such as ("shard", step, shard)."""
 
         def derive(name: str) -> int:
-            key = (
-                (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
-            )
-            return int.from_bytes(
-                hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(),
-                "little",
-            )
+            """The 64-bit seed of the generator `name`."""
+            key = place
+            if name in self.rank_by_generator:
+                key = (*place, self.rank_by_generator[name])
+            identity = repr((self.job_seed, name, key)).encode()
+            return int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest(), "little")
 
         torch.default_generator.manual_seed(derive("torch"))
         # This is False in a forked loader process, which must not touch the GPU.
@@ -110,11 +111,10 @@ def state_of(generator: Any) -> bytes:
         return bytes(generator.get_state().tolist())
     if hasattr(generator, "getstate"):
         return json.dumps(generator.getstate()).encode()
-    state = (
-        generator.get_state(legacy=False)
-        if hasattr(generator, "get_state")
-        else generator.bit_generator.state
-    )
+    if hasattr(generator, "get_state"):
+        state = generator.get_state(legacy=False)
+    else:
+        state = generator.bit_generator.state
     return json.dumps(state, default=lambda array: array.tolist()).encode()
 
 

@@ -45,6 +45,7 @@ class Module(NamedTuple):
 
     def file_name(self) -> str:
         """The part of the path that is the same on every machine."""
+        # One path component for each part of the dotted name, and one more for `__init__.py`.
         depth = self.name.count(".") + 1 + self.path.endswith("/__init__.py")
         return "/".join(PurePath(self.path).parts[-depth:])
 
@@ -63,7 +64,9 @@ class Sources:
         # The digests and names of the modules from outside the pinned files, by path.
         self.digests: dict[str, str] = {}
         self.names: dict[str, str] = {}
+        # Set by `complete`, at the end of startup. Later imports are checked instead of added.
         self.is_complete = False
+        # The packages that a warning has already named for being imported after startup.
         self.late_packages: set[str] = set()
         patches.SOURCE_LOADER.wrap(lambda _name, original: self.watching_imports(original))
 
@@ -131,11 +134,8 @@ class Sources:
                 package = module.name.partition(".")[0]
                 parsed[package] += 1
                 if parsed[package] <= MAX_PARSED_IN_PACKAGE:
-                    pending.extend(
-                        found
-                        for name in imported_names(module, source)
-                        for found in find_modules(name)
-                    )
+                    for name in imported_names(module, source):
+                        pending.extend(find_modules(name))
         self.add_extension_modules()
         self.is_complete = True
 
@@ -173,9 +173,8 @@ class Sources:
             groups[shorten(group_names[name])].append((name, entry))
         described: dict[str, dict[str, int | bool]] = {}
         for name, members in groups.items():
-            digest = digest_of(
-                ascii(sorted((member, entry.digest) for member, entry in members)).encode()
-            )
+            member_digests = sorted((member, entry.digest) for member, entry in members)
+            digest = digest_of(ascii(member_digests).encode())
             described[name] = {
                 "digest": int(digest, 16),
                 "is_used": any(entry.is_used for _, entry in members),
@@ -228,9 +227,11 @@ def extension_file(module: object) -> str | None:
 
 
 def is_installed(path: str) -> bool:
-    if path.startswith(os.path.dirname(os.__file__) + "/") or any(
-        marker in path for marker in INSTALLED_MARKERS + GENERATED_MARKERS
-    ):
+    """Whether `path` is in the standard library or an installed package, or is generated code."""
+    standard_library = os.path.dirname(os.__file__)
+    if path.startswith(standard_library + "/"):
+        return True
+    if any(marker in path for marker in INSTALLED_MARKERS + GENERATED_MARKERS):
         return True
     folders = (os.path.abspath(folder) for folder in sys.path if isinstance(folder, str))
     return any(
@@ -255,9 +256,9 @@ def installed_in(folder: str) -> set[str]:
 
 
 def imported_names(module: Module, source: bytes) -> Iterator[str]:
-    package = (
-        module.name if module.path.endswith("/__init__.py") else module.name.rpartition(".")[0]
-    )
+    """The absolute names that the module's imports may refer to. Some may not be modules."""
+    is_package = module.path.endswith("/__init__.py")
+    package = module.name if is_package else module.name.rpartition(".")[0]
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.Import(names=aliases):
@@ -290,9 +291,6 @@ def find_modules(name: str) -> Iterator[Module]:
     for folder in spec.submodule_search_locations or []:
         for depth in range(2, len(parts) + 1):
             stem = os.path.abspath(os.path.join(folder, *parts[1:depth]))
-            paths = (
-                path
-                for path in (f"{stem}/__init__.py", f"{stem}.py")
-                if os.path.isfile(path) and not is_installed(path)
-            )
-            yield from (Module(".".join(parts[:depth]), path) for path in paths)
+            for path in (f"{stem}/__init__.py", f"{stem}.py"):
+                if os.path.isfile(path) and not is_installed(path):
+                    yield Module(".".join(parts[:depth]), path)

@@ -47,7 +47,9 @@ def stated_value(script: Script, key: str) -> int | None:
     such as argparse's result.
     """
     candidates: list[object] = []
-    for name in filter(script.functions.__contains__, TRAINING_FUNCTIONS):
+    for name in TRAINING_FUNCTIONS:
+        if name not in script.functions:
+            continue
         if argument := inspect.signature(script.functions[name]).parameters.get(key):
             candidates.append(script.parameters.get(key, argument.default))
     candidates += [value for name, value in vars(script.module).items() if name.lower() == key]
@@ -56,6 +58,7 @@ def stated_value(script: Script, key: str) -> int | None:
         for value in vars(script.module).values()
         if isinstance(value, argparse.Namespace | types.SimpleNamespace)
     ]
-    return next(
-        (value for value in candidates if type(value) is int and 0 < value <= MAX_STATED), None
-    )
+    for value in candidates:
+        if type(value) is int and 0 < value <= MAX_STATED:
+            return value
+    return None

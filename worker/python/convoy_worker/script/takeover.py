@@ -60,7 +60,9 @@ class Takeover:
         self.is_main = is_main
         self.on_gpu = on_gpu
         self.calling_line = calling_line
+        # Set by the function that `stop_at` returns, when the script starts its Trainer.
         self.call: TrainerCall | None = None
+        # Removes the patches when `intercepting` ends.
         self.undo = contextlib.ExitStack()
 
     @contextlib.contextmanager
@@ -101,6 +103,7 @@ class Takeover:
         """Applies those patches that concern `module`."""
         stop_hugging_face = functools.partial(self.stop_at, is_lightning=False)
         stop_lightning = functools.partial(self.stop_at, is_lightning=True)
+        # Prefer the private training loop. Patch `Trainer.train` if that method does not exist.
         if patches.HUGGING_FACE_TRAINING.values():
             self.apply(patches.HUGGING_FACE_TRAINING, stop_hugging_face, module)
         else:
