@@ -96,23 +96,29 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     if type(error).__name__ == "BdbQuit":
         # This exception has no message, so `summary` already ends with ": ".
         summary += "remove breakpoint(), since a worker has no terminal"
-    if explanation := explain_missing(error):
+    explanation = explain_missing(error)
+    if explanation:
         summary += f"; {explanation}"
     elif isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
+    # The result is `head` (summary, hint and sample), followed by the end of the traceback.
     head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
     message = f"{type(error).__name__}: {error}"
     if LIBRARY_ERROR.search(message):
         message += pending_gpu_error()
-    if hint := hint or next((text for part, text in HINTS.items() if part in message), None):
+    if not hint:
+        hint = next((text for part, text in HINTS.items() if part in message), None)
+    if hint:
         head += f"{hint}\n".encode()
-    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
+    sample = vars(error).get(SAMPLE_ATTRIBUTE)
+    if sample:
         head += f"While reading {sample}.".encode(errors="replace")[:MAX_SAMPLE_BYTES] + b"\n"
     whole = "".join(report.format()).rstrip().encode(errors="replace")
     if len(head + whole) > MAX_CAUSE_BYTES:
         print(whole.decode(), file=sys.stderr)
     # Keep as much of the end of the traceback as fits.
-    tail = whole[len(head) - MAX_CAUSE_BYTES :]
+    available_bytes = MAX_CAUSE_BYTES - len(head)
+    tail = whole[-available_bytes:]
     is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
     kind = NodeError if isinstance(error, NODE_ERRORS) or is_device_fault else ScriptError
     return kind((head + tail).decode(errors="ignore"))
@@ -155,4 +161,5 @@ def list_names(names: Iterable[str]) -> str:
     """The first few names, for a message."""
     unique = list(dict.fromkeys(names))
     rest = len(unique) - MAX_LISTED_NAMES
-    return ", ".join(unique[:MAX_LISTED_NAMES]) + (f" and {rest} more" if rest > 0 else "")
+    listed = ", ".join(unique[:MAX_LISTED_NAMES])
+    return f"{listed} and {rest} more" if rest > 0 else listed

@@ -72,6 +72,7 @@ def exit_quickly(code: int) -> NoReturn:
     """
     convoy_native.set_activity("running the script's atexit handlers")
     atexit._run_exitfuncs()
+    # `get_objects` omits the objects that `importing_torch` has frozen, which may include files.
     gc.unfreeze()
     for candidate in gc.get_objects():
         if type(candidate) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):

@@ -8,6 +8,7 @@ NEEDED: dict[str, str] = {}
 
 
 def need(key: str, value: object) -> None:
+    """Records that the script needs `key = value`. The first value for a key is kept."""
     NEEDED.setdefault(key, json.dumps(value))
 
 

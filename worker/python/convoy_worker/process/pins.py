@@ -26,14 +26,21 @@ LIST_SUFFIX = ".list"
 # See `written_list` in `redirect/table.h`.
 WRITTEN_LIST = f"{COPY}.written"
 
-# The table's layout and the flags of a file's state. They must match `redirect/table.h`.
+# The table is a header, one entry per file, and the strings that both refer to by offset. The
+# layouts and the flags must match `redirect/table.h`.
 TABLE_VARIABLE = "CONVOY_CODE_TABLE"
 HEADER = struct.Struct("=4Q3IiI")
+# The header field that counts the programs that were started but have not loaded the library.
 UNREDIRECTED_FIELD = 7
+# The offsets of a file's base name, original path and copy's path, and then its state.
 ENTRY = struct.Struct("=4I")
+# A file's *state* is a combination of these flags, which the library sets as the file is accessed.
 USED = 1
+# This or an earlier worker has opened the original for writing, so reads now go to the original.
 WRITTEN = 2
+# The worker has replaced the file's whole content, or has deleted it.
 REPLACED = 4
+# The worker may have read changes that someone else made to the original.
 EXPOSED = 8
 
 # Convoy generates this file, so it has no original.
@@ -64,15 +71,11 @@ def read_list() -> list[PinnedFile]:
     folders = {os.path.dirname(name) for _, _, name in entries}
     originals = {folder: os.path.realpath(os.path.join(ORIGINAL, folder)) for folder in folders}
     copy = os.path.realpath(COPY)
-    files = [
-        PinnedFile(
-            name,
-            digest,
-            os.path.join(originals[os.path.dirname(name)], os.path.basename(name)),
-            f"{copy}/{name}",
-        )
-        for digest, _, name in entries
-    ]
+    files = []
+    for digest, _, name in entries:
+        original = os.path.join(originals[os.path.dirname(name)], os.path.basename(name))
+        files.append(PinnedFile(name, digest, original, f"{copy}/{name}"))
+    # The library finds a file by a binary search for its base name.
     return sorted(files, key=lambda file: os.fsencode(os.path.basename(file.name)))
 
 
@@ -102,6 +105,7 @@ def redirect_reads() -> None:
 
 
 def memory_file(name: str, content: bytes) -> int:
+    # Leave out MFD_CLOEXEC, so that the file stays open after the re-execution.
     descriptor = memfd_create(name, flags=0)
     with open(descriptor, "wb", closefd=False) as file:
         file.write(content)
@@ -122,26 +126,17 @@ def encode_table(files: list[PinnedFile], library: str) -> bytes:
         original = add_text(file.original)
         # The offset of the file's base name, which is the end of the text of its path.
         name = original + os.fsencode(file.original).rindex(b"/") + 1
-        entries += ENTRY.pack(
-            name, original, add_text(file.copy), WRITTEN if file.original in written else 0
-        )
+        state = WRITTEN if file.original in written else 0
+        entries += ENTRY.pack(name, original, add_text(file.copy), state)
     # Use the working directory, which is the pinned copy if the original folder does not exist.
     folder = os.stat(".")
     identities = [folder.st_dev, folder.st_ino, os.stat(library).st_dev, os.stat(library).st_ino]
     # The count of unredirected programs starts at 1, for the worker itself, which decrements it
     # when it loads the library.
-    return (
-        HEADER.pack(
-            *identities,
-            add_text(os.getcwd()),
-            add_text(library),
-            add_text(WRITTEN_LIST),
-            1,
-            len(files),
-        )
-        + entries
-        + texts
-    )
+    unredirected_programs = 1
+    path_offsets = [add_text(os.getcwd()), add_text(library), add_text(WRITTEN_LIST)]
+    header = HEADER.pack(*identities, *path_offsets, unredirected_programs, len(files))
+    return header + entries + texts
 
 
 class Pins:
@@ -154,25 +149,23 @@ class Pins:
             with open(os.environ[TABLE_VARIABLE], "rb") as file:
                 self.table = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         self.paths = {path for file in self.files for path in (file.original, file.copy)}
-        self.folders = (
-            {os.path.dirname(file.original) for file in self.files}
-            if os.path.isdir(ORIGINAL)
-            else set()
-        )
+        # The original folders that have not been reported as deleted.
+        self.folders: set[str] = set()
+        if os.path.isdir(ORIGINAL):
+            self.folders = {os.path.dirname(file.original) for file in self.files}
+        # The names of the changed files that `new_warnings` has already handled.
         self.named: set[str] = set()
         # The size, mtime and ctime that each original had when it was last compared with its copy.
         self.stamps: dict[str, tuple[int, int, int]] = {}
 
     def contains(self, path: str) -> bool:
-        return (
-            os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-            in self.paths
-        )
+        """Whether `path` is a pinned file, either the original or the copy."""
+        folder = os.path.realpath(os.path.dirname(path))
+        return os.path.join(folder, os.path.basename(path)) in self.paths
 
     def states(self) -> Iterator[tuple[PinnedFile, int]]:
-        entries = ENTRY.iter_unpack(
-            self.table[HEADER.size : HEADER.size + len(self.files) * ENTRY.size]
-        )
+        entries_end = HEADER.size + len(self.files) * ENTRY.size
+        entries = ENTRY.iter_unpack(self.table[HEADER.size : entries_end])
         return zip(self.files, (state for *_, state in entries), strict=True)
 
     def new_warnings(self) -> Iterator[str]:
@@ -226,6 +219,7 @@ class Pins:
             )
 
     def has_changed(self, file: PinnedFile) -> bool:
+        """Whether the original differs from the copy; False if untouched since the last call."""
         try:
             # Opening with O_PATH bypasses the redirection, and so reaches the original.
             descriptor = os.open(file.original, os.O_PATH)
@@ -259,22 +253,17 @@ def explain_missing(error: BaseException) -> str | None:
     def unpinned(path: str) -> Path:
         # Map a path in the copy to its original. The script may have built it by resolving
         # `__file__`.
-        return Path(
-            os.path.normpath(
-                original / os.path.relpath(os.path.realpath(path), os.path.realpath(COPY))
-            )
-        )
+        relative = os.path.relpath(os.path.realpath(path), os.path.realpath(COPY))
+        return Path(os.path.normpath(original / relative))
 
     if isinstance(error, ModuleNotFoundError) and error.name:
-        folders = [
-            *(unpinned(str(folder)) for folder in sys.path if os.path.isabs(folder)),
-            *original.parents[:SEARCHED_PARENTS],
-        ]
-        candidates = [
-            folder / (error.name.replace(".", "/") + suffix)
-            for folder in folders
-            for suffix in (".py", "")
-        ]
+        folders = [unpinned(str(folder)) for folder in sys.path if os.path.isabs(folder)]
+        folders.extend(original.parents[:SEARCHED_PARENTS])
+        module_path = error.name.replace(".", "/")
+        # A module is either a file, or a folder that contains Python files.
+        candidates = []
+        for folder in folders:
+            candidates += [folder / f"{module_path}.py", folder / module_path]
         candidates = [path for path in candidates if path.suffix == ".py" or any(path.glob("*.py"))]
     elif (
         isinstance(error, FileNotFoundError)
@@ -284,16 +273,16 @@ def explain_missing(error: BaseException) -> str | None:
         candidates = [unpinned(error.filename)]
     else:
         return None
-    found = next(filter(os.path.exists, candidates), None)
-    if found is None:
+    existing = next(filter(os.path.exists, candidates), None)
+    if existing is None:
         return None
-    if found.is_relative_to(original):
+    if existing.is_relative_to(original):
         return (
-            f"{found} was left out of the job's code, or added later: see .gitignore and "
+            f"{existing} was left out of the job's code, or added later: see .gitignore and "
             ".convoyignore"
         )
-    project = os.path.commonpath([found, original])
+    project = os.path.commonpath([existing, original])
     return (
-        f"{found} is not part of the job, which includes only the folder {original}; add the parent"
-        f" folder with `--set python.project={project}`"
+        f"{existing} is not part of the job, which includes only the folder {original}; add the "
+        f"parent folder with `--set python.project={project}`"
     )

@@ -12,6 +12,7 @@ MARKER = "script warning: "
 class WarningLog:
     def __init__(self) -> None:
         self.warnings: list[str] = []
+        # How many distinct warnings `new_lines` has returned.
         self.logged = 0
         self.worker_pid = os.getpid()
 

@@ -62,6 +62,7 @@ class RankChecks(Checks):
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         self.function = "loss()" if replica.shorthand else "step()"
+        # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict.
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
         self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
@@ -70,6 +71,8 @@ class RankChecks(Checks):
         # The saved attributes of a LightningModule may include timestamps, so in that case probes
         # ignore the plain values in a rank's state.
         self.may_store_times = replica.script.saved_attributes is not None
+        # The attributes before any check has run a step. Here `Snapshot` is a description of each
+        # value by its path, not the stored state of `ranks.snapshot`.
         self.as_built = self.attribute_snapshot()
 
     def attribute_snapshot(self) -> Snapshot:
@@ -110,18 +113,13 @@ class RankChecks(Checks):
             if name.startswith(MODEL_PREFIX)
         }
         private = self.ranks.snapshot.private_tensors(0) or {}
-        named = {
+        private_digests = {
             name: self.replica.digest([tensor])
             for name, tensor in private.items()
             if name not in weights and name != JSON_NAME
         }
-        return {
-            **weights,
-            **named,
-            "the rest of the state": self.replica.digest(
-                tensor for name, tensor in tensors.items() if name not in weights
-            ),
-        }
+        rest = (tensor for name, tensor in tensors.items() if name not in weights)
+        return {**weights, **private_digests, "the rest of the state": self.replica.digest(rest)}
 
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
         return RankInspection(self.rank_replica, source, ShardInStep(*location))
@@ -133,11 +131,8 @@ class RankChecks(Checks):
         local = self.ranks.get(0)
         attention = AttentionSearch(self.replica.kernels.is_strict)
         with observed(local, attention):
-            (trace,) = self.trace(
-                [Work(local, batch, shard, self.shard_samples)],
-                step,
-                Peers([0], self.replica.device),
-            )
+            work = Work(local, batch, shard, self.shard_samples)
+            (trace,) = self.trace([work], step, Peers([0], self.replica.device))
         self.may_have_fused_attention = attention.is_found
         return hash_of(trace)
 
@@ -179,7 +174,7 @@ class RankChecks(Checks):
             )
         if max_ranks:
             self.ranks.capacity = max_ranks
-            workers = -(-self.replica.data_shards // max_ranks)
+            workers = (self.replica.data_shards + max_ranks - 1) // max_ranks
             script.warnings.append(
                 f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} "
                 f"ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. Run the job with {workers} or "
@@ -217,14 +212,13 @@ class RankChecks(Checks):
             # If `setup()` writes globals, run it again, as on a worker that has only this rank.
             if rebound:
                 self.ranks.build(index)
-            if (
-                self.trace_alone(self.work(index, sources[index]), step, recording)
-                != together[index]
-            ):
+            alone = self.trace_alone(self.work(index, sources[index]), step, recording)
+            if alone != together[index]:
                 self.report_shared_globals(rebound + self.find_shared_globals(step, sources))
                 return
 
     def trace_alone(self, work: Work, step: int, recording: RecordingPeers) -> list[str] | None:
+        """Traces one rank with the recorded results of collectives; None after a `ConvoyError`."""
         with contextlib.suppress(ConvoyError):
             return self.trace([work], step, ReplayingPeers(recording))[0]
         return None
@@ -256,9 +250,8 @@ class RankChecks(Checks):
             "several"
         )
         if names:
-            problem += (
-                f", since the ranks on one worker share {list_names(map(container_of, names))}"
-            )
+            shared = list_names(map(container_of, names))
+            problem += f", since the ranks on one worker share {shared}"
         cure = (
             "Keep such values in local variables or in the state. A worker's ranks take turns, "
             "switching at any collective, including DDP's forward pass."
@@ -275,7 +268,8 @@ class RankChecks(Checks):
     def require_equal_weights(self, ranks: list[LocalRank]) -> None:
         digests = [self.shared_digests(local) for local in ranks]
         for local, other in zip(ranks[1:], digests[1:], strict=True):
-            if names := differences(digests[0], other):
+            names = differences(digests[0], other)
+            if names:
                 raise ScriptError(
                     f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in "
                     f"{list_names(names)}\nWeights and optimizers must stay equal: call each "
@@ -316,9 +310,10 @@ class RankChecks(Checks):
         return differences(self.as_built, self.attribute_snapshot())
 
     def has_new_drift(self) -> bool:
-        return 0 in self.ranks.built and not self.harmless_drift.issuperset(
-            map(container_of, self.drift_since_setup())
-        )
+        if 0 not in self.ranks.built:
+            return False
+        drifted = map(container_of, self.drift_since_setup())
+        return not self.harmless_drift.issuperset(drifted)
 
     def check_drift(
         self, source: BatchSource, step: int, validation: ValidationBatch | None
@@ -330,8 +325,9 @@ class RankChecks(Checks):
         changed_metrics = self.find_changed_metrics(validation, step) if validation else []
         # Replace rank 0 with a new one, which the next probe restores from the snapshot.
         self.ranks.build(0)
-        if (probe := self.probe(source, step, 0)) != trained:
-            raise self.fault(when, [trained, probe], drift)
+        rebuilt = self.probe(source, step, 0)
+        if rebuilt != trained:
+            raise self.fault(when, [trained, rebuilt], drift)
         if changed_metrics:
             raise ScriptError(
                 f"the results of evaluate() differ {when}. The affected metrics are "
@@ -370,5 +366,6 @@ class RankChecks(Checks):
 
 
 def model_attribute_of(path: str) -> str | None:
-    found = MODEL_ATTRIBUTE.match(path)
-    return found[1] if found else None
+    """Returns "head" for the path "model.head.scale", and None for a path outside the model."""
+    match = MODEL_ATTRIBUTE.match(path)
+    return match[1] if match else None

@@ -38,6 +38,7 @@ class RankDecoder(Decoder):
                         f"the saved state contains a {module}.{name}, but no such class is "
                         "imported: import it at the top of the script"
                     )
+                # Skip `__init__`, whose arguments are not stored.
                 instance: Any = object.__new__(kind)
                 vars(instance).update(self.decode(attributes))
                 return instance

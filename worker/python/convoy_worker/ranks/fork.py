@@ -16,27 +16,29 @@ def load_with_own_schedules(
     state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]
 ) -> None:
     """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
-    schedulers is then stepped as many times as the parent's was.
+    schedulers is then stepped as many times as the parent's was. `stored` holds the `state_dict` of
+    each of the parent's optimizers and schedulers, by its path in the state.
     """
-    repeated = {
+    replayed = {
         path: scheduler
         for path, scheduler in state.schedulers.items()
         if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)
     }
-    scheduled = {id(scheduler.optimizer) for scheduler in repeated.values()}
+    scheduled = {id(scheduler.optimizer) for scheduler in replayed.values()}
     optimizer_states = {}
     for path, optimizer in state.optimizers.items():
         # If the optimizer's settings are unchanged and no scheduler controls it, keep the parent's
         # parameter groups, because a step may have changed the learning rate by hand.
-        keeps_groups = has_same_optimizers and id(optimizer) not in scheduled
-        optimizer_states[path] = (
-            stored[path]
-            if keeps_groups
-            else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
-        )
+        if has_same_optimizers and id(optimizer) not in scheduled:
+            optimizer_states[path] = stored[path]
+        else:
+            optimizer_states[path] = {
+                **stored[path],
+                "param_groups": optimizer.state_dict()["param_groups"],
+            }
     state.load_optimizers(optimizer_states)
     for path, scheduler in state.schedulers.items():
-        if path in repeated:
+        if path in replayed:
             for _ in range(advances_of(stored.get(path, {}))):
                 scheduler.step()
         elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):

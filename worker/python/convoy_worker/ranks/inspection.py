@@ -17,6 +17,7 @@ from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, Shard
 from convoy_worker.diagnostics.observer import Observer, is_finite
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import RankObserver
+from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.replica import RankReplica, are_weights_finite
 from convoy_worker.ranks.step import StepResult, Work
 from convoy_worker.tensors.compilation import without_compilation
@@ -29,15 +30,14 @@ class RankInspection(Inspection):
         self.where = where
 
     def run_forward(self, batch: Any, samples: int) -> None:
-        self.run_step(
-            Work(self.rank_replica.ranks.get(self.where.shard), batch, self.where.shard, samples)
-        )
+        local = self.rank_replica.ranks.get(self.where.shard)
+        self.run_step(Work(local, batch, self.where.shard, samples))
 
     def run_step(self, work: Work) -> StepResult | None:
+        """Returns None if the step can't finish without another rank."""
         with contextlib.suppress(MissingRank):
-            return self.rank_replica.compute(
-                [work], self.where.step, Peers([work.shard], self.replica.device)
-            )[0]
+            peers = Peers([work.shard], self.replica.device)
+            return self.rank_replica.compute([work], self.where.step, peers)[0]
         return None
 
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
@@ -55,12 +55,7 @@ class RankInspection(Inspection):
         return ObservedPass(
             operations=observer.operations if observer else [],
             results=result.samples.to_lists() if result and result.samples else ([], [], []),
-            is_finite=result is None
-            or (
-                is_finite(result.loss)
-                and are_weights_finite(local)
-                and local.state.has_finite_buffers()
-            ),
+            is_finite=result is None or is_step_finite(result, local),
             bad_loss=passes.bad_loss if passes else None,
             bad_buffer=None,
         )
@@ -71,6 +66,10 @@ class RankInspection(Inspection):
         return super().largest_weights()
 
 
+def is_step_finite(result: StepResult, local: LocalRank) -> bool:
+    return is_finite(result.loss) and are_weights_finite(local) and local.state.has_finite_buffers()
+
+
 class PassRecorder(RankObserver):
     """Lets `observer` record a step's forward passes, up to the first that is not finite. Recording
     pauses during backward passes, collectives and optimizer updates.
@@ -78,7 +77,9 @@ class PassRecorder(RankObserver):
 
     def __init__(self, observer: Observer) -> None:
         self.observer = observer
+        # The recorded operation that wrote the first non-finite loss.
         self.bad_loss: int | None = None
+        # Whether a loss or a backward pass was not finite, which ends the recording.
         self.has_failed = False
         self.pauses = 0
 
@@ -108,9 +109,10 @@ class PassRecorder(RankObserver):
     @contextlib.contextmanager
     def around_backward(self, losses: list[Tensor]) -> Iterator[None]:
         self.pause(1)
-        for loss in [] if self.has_failed else losses:
-            self.observer.watch_backward(loss)
-            self.note_loss(loss)
+        if not self.has_failed:
+            for loss in losses:
+                self.observer.watch_backward(loss)
+                self.note_loss(loss)
         yield
         self.has_failed |= any(operation.has_bad_backward for operation in self.observer.operations)
         self.pause(-1)

@@ -78,8 +78,11 @@ class LocalRanks:
         self.job_seed = job_seed
         self.setup_seeder = Seeder(job_seed)
         self.setup_seeder.find_generators(Attributes({}, script.modules()))
+        # What rank 0 has broadcast outside steps. Every `Rank` gets this same list.
         self.broadcasts: list[Tensor] = []
+        # The modules of all ranks built so far, to detect a module that two ranks share.
         self.earlier_modules: weakref.WeakSet[Any] = weakref.WeakSet()
+        # The ranks that are in memory, by index.
         self.built: dict[int, LocalRank] = {}
         # The most ranks that may be built at once. Building another one first releases an existing
         # rank.
@@ -95,9 +98,9 @@ class LocalRanks:
             digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
         )
         self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
-        self.snapshot.commit(
-            self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device))
-        )
+        no_other_workers = Peers([0], Rank.world.device)
+        update = self.snapshot.prepare({0: captured}, is_shadow=False, peers=no_other_workers)
+        self.snapshot.commit(update)
 
     def get(self, index: int) -> LocalRank:
         """Returns the rank, after building it or restoring it from the snapshot as needed."""
@@ -179,6 +182,7 @@ class LocalRanks:
             return self.setup()
 
     def keep_only(self, indexes: Collection[int]) -> None:
+        """Releases every built rank that is not in `indexes`."""
         released = [index for index in self.built if index not in indexes]
         for index in released:
             for average in self.built.pop(index).rank.averages:

@@ -43,6 +43,7 @@ class Activations(RankObserver):
 
     def __init__(self, weights: Iterable[Tensor]) -> None:
         self.weights = {weight.untyped_storage().data_ptr() for weight in weights}
+        # How many saved tensors use each storage. Views share a storage, which counts only once.
         self.references: Counter[tuple[int, int]] = Counter()
         self.live_bytes = 0
         self.peak_bytes = 0
@@ -65,8 +66,12 @@ class Activations(RankObserver):
         """Updates the reference count of `storage`, which is (address, size in bytes)."""
         was_live = self.references[storage] > 0
         self.references[storage] += change
-        # A storage's size is added at its first reference and subtracted when its last is dropped.
-        self.live_bytes += storage[1] * ((self.references[storage] > 0) - was_live)
+        is_live = self.references[storage] > 0
+        _, size_bytes = storage
+        if is_live and not was_live:
+            self.live_bytes += size_bytes
+        elif was_live and not is_live:
+            self.live_bytes -= size_bytes
         self.peak_bytes = max(self.peak_bytes, self.live_bytes)
 
     @contextlib.contextmanager
@@ -87,9 +92,8 @@ class MemoryPlan(NamedTuple):
             total = int(os.environ.get(MEMORY_VARIABLE, "0"))
         else:
             total = torch.cuda.get_device_properties(device).total_memory
-        ranks = max(
-            (total - RESERVE_BYTES[device.type] - self.fixed_bytes) // max(self.rank_bytes, 1), 1
-        )
+        available_bytes = total - RESERVE_BYTES[device.type] - self.fixed_bytes
+        ranks = max(available_bytes // max(self.rank_bytes, 1), 1)
         return ranks if total and ranks < Rank.world.size else None
 
 
@@ -98,21 +102,22 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     accumulated gradients, the size of the state is estimated.
     """
     captured = local.state.capture()
+    # The parameters whose gradients no optimizer has applied yet.
     pending = [
         parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None
     ]
     pending_bytes = total_bytes(pending)
-    state_bytes = (
-        total_bytes(tensor for tensors in captured for tensor in tensors.values())
-        + ASSUMED_MOMENTS * pending_bytes
-    )
+    captured_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values())
+    state_bytes = captured_bytes + ASSUMED_MOMENTS * pending_bytes
     gradient_bytes = total_bytes(
         parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad
     )
-    # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
-    sum_bytes = sum(
-        sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums
-    )
+    # The buffers in which the ranks' gradients are added up.
+    sum_bytes = 0
+    for buffers in Rank.world.sums:
+        # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
+        copies = 2 if buffers.on_gpu and buffers.is_bitwise else 1
+        sum_bytes += buffers.sums.nbytes * copies
     # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
     # and the new per-rank part.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
@@ -127,10 +132,11 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     # once.
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
     return MemoryPlan(
-        state_bytes + gradient_bytes + activations.waiting_bytes,
-        snapshot_bytes + sum_bytes + working_bytes,
+        rank_bytes=state_bytes + gradient_bytes + activations.waiting_bytes,
+        fixed_bytes=snapshot_bytes + sum_bytes + working_bytes,
     )
 
 
 def total_bytes(tensors: Iterable[Tensor]) -> int:
+    """A tensor that occurs several times, such as a tied weight, counts once."""
     return sum({id(tensor): tensor.nbytes for tensor in tensors}.values())

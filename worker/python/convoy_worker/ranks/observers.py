@@ -22,12 +22,15 @@ def observed(local: LocalRank, observer: RankObserver) -> Iterator[None]:
 
 
 class AttentionSearch(RankObserver):
+    """Notes whether the autograd graph of any loss may contain a fused attention kernel."""
+
     def __init__(self, is_needed: bool) -> None:
         self.is_needed = is_needed
         self.is_found = False
 
     def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
-        self.is_found |= self.is_needed and any(map(may_have_fused_attention, losses))
+        if self.is_needed and any(map(may_have_fused_attention, losses)):
+            self.is_found = True
         return contextlib.nullcontext()
 
 

@@ -51,9 +51,8 @@ class Originals:
         if isinstance(value, CONTAINER_TYPES):
             # Refill the items first, and put those that are now originals into the container.
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
-            value = with_items(
-                value, {key: item for key, item in refilled.items() if item is not value[key]}
-            )
+            changes = {key: item for key, item in refilled.items() if item is not value[key]}
+            value = with_items(value, changes)
         if location in self.replaced or location not in self.objects:
             return value
         return fill(self.objects[location], value)
@@ -84,6 +83,7 @@ def look_up(value: Any, location: Location) -> Any:
 
 
 def with_items(container: Any, changes: dict[Any, Any]) -> Any:
+    """Changes `container` in place and returns it. A tuple can't be changed, so it is rebuilt."""
     if isinstance(container, tuple) and changes:
         make = getattr(container, "_make", tuple)
         return make(changes.get(index, item) for index, item in enumerate(container))
@@ -119,11 +119,13 @@ def fill(original: Any, value: Any) -> Any:
 
 @torch.no_grad()
 def fill_tensor(original: Tensor, value: Tensor) -> None:
-    if (original.shape, original.dtype, original.device) != (
-        value.shape,
-        value.dtype,
-        value.device,
-    ):
+    fits = (
+        original.shape == value.shape
+        and original.dtype == value.dtype
+        and original.device == value.device
+    )
+    if not fits:
+        # Replace the memory but keep the tensor object, so that references to it stay valid.
         original.data = value
     elif not is_expanded(original):
         original.copy_(value)

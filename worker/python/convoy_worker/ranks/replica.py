@@ -68,6 +68,7 @@ class RankReplica(Replica):
             torch._C._jit_set_profiling_mode(False)
 
     def adapt_script(self) -> None:
+        # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
         warn_of_global_ranks(self.script.modules())
         register_optimizer_step_pre_hook(self.before_update)
@@ -88,6 +89,7 @@ class RankReplica(Replica):
         # `update` and `stepped` hold a computed step until it is committed or rolled back.
         self.update: Update | None = None
         self.stepped: list[LocalRank] = []
+        # The rank that is loaded with rank 0's buffers for the current evaluation.
         self.evaluated: LocalRank | None = None
         return {}
 
@@ -121,12 +123,12 @@ class RankReplica(Replica):
         return self.ranks.snapshot.tensors(engine)
 
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        """Loads a checkpoint or a handover, and returns the part of the state that Rust holds."""
         snapshot = self.ranks.snapshot
         update, description = snapshot.read(tensors)
         if is_fork and description["recipe"] != list(snapshot.recipe):
-            update = update._replace(
-                shared=self.shared_state_of_fork(update, Recipe(*description["recipe"]))
-            )
+            parent_recipe = Recipe(*description["recipe"])
+            update = update._replace(shared=self.shared_state_of_fork(update, parent_recipe))
         snapshot.replace(update, description["metrics"])
         if not description["keeps_gradients"]:
             snapshot.drop_gradients()
@@ -135,18 +137,15 @@ class RankReplica(Replica):
     def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
         """Combines the parent job's optimizer moments with this job's settings and schedules."""
         snapshot = self.ranks.snapshot
+        # Load the parent's state, but keep the optimizers and schedulers of this job's `setup()`.
         snapshot.replace(parent._replace(shared=snapshot.shared), {})
         state = self.ranks.get_as_rank_zero(0).state
         stored = state.decode_shared(parent.shared).value
         if self.shorthand:
             self.shorthand.load_with_own_schedule(state, stored["optimizer"])
         else:
-            load_with_own_schedules(
-                state,
-                stored,
-                parent_recipe.optimizers == snapshot.recipe.optimizers,
-                self.warning_log.warn,
-            )
+            has_same_optimizers = parent_recipe.optimizers == snapshot.recipe.optimizers
+            load_with_own_schedules(state, stored, has_same_optimizers, self.warning_log.warn)
         return state.capture().shared
 
     def extra_state_names(self) -> list[str]:
@@ -184,11 +183,11 @@ class RankReplica(Replica):
         """
         self.failed_shard = None
         works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
-        peers = (
-            GroupPeers(exchange, self.data_shards, self.device)
-            if self.has_peers
-            else Peers([0], self.device)
-        )
+        peers: Peers
+        if self.has_peers:
+            peers = GroupPeers(exchange, self.data_shards, self.device)
+        else:
+            peers = Peers([0], self.device)
         first = works[0].local
         first.rank.is_shadow = is_shadow
         trace: list[str] = []
@@ -215,16 +214,18 @@ class RankReplica(Replica):
         losses, logged = read_with_values(
             [result.loss.reshape(1) for result in results], [result.logged for result in results]
         )
+        # Per-sample results are reported only if every rank of this worker has them.
+        sample_lists: list[tuple[list[Any], ...]] = []
+        if len(by_sample) == len(results):
+            sample_lists = [tuple(read_vectors(list(samples))) for samples in by_sample]
+        is_finite = are_weights_finite(first)
+        if is_finite:
+            is_finite = all(work.local.state.has_finite_buffers() for work in works)
         return TrainedStep(
             losses=[loss for (loss,) in losses],
             logged=logged,
-            samples=(
-                [tuple(read_vectors(list(samples))) for samples in by_sample]
-                if len(by_sample) == len(results)
-                else []
-            ),
-            are_weights_finite=are_weights_finite(first)
-            and all(work.local.state.has_finite_buffers() for work in works),
+            samples=sample_lists,
+            are_weights_finite=is_finite,
             learning_rate=first.rank.learning_rate or 0.0,
             trace=trace,
         )
@@ -269,12 +270,10 @@ class RankReplica(Replica):
     def compute(self, works: list[Work], step: int, peers: Peers) -> list[StepResult]:
         """Runs the script's step, which changes the ranks but not the snapshot."""
         progress = self.progress(step)
-        tasks = [
-            Task(
-                work.local.rank, work.local.seeder, functools.partial(self.run_step, work, progress)
-            )
-            for work in works
-        ]
+        tasks = []
+        for work in works:
+            run = functools.partial(self.run_step, work, progress)
+            tasks.append(Task(work.local.rank, work.local.seeder, run))
         for work in works:
             work.local.mark_changed()
             work.local.rank.learning_rate = None
@@ -301,16 +300,18 @@ class RankReplica(Replica):
         if self.shorthand:
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
-        # Disable autocast's weight cache, which would be stale after an update inside the step.
-        with (
-            torch.autocast(self.device.type, dtype, cache_enabled=False)
-            if dtype
-            else contextlib.nullcontext()
-        ):
+        autocast: contextlib.AbstractContextManager[Any]
+        if dtype:
+            # Disable the weight cache, which would be stale after an update inside the step.
+            autocast = torch.autocast(self.device.type, dtype, cache_enabled=False)
+        else:
+            autocast = contextlib.nullcontext()
+        with autocast:
             returned = self.script.call("step", work.local.state.root, work.batch, progress)
         return parse_result(returned, work.samples, self.warning_log.warn_once)
 
     def before_update(self, optimizer: Any, *_: Any) -> None:
+        """A hook before every optimizer's `step()`. `rank.lockstep` is set while a task runs."""
         rank = Rank.current
         rank.note_learning_rate(optimizer)
         if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
@@ -346,6 +347,7 @@ class RankReplica(Replica):
         the model that `convoy fetch` returns.
         """
         if not self.evaluated or self.evaluated.rank.index != shard:
+            # Drop the reference first, so that building this rank can free the previous one.
             self.evaluated = None
             self.evaluated = self.ranks.get_as_rank_zero(shard)
         local = self.evaluated

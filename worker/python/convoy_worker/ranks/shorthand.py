@@ -24,6 +24,7 @@ class Shorthand:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.monitors: list[str] = []
+        # The keys are weak, so that a released rank's optimizer is freed with it.
         self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = (
             weakref.WeakKeyDictionary()
         )
@@ -66,6 +67,7 @@ class Shorthand:
         replica = self.replica
         state = local.state.root
         optimization = self.optimizations[local.rank]
+        # The `GradientAverage` that `setup` created, which takes the place of DDP.
         average = local.rank.averages[-1]
         scaler = state["scaler"]
         # Let the schedulers catch up. They may be behind because epochs end outside a step, and
@@ -107,6 +109,7 @@ class Shorthand:
 def advance_schedulers(
     optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress
 ) -> None:
+    """Advances through `steps` steps and all finished epochs, and updates the counts in `state`."""
     while state["steps"] < steps:
         state["steps"] += 1
         optimization.advance("step", state["steps"], {})

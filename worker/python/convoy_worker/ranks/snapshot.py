@@ -77,12 +77,14 @@ class Update(NamedTuple):
 class Snapshot:
     def __init__(self, ranks: int, device: torch.device, order: list[str], recipe: Recipe) -> None:
         self.device = device
+        # The order of the optimizers' parameters, which a loaded state must match.
         self.order = order
         self.recipe = recipe
         self.weights: Tensors = {}
         self.shared: Tensors = {}
         # Each rank's private part; None for a rank whose state is still as `setup()` leaves it.
         self.private: list[PrivatePart | None] = [None] * ranks
+        # The bytes of the large private tensors, by key; see `LARGE_BYTES`.
         self.large: Tensors = {}
         # The metrics of the latest evaluation.
         self.metrics: dict[str, float] = {}
@@ -117,12 +119,8 @@ class Snapshot:
         # The new tensors that this worker has itself. It receives the others below.
         large = {key: flat_bytes(own_large[key]).clone() for key in providers if key in own_large}
         first = next(iter(captured.values()))
-        return Update(
-            first.weights,
-            first.shared,
-            private,
-            large | exchange_missing(list(providers), large, provided, peers),
-        )
+        received = exchange_missing(list(providers), large, provided, peers)
+        return Update(first.weights, first.shared, private, large | received)
 
     def split(self, tensors: Tensors, large: Tensors) -> PrivatePart:
         """Packs the small tensors, and adds the large ones to `large` under their keys."""
@@ -135,7 +133,8 @@ class Snapshot:
             key = f"{digest_on(tensor.device, [tensor])}-{tensor.nbytes}"
             large[key] = tensor
             descriptions[name] = [key, DTYPE_NAMES[tensor.dtype], list(tensor.shape)]
-        return PrivatePart(torch.cat(list(Handover(self.device).outgoing(small))), descriptions)
+        packed = torch.cat(list(Handover(self.device).outgoing(small)))
+        return PrivatePart(packed, descriptions)
 
     def commit(self, update: Update) -> None:
         self.weights = copy_into(self.weights, update.weights)
@@ -144,9 +143,12 @@ class Snapshot:
             self.private[rank] = part
         known = self.large | update.large
         # Keep only the large tensors that some rank still refers to.
-        self.large = {
-            key: known[key] for part in self.private if part for key, _, _ in part.large.values()
-        }
+        referenced: Tensors = {}
+        for private in self.private:
+            if private:
+                for key, _, _ in private.large.values():
+                    referenced[key] = known[key]
+        self.large = referenced
         self.keeps_gradients = True
         self.version += 1
 
@@ -159,18 +161,18 @@ class Snapshot:
         part = self.private[rank]
         if part is None:
             return None
-        return unpack(part.packed) | {
+        small = unpack(part.packed)
+        large = {
             name: self.large[key].view(DTYPES[dtype]).view(shape)
             for name, (key, dtype, shape) in part.large.items()
         }
+        return small | large
 
     def model_tensors(self) -> Tensors:
         """The weights, with the buffers of rank 0."""
-        return self.weights | {
-            name: tensor
-            for name, tensor in (self.private_tensors(0) or {}).items()
-            if name.startswith(MODEL_PREFIX)
-        }
+        private = self.private_tensors(0) or {}
+        buffers = {name: value for name, value in private.items() if name.startswith(MODEL_PREFIX)}
+        return self.weights | buffers
 
     def tensors(self, engine: str) -> Tensors:
         """The snapshot as named tensors, for a checkpoint or for sending to another worker.
@@ -215,15 +217,9 @@ class Snapshot:
             if large is not None
         }
         large = {key: tensor.clone() for key, tensor in with_prefix(tensors, LARGE_PREFIX).items()}
-        return (
-            Update(
-                {name: tensors[name] for name in self.weights},
-                with_prefix(tensors, SHARED_PREFIX),
-                parts,
-                large,
-            ),
-            description,
-        )
+        weights = {name: tensors[name] for name in self.weights}
+        shared = with_prefix(tensors, SHARED_PREFIX)
+        return Update(weights, shared, parts, large), description
 
     def replace(self, update: Update, metrics: dict[str, float]) -> None:
         """Like `commit`, but keeps nothing of the ranks that `update` lacks."""
@@ -243,8 +239,8 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
     # A key ends with the tensor's size in bytes; see `Snapshot.split`.
     sizes = {
         key: int(key.rpartition("-")[2])
-        for key, flag in zip(keys, is_lacked.tolist(), strict=True)
-        if flag
+        for key, is_lacked_anywhere in zip(keys, is_lacked.tolist(), strict=True)
+        if is_lacked_anywhere
     }
     if not sizes:
         return {}
@@ -256,6 +252,7 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
     }
     for key in provided.intersection(parts):
         parts[key].copy_(own[key])
+    # Only the provider fills a part and the others leave zeros, so the sum is the provider's bytes.
     peers.reduce(words)
     # Copy each part, because a view would keep the whole buffer alive.
     return {key: part.clone() for key, part in parts.items() if key not in own}

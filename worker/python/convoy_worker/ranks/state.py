@@ -3,6 +3,8 @@
 The state is converted to named tensors in three parts. The *weights* and the *shared* part
 (optimizers and schedulers) must be equal on all ranks between steps. The *private* part holds
 everything else, such as buffers, and may differ between ranks.
+
+A *path*, such as `optimizers.0`, names an entry of the dict; see `state_parts`.
 """
 
 from collections.abc import Container, Iterator
@@ -57,6 +59,7 @@ class RankState:
         self.optimizers = {path: value for path, value in objects.items() if is_optimizer(value)}
         self.schedulers = {path: value for path, value in objects.items() if is_scheduler(value)}
         classified = {*modules, *self.parameters, *self.optimizers, *self.schedulers}
+        # The remaining objects with a `state_dict`, such as a GradScaler.
         self.others = {path: value for path, value in objects.items() if path not in classified}
         if not modules and not self.parameters:
             raise ScriptError(
@@ -76,6 +79,7 @@ class RankState:
         self.modules = {
             "" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()
         }
+        # The `training` and `requires_grad` flags within each module.
         self.flags = {path: Flags(module) for path, module in modules.items()}
         self.order = self.list_optimized_parameters()
         # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
@@ -97,9 +101,8 @@ class RankState:
 
     def refuse_views_of_modules(self) -> None:
         """Rejects an entry that shares a module's memory, which would be saved again per rank."""
-        storages = {
-            storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())
-        } - {None}
+        module_tensors = (*self.named_parameters(), *self.named_buffers())
+        storages = {storage_of(tensor) for _, tensor in module_tensors} - {None}
         for path, values in self.initial.values.items():
             for key, value in values.items():
                 if any(storage_of(leaf) in storages for leaf in tree_leaves(value)):
@@ -119,26 +122,20 @@ class RankState:
 
     def saved_ids(self) -> set[int]:
         """The ids of objects that are saved with the state, even if a module also holds them."""
-        return set(
-            map(
-                id,
-                [
-                    *self.values.originals.remaining(),
-                    *self.schedulers.values(),
-                    *self.others.values(),
-                ],
-            )
-        )
+        originals = self.values.originals.remaining()
+        saved = [*originals, *self.schedulers.values(), *self.others.values()]
+        return {id(value) for value in saved}
 
     def has_finite_buffers(self) -> bool:
         buffers = [
             buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers
         ]
         devices = {buffer.device for buffer in buffers}
-        return all(
-            torch.cat([buffer for buffer in buffers if buffer.device == device]).isfinite().all()
-            for device in devices
-        )
+        for device in devices:
+            on_device = [buffer for buffer in buffers if buffer.device == device]
+            if not torch.cat(on_device).isfinite().all():
+                return False
+        return True
 
     def named_modules(self) -> Iterator[tuple[str, nn.Module]]:
         for prefix, module in self.modules.items():
@@ -154,13 +151,12 @@ class RankState:
             yield from module.named_buffers(prefix.removesuffix("."))
 
     def optimized_parameters(self) -> list[Tensor]:
-        return list(
-            {
-                id(parameter): parameter
-                for optimizer in self.optimizers.values()
-                for parameter in parameters_of(optimizer)
-            }.values()
-        )
+        """The parameters of all optimizers, each listed once."""
+        by_id: dict[int, Tensor] = {}
+        for optimizer in self.optimizers.values():
+            for parameter in parameters_of(optimizer):
+                by_id[id(parameter)] = parameter
+        return list(by_id.values())
 
     def list_optimized_parameters(self) -> list[str]:
         """Lists each optimizer's parameters in order, since its state is indexed by position."""
@@ -172,10 +168,9 @@ class RankState:
                     f"the optimizer {path!r} updates a tensor that is not in the dict that setup() "
                     "returns: add its module, or add the tensor as an nn.Parameter"
                 )
-            order += [
-                f"{path} ({type(optimizer).__name__})",
-                *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer)),
-            ]
+            order.append(f"{path} ({type(optimizer).__name__})")
+            for parameter in parameters_of(optimizer):
+                order.append(f"{path}: {names[id(parameter)]}")
         return order
 
     def lacks_moments_of(self, optimizer: Any) -> bool:
@@ -193,11 +188,13 @@ class RankState:
         check_dtypes(weights | buffers)
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
         encoder = RankEncoder(private)
-        if added := [
+        # The objects that can't be stored, and that a new rank would not get from `setup()`.
+        added = [
             path.removeprefix("state.values.").lstrip(".")
             for path in encoder.objects
             if path not in self.constant_paths
-        ]:
+        ]
+        if added:
             raise ScriptError(
                 f"a step puts an object into {list_names(added)}, which can't be stored in a "
                 "checkpoint: use only tensors, numbers, strings, lists and dicts"
@@ -210,13 +207,15 @@ class RankState:
             path: [len(group["params"]) for group in optimizer.param_groups]
             for path, optimizer in self.optimizers.items()
         }
-        return groups | {
+        tensors = {
             name: (tensor.shape, tensor.dtype)
             for name, tensor in (*self.named_parameters(), *self.named_buffers())
         }
+        return groups | tensors
 
     def require_same_structure(self) -> None:
-        if changed := differences(self.initial_structure, self.structure()):
+        changed = differences(self.initial_structure, self.structure())
+        if changed:
             raise ScriptError(
                 f"a step changes the size or type of {list_names(changed)}, so a new worker could "
                 "not load the state: create all weights, buffers and parameter groups up front, "
@@ -228,11 +227,13 @@ class RankState:
             path: dict(sorted(scheduler.state_dict().items()))
             for path, scheduler in self.schedulers.items()
         }
-        return {
-            path: optimizer.state_dict() for path, optimizer in self.optimizers.items()
-        } | schedulers
+        optimizers = {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()}
+        return optimizers | schedulers
 
     def describe(self) -> Description:
+        """Collects all but the shared part. This also records the current flags in `self.flags`,
+        and the replaced entries in `self.values`.
+        """
         entries = dict(self.parameters)
         for prefix, module in self.modules.items():
             entries.update(module.state_dict(prefix=prefix, keep_vars=True))
@@ -250,6 +251,7 @@ class RankState:
             flags.save()
         parts = self.current_parts()
         private = {
+            # The `state_dict` entries that are not tensors, such as a module's extra state.
             "extra": {
                 name: value for name, value in entries.items() if not isinstance(value, Tensor)
             },
@@ -266,6 +268,7 @@ class RankState:
         return Description(weights, buffers, private)
 
     def current_parts(self) -> StateParts:
+        """Splits the state again, and fails if its objects or containers have changed."""
         parts = StateParts(self.root, self.initial.containers)
         before = self.initial.objects
         changed = [
@@ -294,9 +297,10 @@ class RankState:
         weights, buffers, own = self.describe()
         decoder = RankDecoder(state.private, Rank.world.device, RankEncoder(own).objects)
         private = decoder.value
-        tensors = state.weights | {
+        stored_buffers = {
             name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)
         }
+        tensors = state.weights | stored_buffers
         check_shapes(weights | buffers | own["buffers"], tensors | private["buffers"], "setup()")
         for prefix, module in self.modules.items():
             load_entries(module, prefix, tensors, private["extra"])

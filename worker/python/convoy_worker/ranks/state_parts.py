@@ -51,9 +51,10 @@ class StateParts:
         # The dicts and lists that hold such objects, and the attributes of the script's own
         # objects.
         self.containers: dict[str, Any] = {}
-        # The remaining entries of each container, by its path. The root's path is "", so {"model":
-        # m, "step": 0} gives {"": {"step": 0}}.
+        # The remaining entries of each container, by its path. The root's path is "", so
+        # {"model": m, "step": 0} gives {"": {"step": 0}}.
         self.values: dict[str, dict[Any, Any]] = {}
+        # The ids of the objects and containers that already have a path.
         self.seen: set[int] = set()
         self.add_container("", root)
         for path, value in list(self.objects.items()):
@@ -69,9 +70,9 @@ class StateParts:
                 continue
             if has_own_state(value):
                 self.add_object(join(path, key), value)
-            elif (
-                self.container_paths is None or join(path, key) in self.container_paths
-            ) and is_container(value):
+                continue
+            is_allowed = self.container_paths is None or join(path, key) in self.container_paths
+            if is_allowed and is_container(value):
                 self.add_container(join(path, key), value)
             else:
                 values[key] = value
@@ -138,11 +139,9 @@ def is_plain_object(value: Any) -> bool:
     own classes, such as an image pool, and for a library object with weights, such as timm's
     `ModelEma`.
     """
-    if isinstance(value, NAMESPACES):
+    if isinstance(value, NAMESPACES) or is_script_object(value):
         return True
-    return is_script_object(value) or (
-        has_attributes(value) and any(map(holds_weights, vars(value).values()))
-    )
+    return has_attributes(value) and any(map(holds_weights, vars(value).values()))
 
 
 def is_script_object(value: Any) -> bool:
@@ -150,11 +149,13 @@ def is_script_object(value: Any) -> bool:
 
 
 def is_script_class(kind: type) -> bool:
+    """Whether the class is defined in the job's own code, and not in a library."""
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)
     return bool(file and short_name(file, Rank.world.script))
 
 
 def has_attributes(value: Any) -> bool:
+    # `__dictoffset__` is 0 for a type whose instances have no `__dict__`.
     return bool(type(value).__dictoffset__) and not isinstance(value, NO_OBJECTS)
 
 

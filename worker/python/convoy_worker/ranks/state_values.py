@@ -32,6 +32,9 @@ class StateValues:
         self.originals = Originals(initial.values, global_ids)
 
     def describe(self, parts: StateParts) -> dict[str, Any]:
+        """Returns the differences from `setup()`: the changed or new entries ("values"), the
+        deleted keys ("removed"), and the locations that hold another object now ("replaced").
+        """
         self.originals.note_replaced(parts.values)
         return {
             "values": {
@@ -56,10 +59,8 @@ class StateValues:
                 for key, value in initial.items()
                 if key not in described["removed"][path]
             }
-            values.update(
-                (key, with_types_of(initial.get(key), value))
-                for key, value in described["values"][path].items()
-            )
+            for key, value in described["values"][path].items():
+                values[key] = with_types_of(initial.get(key), value)
             values = {
                 key: self.originals.refill((path, key), value) for key, value in values.items()
             }
@@ -101,11 +102,10 @@ def is_unchanged(initial: Any, value: Any) -> bool:
 
 def is_data(value: Any) -> bool:
     """Whether `value` is saved. Anything else, such as a function, is treated as a constant."""
+    if isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque)):
+        return True
     numpy = sys.modules.get("numpy")
-    return isinstance(
-        value,
-        (*JSON_TYPES, Tensor, dict, list, tuple, set, deque, *([numpy.ndarray] if numpy else [])),
-    )
+    return numpy is not None and isinstance(value, numpy.ndarray)
 
 
 def is_plain(value: Any) -> bool:

@@ -54,24 +54,28 @@ class StepResult(NamedTuple):
 def parse_result(returned: Any, samples: int, warn: Callable[[str], None]) -> StepResult:
     """If `step()` returns a dict, the loss is its entry "loss", or else its first entry."""
     entries = returned if isinstance(returned, Mapping) else {"loss": returned}
-    loss, by_sample = parse_loss(entries.get("loss", next(iter(entries.values()), None)), samples)
+    first_entry = next(iter(entries.values()), None)
+    loss, by_sample = parse_loss(entries.get("loss", first_entry), samples)
     return StepResult(loss, by_sample, ShardValues(entries, warn))
 
 
 def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
+    """Returns the scalar loss, and the per-sample losses if `loss` has one value per sample."""
     if hasattr(loss, "__array__") and not isinstance(loss, Tensor):
         loss = torch.tensor(loss, device="cpu")
     if loss is None or isinstance(loss, Real):
         return torch.tensor(float(loss or 0), device="cpu"), None
     if isinstance(loss, Tensor) and loss.shape == (samples,):
+        # The labels and predictions are unknown.
         unknown = torch.empty(0, dtype=torch.long)
         return loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown)
     if isinstance(loss, Tensor) and loss.numel() == 1:
         return loss.detach().float().reshape(()), None
-    found = (
-        f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
-    )
+    if isinstance(loss, Tensor):
+        description = f"a tensor of shape {list(loss.shape)}"
+    else:
+        description = type(loss).__name__
     raise ScriptError(
         "step() must return its loss as a scalar or one value per sample, a dict of such values, "
-        f"or None, not {found}"
+        f"or None, not {description}"
     )

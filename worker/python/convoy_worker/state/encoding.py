@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.optim import Optimizer
 
 from convoy_worker.process.errors import StateMismatch
 from convoy_worker.tensors.packing import DTYPE_NAMES, Tensors, from_text, host_bytes, to_text
@@ -43,12 +44,10 @@ class Encoder:
             return ["counter" if isinstance(value, Counter) else "dict", items]
         for kind in (list, tuple, set, deque):
             if isinstance(value, kind):
+                # Sort a set, since its order may differ between processes.
                 ordered = sorted(value, key=repr) if kind is set else value
-                return [
-                    kind.__name__,
-                    [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)],
-                    getattr(value, "maxlen", None),
-                ]
+                items = [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)]
+                return [kind.__name__, items, getattr(value, "maxlen", None)]
         if isinstance(value, bytes):
             return ["bytes", value.hex()]
         numpy = sys.modules.get("numpy")
@@ -56,14 +55,15 @@ class Encoder:
             return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
         self.objects[path] = value
         # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
-        has_state = hasattr(value, "load_state_dict") and not isinstance(
-            value, type | torch.optim.Optimizer
-        )
-        return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
+        state = None
+        if hasattr(value, "load_state_dict") and not isinstance(value, type | Optimizer):
+            state = self.encode(value.state_dict(), path)
+        return ["object", path, state]
 
     def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
         # If the path is already taken, a number makes the name unique.
         name = f"{path}.{len(self.tensors)}" if path in self.tensors else path
+        # A dtype that checkpoints can't hold is stored as raw bytes.
         self.tensors[name] = tensor if tensor.dtype in DTYPE_NAMES else host_bytes(tensor)
         # Store the strides, because they select the kernel and so can change the result of an
         # update.
@@ -82,6 +82,7 @@ class Decoder:
     """The inverse of `Encoder`. The values share no memory with `tensors`."""
 
     def __init__(self, tensors: Tensors, device: torch.device, objects: dict[str, Any]) -> None:
+        """Decodes `tensors` into `self.value`. `objects` is the receiver's `Encoder.objects`."""
         self.tensors, self.device, self.objects = tensors, device, objects
         # Objects and their stored states. The caller loads these only after accepting the whole
         # state.
@@ -112,12 +113,9 @@ class Decoder:
             case ["bytes", digits]:
                 return bytes.fromhex(digits)
             case ["numpy", digits, dtype, shape]:
+                array = sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype)
                 # Indexing with `()` turns a 0-dimensional array back into a scalar.
-                return (
-                    sys.modules["numpy"]
-                    .frombuffer(bytearray.fromhex(digits), dtype)
-                    .reshape(shape)[()]
-                )
+                return array.reshape(shape)[()]
             case ["object", path, state]:
                 if path not in self.objects:
                     raise StateMismatch(

@@ -8,6 +8,10 @@ from torch import nn
 
 
 class Flags:
+    """`initial` holds the flags of the new model, and `saved` those that `restore` puts back. Both
+    have the layout of `current`.
+    """
+
     def __init__(self, model: nn.Module) -> None:
         self.modules = list(model.modules())
         self.parameters = list(model.parameters())
@@ -30,6 +34,7 @@ class Flags:
         self.restore()
 
     def restore(self) -> None:
+        # `saved` begins with the modules' flags, so this `zip` stops before the parameters' flags.
         for module, flag in zip(self.modules, self.saved, strict=False):
             if module.training != flag:
                 module.training = bool(flag)
@@ -38,7 +43,7 @@ class Flags:
 
     def changes(self) -> dict[int, int]:
         """The saved flags that differ from their initial values, by index. Only differences are
-        stored, so that a fork of the job can start with different layers frozen.
+        stored, so that a new job from this checkpoint can start with different layers frozen.
         """
         return {index: flag for index, flag in enumerate(self.saved) if flag != self.initial[index]}
 

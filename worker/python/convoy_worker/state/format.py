@@ -22,16 +22,18 @@ MODEL_PREFIX = "model."
 
 
 def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[str, Any]) -> None:
-    """Loads the model's `state_dict`, whose names have `prefix` in `tensors` and in `extra`."""
+    """Loads the model's `state_dict`, whose names have `prefix` in `tensors` and in `extra`.
+    `extra` holds the entries that are not tensors.
+    """
     # Start from the model's own state_dict, because it also carries the modules' version metadata.
     entries = model.state_dict()
     for name, value in entries.items():
-        entries[name] = (
-            tensors[MODEL_PREFIX + prefix + name]
-            if isinstance(value, Tensor)
-            else extra[prefix + name]
-        )
-        if isinstance(value, Tensor) and name.endswith("_extra_state"):
+        if not isinstance(value, Tensor):
+            entries[name] = extra[prefix + name]
+            continue
+        entries[name] = tensors[MODEL_PREFIX + prefix + name]
+        if name.endswith("_extra_state"):
+            # `load_state_dict` passes extra state to the module without copying it.
             entries[name] = entries[name].to(value.device, copy=True)
     model.load_state_dict(entries)
 
@@ -64,7 +66,9 @@ def check_dtypes(weights: Tensors) -> None:
 
 
 def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> None:
-    if names := sorted(own.keys() ^ stored.keys()):
+    """`function` is the script's function that builds the model, for the message."""
+    names = sorted(own.keys() ^ stored.keys())
+    if names:
         raise StateMismatch(
             "state_dict keys differ between the saved state and the script's model "
             f"({list_names(names)}): create all parameters and buffers in {function}"
@@ -78,7 +82,9 @@ def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> No
 
 
 def check_order(own: list[str], stored: list[str]) -> None:
-    if names := sorted(set(own) ^ set(stored)):
+    """Compares the names of the optimizer's parameters, since its state is indexed by position."""
+    names = sorted(set(own) ^ set(stored))
+    if names:
         raise StateMismatch(
             f"the saved optimizer and the script's optimizer differ in {list_names(names)}: use the"
             " same optimizer class and parameters"

@@ -31,6 +31,7 @@ class Schedule:
     scheduler: Any
     interval: str = "step"
     frequency: int = 1
+    # The name of the metric that is passed to the scheduler, as `ReduceLROnPlateau` needs.
     monitor: str | None = None
 
     def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
@@ -39,9 +40,10 @@ class Schedule:
         if self.monitor:
             self.scheduler.step(metrics[self.monitor])
         elif is_timm_scheduler(self.scheduler):
-            (self.scheduler.step if self.scheduler.t_in_epochs else self.scheduler.step_update)(
-                completed
-            )
+            if self.scheduler.t_in_epochs:
+                self.scheduler.step(completed)
+            else:
+                self.scheduler.step_update(completed)
         else:
             self.scheduler.step()
 
@@ -51,9 +53,8 @@ class Optimization:
         self, script: Script, model: nn.Module, steps: int, clip_norm: float | None
     ) -> None:
         result = script.call("optimizer", model, steps)
-        self.optimizer, schedulers = (
-            result if isinstance(result, tuple | list) and len(result) == 2 else (result, None)
-        )
+        is_pair = isinstance(result, tuple | list) and len(result) == 2
+        self.optimizer, schedulers = result if is_pair else (result, None)
         if not hasattr(self.optimizer, "param_groups"):
             raise ScriptError(
                 "optimizer() must return an optimizer, or an optimizer and a scheduler, not "
@@ -80,10 +81,11 @@ class Optimization:
         # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
         optimized = set(self.order)
+        # The optimizer's parameters whose gradients are summed, including currently frozen ones.
         self.trained: dict[str, Tensor] = {
-            name: p
-            for name, p in model.named_parameters()
-            if name in optimized and p.numel() and p.is_floating_point()
+            name: parameter
+            for name, parameter in model.named_parameters()
+            if name in optimized and parameter.numel() and parameter.is_floating_point()
         }
         # Skipped steps and forks trigger this warning, which is harmless there.
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
@@ -142,12 +144,13 @@ class Optimization:
         )
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
-            epoch, within = divmod(step, steps_per_epoch)
+            epoch, steps_into_epoch = divmod(step, steps_per_epoch)
             for schedule in schedules:
                 schedule.advance("step", step, {})
             # If this step ends one of the completed epochs, advance the per-epoch schedulers too.
-            for schedule in schedules if not within and epoch <= epochs else ():
-                schedule.advance("epoch", epoch, {})
+            if steps_into_epoch == 0 and epoch <= epochs:
+                for schedule in schedules:
+                    schedule.advance("epoch", epoch, {})
 
 
 def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
@@ -170,6 +173,7 @@ def parameters_of(optimizer: Any) -> list[torch.Tensor]:
 
 
 def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
+    """`entry` is a scheduler, or a dict like `SCHEDULER_FORM`. `steps` is the job's length."""
     options = entry if isinstance(entry, dict) else {"scheduler": entry}
     scheduler = options.get("scheduler")
     name = type(scheduler).__name__
@@ -189,19 +193,19 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
             f"Return it directly or as {SCHEDULER_FORM}"
         )
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
-        if scheduler.mode == "max" and (options.get("monitor") or "loss") == "loss":
+        monitor = options.get("monitor") or "loss"
+        if scheduler.mode == "max" and monitor == "loss":
             raise ScriptError(
                 'ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler":'
                 ' scheduler, "monitor": NAME_OF_A_METRIC}'
             )
-        return Schedule(
-            **{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"}
-        )
+        return Schedule(**{**options, "interval": "epoch", "monitor": monitor})
     if name == "PlateauLRScheduler":
         raise ScriptError(
             "timm's PlateauLRScheduler does not save its whole state: use "
             "torch.optim.lr_scheduler.ReduceLROnPlateau"
         )
+    # timm's schedulers say whether they count epochs. An explicit "interval" overrides that.
     if getattr(scheduler, "t_in_epochs", False):
         options = {"interval": "epoch", **options}
     # A `T_max` far below the number of steps was probably meant in epochs.
