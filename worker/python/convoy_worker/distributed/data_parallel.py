@@ -76,9 +76,8 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         # Don't overlap the reduction with the backward pass if ranks may use different parameters:
         # their buckets would become ready at different points between other collectives.
         overlaps = not (self.find_unused_parameters or self.static_graph)
-        return GradientAverage(
-            self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ())
-        )
+        ignored = getattr(self.module, "_ddp_params_and_buffers_to_ignore", ())
+        return GradientAverage(self.module, overlaps, ignored)
 
     def forward(self, *arguments: Any, **options: Any) -> Any:
         self.before_forward()
@@ -94,8 +93,11 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         lockstep = Rank.current.lockstep
         if not lockstep:
             return
+        # The buffers come from rank 0, which may be absent in an evaluation or an inspection.
         if self.broadcast_buffers and self.average.syncs_buffers and 0 in lockstep.peers.ranks:
             self.average.broadcast_buffers()
+        # As in DDP, a pass under `no_grad()` or `no_sync()` averages no gradients, and the pass
+        # after it broadcasts no buffers.
         self.average.syncs_buffers = torch.is_grad_enabled() and self.require_backward_grad_sync
         if self.average.syncs_buffers:
             self.average.arm()

@@ -65,27 +65,26 @@ class Gather(Call):
             return stacked
         # Only some ranks take part, as in an evaluation. Fill in the missing ones with the last
         # row.
-        return torch.stack(
-            [
-                stacked[peers.ranks.index(rank) if rank in peers.ranks else -1]
-                for rank in range(Rank.world.size)
-            ]
-        )
+        rows = []
+        for rank in range(Rank.world.size):
+            row = peers.ranks.index(rank) if rank in peers.ranks else -1
+            rows.append(stacked[row])
+        return torch.stack(rows)
 
     def collect(self, calls: list[Any], senders: list[int], peers: Peers) -> Tensor:
         """Gathers by all-reducing a zeroed buffer in which each sender fills only its own row."""
         own = self.tensor
-        words = torch.zeros(
-            len(senders), max(words_for(own.nbytes), 1), dtype=torch.int64, device=peers.device
-        )
+        # The bytes travel as int64 *words*, so adding the other rows' zeros leaves every bit as is.
+        row_words = max(words_for(own.nbytes), 1)
+        words = torch.zeros(len(senders), row_words, dtype=torch.int64, device=peers.device)
+        # A view of `words` without the padding, so writing to it fills `words`.
         rows = words.view(torch.uint8)[:, : own.nbytes]
         for call in contributing(calls):
             if call.rank.index in senders:
                 rows[senders.index(call.rank.index)] = flat_bytes(call.tensor)
         peers.reduce(words.view(-1))
-        return (
-            words.view(own.dtype)[:, : own.numel()].reshape(len(senders), *own.shape).to(own.device)
-        )
+        values = words.view(own.dtype)[:, : own.numel()]
+        return values.reshape(len(senders), *own.shape).to(own.device)
 
 
 class Broadcast(Gather):
@@ -169,22 +168,22 @@ class AllReduce(Gather):
             )
         if self.operation != "AVG":
             return total
-        return torch.div(
-            total, Rank.world.size, rounding_mode=None if total.is_floating_point() else "trunc"
-        )
+        rounding_mode = None if total.is_floating_point() else "trunc"
+        return torch.div(total, Rank.world.size, rounding_mode=rounding_mode)
 
     def sum_in_fixed_point(self, calls: list[Any], magnitude: float, peers: Peers) -> Tensor:
-        """Values down to a millionth of the largest lose no precision, even with 4,096 ranks."""
+        """Sums the tensors as int64. `magnitude` is their largest absolute value on any rank.
+        Values down to a millionth of it lose no precision, even with 4,096 ranks.
+        """
         size = Rank.world.size
         # The largest power of two at which a sum over all ranks is sure to fit in SUM_BITS.
-        scale = 2.0 ** (SUM_BITS - (size - 1).bit_length() - math.frexp(magnitude)[1])
+        rank_bits = (size - 1).bit_length()
+        _, magnitude_bits = math.frexp(magnitude)
+        scale = 2.0 ** (SUM_BITS - rank_bits - magnitude_bits)
         total = torch.zeros(self.tensor.shape, dtype=torch.int64, device=peers.device)
         for call in contributing(calls):
             total += call.tensor.to(peers.device, torch.float64).mul_(scale).round_().long()
         peers.reduce(total.view(-1))
         # If only some ranks took part, scale their sum up to the world size.
-        return (
-            total.double()
-            .mul_(size / len(peers.ranks) / scale)
-            .to(self.tensor.device, self.tensor.dtype)
-        )
+        factor = size / len(peers.ranks) / scale
+        return total.double().mul_(factor).to(self.tensor.device, self.tensor.dtype)

@@ -44,6 +44,12 @@ torch_backward = torch.autograd.backward
 
 
 class GradientAverage:
+    """One rank's side of the averaging for one DDP module.
+
+    A forward pass calls `arm`. During the backward pass, `on_gradient` sends complete buckets. At
+    its end, `finish_averages` sends the rest, waits for the sums, and calls `assign`.
+    """
+
     def __init__(self, module: nn.Module, overlaps: bool, ignored: Sequence[str] = ()) -> None:
         """`overlaps` reduces buckets while the backward pass is still running, which requires all
         ranks to use the same parameters. `ignored` names parameters and buffers to skip.
@@ -81,16 +87,18 @@ class GradientAverage:
         self.is_armed = True
 
     def disarm(self) -> None:
+        """Resets the state of a backward pass. Gradients are ignored until the next `arm`."""
         self.is_armed = False
         # The parameters that each bucket still waits for; None until a backward pass reaches the
         # module.
         self.awaited: list[set[int]] | None = None
         self.next_bucket = 0
         # The divisor that turns each parameter's sum into its mean, for parameters that have a
-        # gradient. It is filled in only for the worker's first rank.
+        # gradient. `BucketAverage.perform` fills it in, and only for the worker's first rank.
         self.scales: dict[int, float] = {}
 
     def begin_pass(self) -> list[set[int]]:
+        """Returns `awaited`, which the first gradient of a backward pass creates."""
         if self.awaited is None:
             self.awaited = [
                 {index for index in members if self.parameters[index].requires_grad}
@@ -152,13 +160,14 @@ class GradientAverage:
 
     @torch.no_grad()
     def broadcast_buffers(self) -> None:
-        # Sort by element size, largest first, so that each buffer is aligned in the flat byte
-        # tensor.
+        """Copies rank 0's buffers, all in one broadcast of their bytes."""
         buffers = [
             buffer.data
             for name, buffer in self.module.named_buffers()
             if name not in self.ignored and buffer.numel()
         ]
+        # Sort by element size, largest first, so that each buffer is aligned in the flat byte
+        # tensor.
         buffers.sort(key=lambda buffer: -buffer.element_size())
         if not buffers:
             return
@@ -169,9 +178,8 @@ class GradientAverage:
         # During a step, rank 0 would only receive its own values back.
         if Rank.current.index == 0 and Rank.current.lockstep:
             return
-        for buffer, part in zip(
-            buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True
-        ):
+        parts = received.split([buffer.nbytes for buffer in buffers])
+        for buffer, part in zip(buffers, parts, strict=True):
             if not is_expanded(buffer):
                 buffer.copy_(part.view(buffer.dtype).view(buffer.shape))
 
@@ -191,12 +199,9 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
             (parameter.requires_grad, index // MAX_MAGNITUDES)
             for index, parameter in enumerate(parameters)
         ]
-        groups = sorted(set(keys))
-        world.sums.append(
-            BucketSums(
-                parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise
-            )
-        )
+        distinct_keys = sorted(set(keys))
+        groups = [distinct_keys.index(key) for key in keys]
+        world.sums.append(BucketSums(parameters, groups, world.device, world.is_bitwise))
     sums = world.sums[number]
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
         raise ScriptError(
@@ -236,11 +241,11 @@ class BucketAverage(Call):
         return digest_on(Rank.world.device, self.gradients.values())
 
     def measure(self, calls: list[Any]) -> list[float]:
+        """For each parameter of the bucket, its largest magnitude on this worker's ranks."""
         largest = dict.fromkeys(self.average.sums.members[self.bucket], ABSENT)
         gradients = [item for call in contributing(calls) for item in call.gradients.items()]
-        for (index, _), magnitude in zip(
-            gradients, magnitudes_of([gradient for _, gradient in gradients]), strict=True
-        ):
+        magnitudes = magnitudes_of([gradient for _, gradient in gradients])
+        for (index, _), magnitude in zip(gradients, magnitudes, strict=True):
             largest[index] = max(largest[index], magnitude)
         return list(largest.values())
 
@@ -254,6 +259,8 @@ class BucketAverage(Call):
         if not present:
             return
         # Choose for each parameter the power of two that leaves room for the sum over all ranks.
+        # That sum needs `rank_bits` more bits than one rank's value, and a magnitude is less than
+        # 2 ** frexp(magnitude)[1].
         rank_bits = (Rank.world.size - 1).bit_length()
         exponents = {
             index: min(SUM_BITS - rank_bits - math.frexp(magnitude)[1], MAX_EXPONENT)
@@ -263,26 +270,25 @@ class BucketAverage(Call):
             index: 2.0**exponent if sums.is_bitwise else 1.0
             for index, exponent in exponents.items()
         }
-        self.add(
-            [call.gradients for call in contributing(calls)],
-            Rounding(scales, 2.0 ** (SUM_BITS - rank_bits)),
-        )
+        rounding = Rounding(scales, limit=2.0 ** (SUM_BITS - rank_bits))
+        self.add([call.gradients for call in contributing(calls)], rounding)
         peers.submit(sums.buckets[self.bucket], "sum")
-        # If any rank's gradient is not finite, make it NaN on all ranks, so that every GradScaler
-        # skips its update.
-        self.average.scales.update(
-            {
-                index: scale * len(peers.ranks) if math.isfinite(present[index]) else math.nan
-                for index, scale in scales.items()
-            }
-        )
+        for index, scale in scales.items():
+            if math.isfinite(present[index]):
+                self.average.scales[index] = scale * len(peers.ranks)
+            else:
+                # Some rank's gradient is not finite. Make it NaN on all ranks, so that every
+                # GradScaler skips its update.
+                self.average.scales[index] = math.nan
 
     def add(self, contributions: list[dict[int, Tensor]], rounding: Rounding) -> None:
+        """Overwrites the bucket with the sum of `contributions`, one for each local rank."""
         sums = self.average.sums
         if sums.on_gpu:
             sums.buckets[self.bucket].zero_()
-            for gradients in filter(None, contributions):
-                sums.add_all_on_gpu(self.bucket, gradients, rounding)
+            for gradients in contributions:
+                if gradients:
+                    sums.add_all_on_gpu(self.bucket, gradients, rounding)
             return
         for index in sums.members[self.bucket]:
             own = [gradients[index] for gradients in contributions if index in gradients]
@@ -296,9 +302,9 @@ class EndOfBackward(Call):
     """Waits for the sums. Returns, for each average, the parameters that have a gradient."""
 
     def __init__(self, averages: list[GradientAverage]) -> None:
+        numbers = ", ".join(str(average.number + 1) for average in averages)
         super().__init__(
-            "the end of a backward pass through DistributedDataParallel number "
-            f"{', '.join(str(one.number + 1) for one in averages)}"
+            f"the end of a backward pass through DistributedDataParallel number {numbers}"
         )
         self.averages = averages
 
@@ -306,11 +312,11 @@ class EndOfBackward(Call):
         peers.confirm()
         for average in self.averages:
             sums = average.sums
+            # Turn the sums into means. `to_floats` divides only integer sums.
             sums.to_floats(average.scales)
             if not sums.is_bitwise and average.scales:
-                torch._foreach_div_(
-                    [sums.views[index] for index in average.scales], list(average.scales.values())
-                )
+                views = [sums.views[index] for index in average.scales]
+                torch._foreach_div_(views, list(average.scales.values()))
         return [list(average.scales) for average in self.averages]
 
 

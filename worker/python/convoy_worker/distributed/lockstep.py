@@ -29,6 +29,7 @@ from convoy_worker.tensors.packing import pack_text, unpack_text
 # A header holds two hash words and their complements, so that a single max all-reduce reveals any
 # difference between the workers.
 HASH_WORDS = 4
+# With the hash words, this makes a header of 256 int32 values.
 MAX_MAGNITUDES = 252
 DISAGREEMENT_CURE = (
     "All ranks must call the same collectives and backward passes in the same order, with equal "
@@ -65,12 +66,13 @@ class Lockstep:
         # Each rank's calls that the last rank has not reached yet.
         self.unmatched_calls: dict[Rank, deque[Call]] = {rank: deque() for rank in self.tasks}
         # A single rank runs on the calling thread.
-        self.threads: dict[Rank, RankThread] = (
-            dict(zip(self.tasks, idle_threads(len(tasks)), strict=True)) if len(tasks) > 1 else {}
-        )
+        self.threads: dict[Rank, RankThread] = {}
+        if len(tasks) > 1:
+            self.threads = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True))
         # A non-blocking collective is performed at the next call, by which time its header has been
         # reduced.
         self.deferred: Collective | None = None
+        # The result of the latest blocking collective, which each rank reads when it resumes.
         self.answer: Any = None
         self.failure: BaseException | None = None
 
@@ -92,6 +94,7 @@ class Lockstep:
             self.failure = None
 
     def complete(self, rank: Rank) -> Any:
+        """Runs the rank's task to its end, and returns its result."""
         # By default, all backward passes on a GPU share one autograd thread, which a rank waiting
         # in a collective would block.
         with torch.autograd.set_multithreading_enabled(False):
@@ -107,9 +110,8 @@ class Lockstep:
     def run_threads(self) -> list[Any]:
         try:
             for rank, thread in self.threads.items():
-                self.switch_to(
-                    rank, functools.partial(thread.start, functools.partial(self.complete, rank))
-                )
+                work = functools.partial(self.complete, rank)
+                self.switch_to(rank, functools.partial(thread.start, work))
             # Each round runs every rank up to its next blocking collective.
             while self.threads[self.last_rank].is_working:
                 for rank, thread in self.threads.items():
@@ -137,6 +139,7 @@ class Lockstep:
                 thread.take_result()
 
     def send(self, call: Call) -> Any:
+        """Queues a rank's call. For a blocking one, pauses the rank and returns the result."""
         # Raise an earlier failure again, since the script may have caught it.
         if self.failure:
             raise self.failure
@@ -170,6 +173,7 @@ class Lockstep:
             raise
 
     def begin(self, calls: list[Call]) -> None:
+        """Submits the header for one call of each rank, and performs or defers the collective."""
         first = calls[0]
         if any(call.signature != first.signature for call in calls):
             raise disagreement({call.rank.index: describe(call) for call in calls})
@@ -180,10 +184,9 @@ class Lockstep:
         magnitudes = first.measure(calls)
         # Send the magnitudes as int32: non-negative floats have the same order as their bit
         # patterns.
-        words = [
-            *hash_words,
-            *struct.unpack(f"{len(magnitudes)}i", struct.pack(f"{len(magnitudes)}f", *magnitudes)),
-        ]
+        magnitude_bytes = struct.pack(f"{len(magnitudes)}f", *magnitudes)
+        magnitude_words = struct.unpack(f"{len(magnitudes)}i", magnitude_bytes)
+        words = [*hash_words, *magnitude_words]
         header = torch.zeros(HASH_WORDS + MAX_MAGNITUDES, dtype=torch.int32, device="cpu")
         header[: len(words)] = torch.tensor(words, dtype=torch.int32, device="cpu")
         self.peers.submit(header, "max")
@@ -194,6 +197,7 @@ class Lockstep:
             self.deferred = collective
 
     def perform(self, collective: Collective) -> Any:
+        """Waits for the header, which is reduced in place, and then performs the collective."""
         calls = collective.calls
         self.peers.wait()
         # Another worker made a different call. Gather all descriptions, for the error message.
@@ -203,17 +207,10 @@ class Lockstep:
                 for call in calls
                 if not call.rank.is_shadow
             }
-            raise disagreement(
-                {
-                    rank: unpack_text(text)
-                    for rank, (text,) in self.peers.gather_words(own, 1).items()
-                }
-            )
-        magnitudes = (
-            collective.header[HASH_WORDS : HASH_WORDS + collective.magnitude_count]
-            .view(torch.float32)
-            .tolist()
-        )
+            gathered = self.peers.gather_words(own, 1)
+            raise disagreement({rank: unpack_text(text) for rank, (text,) in gathered.items()})
+        magnitude_words = collective.header[HASH_WORDS : HASH_WORDS + collective.magnitude_count]
+        magnitudes = magnitude_words.view(torch.float32).tolist()
         return calls[0].perform(calls, magnitudes, self.peers)
 
 
@@ -228,15 +225,17 @@ def describe(call: Call) -> str:
 
 
 def disagreement(descriptions: dict[int, str]) -> ScriptError:
+    """The error for ranks that made different calls. Takes each rank's text from `describe`."""
     calls = [(rank, *description.split("\n", 1)) for rank, description in descriptions.items()]
     rank, signature, line = calls[0]
     other = next((call for call in calls if call[1] != signature), None)
-    found = (
-        f"rank {other[0]} is at {other[1]} in {other[2]}"
-        if other
-        else "the spare worker that mirrors rank 0 made a different call"
-    )
+    if other:
+        other_rank, other_signature, other_line = other
+        difference = f"rank {other_rank} is at {other_signature} in {other_line}"
+    else:
+        # All described calls agree, and only a spare's call is left out of the descriptions.
+        difference = "the spare worker that mirrors rank 0 made a different call"
     return ScriptError(
         f"the ranks disagree: rank {rank} is at {signature} in {line}, but "
-        f"{found}\n{DISAGREEMENT_CURE}"
+        f"{difference}\n{DISAGREEMENT_CURE}"
     )

@@ -56,11 +56,11 @@ class Peers:
         # lengths, then the contents.
         lengths = torch.zeros(len(self.ranks), count, dtype=torch.int64, device="cpu")
         for rank, vectors in parts.items():
-            lengths[self.ranks.index(rank)] = torch.tensor(
-                [len(vector) for vector in vectors], device="cpu"
-            )
+            own_lengths = [len(vector) for vector in vectors]
+            lengths[self.ranks.index(rank)] = torch.tensor(own_lengths, device="cpu")
         self.reduce(lengths.view(-1))
         words = torch.zeros(int(lengths.sum()), dtype=torch.int64, device=self.device)
+        # The pieces are views of `words`: they fill it, and hold the result once it is reduced.
         pieces = words.split(lengths.view(-1).tolist())
         gathered = {
             rank: list(pieces[row * count : (row + 1) * count])
@@ -74,6 +74,8 @@ class Peers:
 
 
 class GroupPeers(Peers):
+    """All ranks are present, and the Rust side (`exchange`) runs the all-reduces."""
+
     def __init__(self, exchange: convoy_native.Exchange, size: int, device: torch.device) -> None:
         super().__init__(range(size), device)
         self.exchange = exchange

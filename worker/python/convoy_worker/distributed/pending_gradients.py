@@ -59,6 +59,7 @@ def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -
 
 
 def describe(parameters: NamedParameters) -> dict[str, Any]:
+    """The gradients by parameter name, with sparse ones split into dense parts, for `restore`."""
     gradients = {
         name: parameter.grad for name, parameter in parameters if parameter.grad is not None
     }

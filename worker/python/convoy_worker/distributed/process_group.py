@@ -70,9 +70,8 @@ class ShardGroup(ProcessGroup):
         return deliver(tensors, totals) if self.rank() == opts.rootRank else deliver([], [])
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> Any:
-        return deliver(
-            one_for_each_rank("all_gather", outputs[0]), Gather("all_gather", inputs[0]).send()
-        )
+        targets = one_for_each_rank("all_gather", outputs[0])
+        return deliver(targets, Gather("all_gather", inputs[0]).send())
 
     def _allgather_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
         return deliver([output], [Gather("all_gather", tensor).send()])
@@ -159,6 +158,7 @@ def operation_of(options: Any) -> str:
 
 
 def one_for_each_rank(name: str, tensors: list[Tensor]) -> list[Tensor]:
+    """Returns `tensors`, after checking that the collective `name` got one for each rank."""
     if len(tensors) != Rank.world.size:
         line = calling_line(Rank.world.script)
         raise ScriptError(
@@ -175,6 +175,9 @@ def stack(name: str, tensors: list[Tensor]) -> Tensor:
 
 
 def refuse(subject: str, cure: str, *_arguments: Any, **_options: Any) -> NoReturn:
+    """Rejects an unsupported feature. `cure` is the advice that ends the message. Further arguments
+    are ignored, so that this can replace any function of torch.
+    """
     raise ScriptError(f"{calling_line(Rank.world.script)}: {subject} is not supported: {cure}")
 
 

@@ -65,16 +65,20 @@ class Rank:
         """
         self.index = index
         self.broadcasts = broadcasts
+        # How many of `broadcasts` this rank has received; see `Broadcast.answer_outside_step`.
         self.received_broadcasts = 0
         self.is_replica = is_replica
         # True on a spare worker, whose rank repeats the work of rank 0 and receives the results of
         # all collectives, but contributes nothing to them.
         self.is_shadow = False
+        # One for each DDP module of this rank. A `GradientAverage` adds itself when it is created.
         self.averages: list[GradientAverage] = []
         # This rank's copies of the globals that are part of its state.
         self.globals = Rank.world.globals.new_copies() if is_replica else {}
         # The remaining attributes are for one step.
+        # `Lockstep.run` sets this while the worker's ranks run together.
         self.lockstep: Lockstep | None = None
+        # The number of backward passes in progress, which may be nested.
         self.backward_depth = 0
         # The optimizers that have made an update.
         self.updated: list[Any] = []
@@ -89,6 +93,7 @@ class Rank:
             self.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
 
     def activate(self) -> None:
+        """Makes this the rank that `torch.distributed`, the script's globals and Accelerate see."""
         Rank.current = self
         Rank.world.globals.bind(self.globals)
         os.environ["RANK"] = str(self.index)
@@ -154,4 +159,5 @@ class Call:
 
 
 def contributing(calls: list[Any]) -> list[Any]:
+    """The calls whose values count: all but that of a spare worker's rank; see `is_shadow`."""
     return [call for call in calls if not call.rank.is_shadow]

@@ -18,6 +18,8 @@ Values = dict[str, Any]
 
 
 class Global(NamedTuple):
+    """The variable `name` of `module`, whose object is also the state's entry `key`."""
+
     module: types.ModuleType
     name: str
     key: str
@@ -25,6 +27,7 @@ class Global(NamedTuple):
 
 class RankGlobals:
     def __init__(self) -> None:
+        # The globals of which each rank has its own copy.
         self.listed: list[Global] = []
         # `initial` holds the values that each new rank copies, `outside` those that apply while no
         # rank runs, and `bound` those that are currently assigned.
@@ -42,18 +45,19 @@ class RankGlobals:
         modules = [
             module for module in list(sys.modules.values()) if type(module) is types.ModuleType
         ]
-        found = [
+        candidates = [
             Global(module, name, keys[id(value)])
             for module in modules
             for name, value in list(vars(module).items())
             if id(value) in keys
         ]
-        for one in found:
+        for candidate in candidates:
+            key = candidate.key
             # What can't be copied, such as a list of open files, stays shared.
             with contextlib.suppress(TypeError, RuntimeError):
-                self.initial[one.key] = copy.deepcopy(entries[one.key])
-                self.outside[one.key] = entries[one.key]
-                self.listed.append(one)
+                self.initial[key] = copy.deepcopy(entries[key])
+                self.outside[key] = entries[key]
+                self.listed.append(candidate)
         self.bound = self.outside
 
     def new_copies(self) -> Values:
@@ -61,11 +65,10 @@ class RankGlobals:
 
     def bind(self, values: Values) -> None:
         """Assigns `values` to the globals. If it is empty, restores their original objects."""
-        self.reassigned.update(
-            key
-            for module, name, key in self.listed
-            if vars(module).get(name) is not self.bound[key]
-        )
+        # Note what the script has reassigned since the previous call, before overwriting it.
+        for module, name, key in self.listed:
+            if vars(module).get(name) is not self.bound[key]:
+                self.reassigned.add(key)
         self.bound = values or self.outside
         for module, name, key in self.listed:
             setattr(module, name, self.bound[key])

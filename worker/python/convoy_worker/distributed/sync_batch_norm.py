@@ -38,7 +38,9 @@ def statistics_of_all_ranks(features: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     count = counts.sum()
     shares = counts / count
     mean = (means * shares).sum(0)
-    return mean, ((variances + (means - mean).square()) * shares).sum(0), count
+    # The variance within each rank, plus that of the ranks' means around the overall mean.
+    variance = ((variances + (means - mean).square()) * shares).sum(0)
+    return mean, variance, count
 
 
 @torch.no_grad()
@@ -54,6 +56,10 @@ def update_running_statistics(
 
 
 class Normalize(torch.autograd.Function):
+    """Batch normalization with the statistics of all ranks. In `backward`, `for_x` is the gradient
+    with respect to `x`.
+    """
+
     @staticmethod
     def forward(
         context: Any,
@@ -101,18 +107,15 @@ class Normalize(torch.autograd.Function):
         if needs_features:
             # Then add the gradient that flows through the mean and variance, which is linear in the
             # features.
-            mean_for_weight, mean_for_bias = (
-                AllReduce(
-                    "the backward pass of SyncBatchNorm", torch.stack([for_weight, for_bias]), "SUM"
-                ).send()
-                / count
-            )
+            own_sums = torch.stack([for_weight, for_bias])
+            totals = AllReduce("the backward pass of SyncBatchNorm", own_sums, "SUM").send()
+            mean_for_weight, mean_for_bias = totals / count
+            # The shape in which a vector with one value per channel broadcasts over the features.
             shape = [1, -1] + [1] * (features.ndim - 2)
             factor = weight * inverse_deviation
             slope = -factor * inverse_deviation * mean_for_weight
-            for_features.addcmul_(features - mean.view(shape), slope.view(shape)).sub_(
-                (factor * mean_for_bias).view(shape)
-            )
+            for_features.addcmul_(features - mean.view(shape), slope.view(shape))
+            for_features.sub_((factor * mean_for_bias).view(shape))
         return (
             for_features if needs_features else None,
             for_weight if needs_weight else None,

@@ -28,6 +28,7 @@ class BufferCheck:
         self.buffers = buffers
         self.warn = warn
         slots = [slot for group in buffers.groups for slot in group.slots.items()]
+        # The module and key of each buffer that may still cause a warning, by its full name.
         self.watched = {
             name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)
         }
@@ -42,21 +43,26 @@ class BufferCheck:
         if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
             return
         # Once a step's changes are applied, `start_views` hold the mean over all shards.
-        are_close = {
-            name: torch.isclose(own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True).all()
-            for group in self.buffers.groups
-            for name, own, mean in zip(
-                group.slots, group.latest_views, group.start_views, strict=True
-            )
-            if name in self.watched
-        }
+        are_close: dict[str, torch.Tensor] = {}
+        for group in self.buffers.groups:
+            views = zip(group.slots, group.latest_views, group.start_views, strict=True)
+            for name, own, mean in views:
+                if name in self.watched:
+                    are_close[name] = torch.isclose(
+                        own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True
+                    ).all()
         # Read all results together, so that the CPU synchronizes with the GPU only once.
         results = torch.stack(list(are_close.values())).tolist()
         self.report(name for name, is_close in zip(are_close, results, strict=True) if not is_close)
 
     def report(self, names: Iterable[str]) -> None:
         """Warns of these buffers, and stops watching them."""
-        if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
+        new = []
+        for name in list(names):
+            if name in self.watched:
+                del self.watched[name]
+                new.append(f"model.{name}")
+        if new:
             self.warn(
                 f"data shards write different values to the buffer {list_names(new)}, and Convoy "
                 "averages them after each step. That suits a running average, but corrupts a "

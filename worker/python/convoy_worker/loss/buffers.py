@@ -16,7 +16,10 @@ from convoy_worker.process.errors import ScriptError
 # The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
 # value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
 FRACTION_BITS = 32
+# Changes are clamped to this many units, so that their weighted sum fits an int64.
 MAX_SUM = 2.0**62
+# The low bits of a float64, which hold its fraction. The exponent is stored above them.
+FLOAT64_FRACTION_BITS = 52
 # If a value is not finite at the start of a step, as a running minimum may be, its change is
 # measured from this base instead. No float32 equals the base, so such a change is never zero.
 NOT_FINITE_BASE = 0.5 + 2.0**-25
@@ -40,8 +43,12 @@ class BufferGroup:
         # shard.
         self.start = torch.empty(length, dtype=buffers[0].dtype, device=device)
         self.latest = torch.empty_like(self.start)
+        # One view per buffer. They share memory with the two vectors, so copying buffers into the
+        # views fills the vector, and writing to the vector changes the views.
         self.start_views = views_like(self.start, buffers)
         self.latest_views = views_like(self.latest, buffers)
+        # The weighted sum of the shards' changes, in multiples of `unit`. The Rust side all-reduces
+        # this tensor in place, so it must never be replaced.
         self.sum = torch.zeros_like(self.start, dtype=torch.int64)
 
     def live(self) -> list[Tensor]:
@@ -58,13 +65,18 @@ class BufferGroup:
         return buffers
 
     def begin(self) -> None:
+        """Saves the current values in `start`, and chooses each element's precision from them."""
         self.originals = self.live()
         torch._foreach_copy_(self.start_views, self.originals)
+        # The values from which changes are measured.
         self.base = self.start.double().nan_to_num(
-            NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE
+            nan=NOT_FINITE_BASE, posinf=NOT_FINITE_BASE, neginf=NOT_FINITE_BASE
         )
-        # Clearing the 52 fraction bits of a float64 rounds it down to a power of two.
-        power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
+        # Round max(|base|, 1) down to a power of two, by clearing its fraction bits.
+        bits = self.base.abs().clamp_(min=1).view(torch.int64)
+        bits = bits >> FLOAT64_FRACTION_BITS
+        bits = bits << FLOAT64_FRACTION_BITS
+        power = bits.view(torch.float64)
         # For each element, the change that one integer of `sum` stands for.
         self.unit = power * 2.0**-FRACTION_BITS
         self.sum.zero_()
@@ -74,26 +86,40 @@ class BufferGroup:
         torch._foreach_copy_(self.latest_views, self.live())
         is_unchanged = (self.latest == self.start) | (self.latest.isnan() & self.start.isnan())
         change = (self.latest.double() - self.base).masked_fill_(is_unchanged, 0)
-        self.sum += (change / self.unit).clamp_(-MAX_SUM, MAX_SUM).mul_(share).round_().long()
+        self.sum += self.to_fixed_point(change, share)
         return change.isfinite().all()
 
+    def to_fixed_point(self, change: Tensor, share: float) -> Tensor:
+        """Returns `change * share` as a whole number of units."""
+        units = change / self.unit
+        units.clamp_(-MAX_SUM, MAX_SUM)
+        units.mul_(share)
+        return units.round_().long()
+
     def restore(self) -> None:
+        """Gives the model's buffers the values in `start`."""
         # Put the original tensor objects back first. A tensor that `forward` assigned may be in use
         # elsewhere, and must not be overwritten.
         for (module, key), original in zip(self.slots.values(), self.originals, strict=True):
             # A buffer that was updated in place from a value with a gradient would keep that pass's
             # autograd graph alive, so detach it.
             module._buffers[key] = original.detach() if original.grad_fn else original
+        # A detached tensor shares memory with its original, so this copy reaches it too.
         torch._foreach_copy_(self.originals, self.start_views)
 
     def apply(self) -> None:
+        """Writes the mean over all shards to `start`, and from there to the model's buffers."""
         mean = self.base + self.sum * self.unit
-        mean = mean if self.start.is_floating_point() else mean.round_()
+        if not self.start.is_floating_point():
+            mean.round_()
+        # Unchanged elements keep their exact value, which `base` lacks if it is not finite.
         self.start.copy_(torch.where(self.sum == 0, self.start, mean.to(self.start.dtype)))
         self.restore()
 
 
 class Buffers:
+    """A model's buffers, grouped by dtype. Empty and complex ones are left out."""
+
     def __init__(self, model: nn.Module, device: torch.device) -> None:
         slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
         for path, module in model.named_modules():
@@ -103,7 +129,8 @@ class Buffers:
                 if 0 in buffer.stride():
                     # An expanded tensor can't be written to.
                     module._buffers[key] = buffer.contiguous()
-                slots.setdefault(buffer.dtype, {})[f"{path}.{key}".lstrip(".")] = module, key
+                name = f"{path}.{key}".lstrip(".")
+                slots.setdefault(buffer.dtype, {})[name] = (module, key)
         self.groups = [BufferGroup(group, device) for group in slots.values()]
 
     @torch.no_grad()

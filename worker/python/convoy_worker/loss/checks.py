@@ -24,6 +24,8 @@ from convoy_worker.training.loss_form import uncompiled
 
 
 class ProbedPass(NamedTuple):
+    """What `probe_batch` saw in one pass. `review_first_batches` compares the latest two."""
+
     has_gradients: bool
     buffer_digests: Snapshot
 
@@ -42,6 +44,7 @@ class LossChecks(Checks):
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        """Computes a batch without an update, and returns a digest of its gradients and buffers."""
         replica = self.loss_replica
         with replica.keeping_state():
             loss = replica.forward(batch, step, shard)
@@ -50,9 +53,10 @@ class LossChecks(Checks):
                     "loss() calls backward(), but Convoy runs the backward pass itself: remove the "
                     "call and return the loss"
                 )
-            self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(
-                loss
-            )
+            if replica.kernels.is_strict:
+                self.may_have_fused_attention = may_have_fused_attention(loss)
+            else:
+                self.may_have_fused_attention = False
             if loss.requires_grad:
                 with replica.kernels.strict_determinism():
                     loss.backward()
@@ -66,9 +70,8 @@ class LossChecks(Checks):
 
     def review_first_batches(self) -> None:
         first, other = self.latest_passes
-        self.loss_replica.buffer_check.report(
-            differences(first.buffer_digests, other.buffer_digests)
-        )
+        differing_buffers = differences(first.buffer_digests, other.buffer_digests)
+        self.loss_replica.buffer_check.report(differing_buffers)
         if not (first.has_gradients or other.has_gradients):
             raise ScriptError(
                 "the loss has no gradient for any parameter of the optimizer: look for detach(), "
@@ -98,14 +101,9 @@ class LossChecks(Checks):
     def state_digests(self) -> Snapshot:
         # Flatten the state into one dict, with an entry for each weight, buffer and other part.
         weights, rest = self.loss_replica.state.describe("")
-        entries = {
-            **weights,
-            **{
-                f"model.{name}": value
-                for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()
-            },
-            **rest,
-        }
+        model_parts = {**rest.pop("buffers"), **rest.pop("extra")}
+        model_entries = {f"model.{name}": value for name, value in model_parts.items()}
+        entries = {**weights, **model_entries, **rest}
         return {
             name: self.replica.digest(
                 [value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()

@@ -26,6 +26,7 @@ MAX_WARNINGS = 10
 
 
 def join_world_of_one() -> None:
+    """Initializes `torch.distributed` with this process as its only rank."""
     if torch.distributed.is_available():
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
         torch.distributed.init_process_group(
@@ -47,6 +48,8 @@ class CollectiveCheck:
             patches.WORLD_SIZE.wrap(self.watched)
 
     def watched(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Wraps `function`, so that each call is first passed to `note_call`."""
+
         def note_call() -> None:
             self.note_call(name)
 
@@ -91,14 +94,15 @@ class CollectiveCheck:
         )
         if not callers or not (self.is_in_loss or own is callers[0]):
             return
-        caller = (
-            f"{os.path.relpath(own.f_code.co_filename, self.script.parent)}:{own.f_lineno}"
-            if own
-            else package_of(callers[0])
-        )
-        if own and own is not callers[0]:
-            caller += f" (through {package_of(callers[0])})"
-        if (warning := self.describe(name, caller)) not in self.warned:
+        if own:
+            file = os.path.relpath(own.f_code.co_filename, self.script.parent)
+            caller = f"{file}:{own.f_lineno}"
+            if own is not callers[0]:
+                caller += f" (through {package_of(callers[0])})"
+        else:
+            caller = package_of(callers[0])
+        warning = self.describe(name, caller)
+        if warning not in self.warned:
             need("python.ranks", True)
             self.warned.add(warning)
             self.warn(warning)

@@ -4,6 +4,11 @@
 The sums are grouped into *buckets*. During the backward pass of the worker's last shard, each
 bucket is handed to `link`, the Rust side, to be all-reduced with the other workers. A gradient's
 *magnitude* is its largest absolute value.
+
+A bucket is *idle* if no worker had a gradient for it in the previous run (attempt at a step), as
+with frozen layers. It is not submitted here. If it gets a gradient after all, that is summed as
+usual, and `submit_resumed_buckets` in `src/step.rs` submits the bucket afterwards. Buckets become
+idle only on GPUs; `src/load.rs` says why.
 """
 
 import functools
@@ -22,13 +27,16 @@ from convoy_worker.tensors.packing import Tensors
 
 
 class GradientSums(BucketSums):
-    """In "bitwise" mode the sums are integers, and the Rust side chooses their `scales`."""
+    """The sums of one run. Call `begin`, then `backward` for each shard, and `assign` once the
+    buckets have been all-reduced.
+    """
 
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
         self.names = list(parameters)
         self.parameters = list(parameters.values())
         # Only parameters with the same group id share a bucket. On a GPU, frozen parameters form
-        # group 0, whose buckets need no reduction. On a CPU, all parameters are in one group.
+        # group 0, so that their buckets can become idle. On a CPU, every bucket is reduced anyway,
+        # so all parameters are in one group.
         groups = [
             int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters
         ]
@@ -48,24 +56,28 @@ class GradientSums(BucketSums):
         self.link: convoy_native.Link | None = None
         # On a GPU, the buckets that this worker has added to since they were last zeroed.
         self.written: set[int] = set()
-        # If set, receives the digest of each gradient.
+        # While `LossChecks.backward_with_digests` sets this, it receives each gradient's digest.
         self.digests: dict[int, str] | None = None
 
     def begin(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
-        """Resets the sums. `idle_buckets` got no gradient on any worker the previous time, so they
-        are not all-reduced.
+        """Resets the sums for a new run.
+
+        In "bitwise" mode the sums are integers: a gradient is multiplied by its parameter's entry
+        in `scales` (a power of two), clamped to `-limit..limit`, and rounded. The Rust side chooses
+        the scales from earlier magnitudes, and `limit` so that the sum of all shards fits an int32.
         """
         self.scales, self.limit = scales, limit
         self.idle_buckets = idle_buckets
         self.magnitudes = [ABSENT] * len(self.parameters)
         self.gpu_magnitudes: list[tuple[int, Tensor]] = []
+        # A GPU only ever adds to the sums, so they must start at zero. The CPU's kernel can
+        # overwrite a sum instead; see `add_on_cpu`.
         if self.on_gpu:
             # An idle bucket that this worker did not write to is still zero. Clear the others.
             are_zero = set(idle_buckets) - self.written
-            if others := [
-                sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero
-            ]:
-                torch._foreach_zero_(others)
+            to_clear = [sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero]
+            if to_clear:
+                torch._foreach_zero_(to_clear)
             self.written.clear()
 
     def backward(self, loss: Tensor, link: convoy_native.Link, is_last: bool) -> None:
@@ -73,11 +85,13 @@ class GradientSums(BucketSums):
         as it is complete.
         """
         expected = self.expected_parameters(loss, is_last)
+        # For each bucket, the parameters whose gradients have yet to arrive in `on_gradient`.
         self.awaited = [expected.intersection(members) for members in self.members]
         self.link, self.is_last, self.next_bucket = link, is_last, 0
         try:
             if loss.requires_grad:
                 loss.backward()
+            # `on_gradient` has added buckets during the pass, up to the first incomplete one.
             while self.next_bucket < len(self.buckets):
                 self.add_next_bucket()
         finally:
@@ -91,13 +105,12 @@ class GradientSums(BucketSums):
             index for index, parameter in enumerate(self.parameters) if parameter.requires_grad
         }
         used = used_leaves(loss) if is_last and len(self.buckets) > 1 else None
-        return (
-            trained
-            if used is None
-            else {index for index in trained if id(self.parameters[index]) in used}
-        )
+        if used is None:
+            return trained
+        return {index for index in trained if id(self.parameters[index]) in used}
 
     def on_gradient(self, index: int, _: Tensor) -> None:
+        """Autograd calls this once it has set the `grad` of parameter `index`."""
         if self.link is None:
             return
         self.link.check()
@@ -114,6 +127,7 @@ class GradientSums(BucketSums):
             self.add_next_bucket()
 
     def add_next_bucket(self) -> None:
+        """Moves the next bucket's gradients from the parameters into the sums."""
         bucket = self.next_bucket
         self.next_bucket += 1
         gradients = {
@@ -130,6 +144,7 @@ class GradientSums(BucketSums):
             self.add_on_cpu(bucket, gradients)
         elif gradients:
             self.add_on_gpu(bucket, gradients)
+        # If an idle bucket got a gradient, the Rust side submits it later.
         if self.is_last and bucket not in self.idle_buckets:
             assert self.link
             self.link.submit(bucket)
@@ -147,39 +162,44 @@ class GradientSums(BucketSums):
             # On a CPU the sums are not cleared in `begin`: the first gradient overwrites its sum.
             is_first = self.magnitudes[index] == ABSENT
             if index in gradients:
-                self.record(index, self.add_one_on_cpu(index, gradients[index], rounding, is_first))
+                magnitude = self.add_one_on_cpu(index, gradients[index], rounding, is_first)
+                self.record(index, magnitude)
             elif is_first and self.is_last:
                 # No shard had a gradient, so clear the previous step's values.
                 self.parts[index].zero_()
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
         self.written.add(bucket)
-        self.gpu_magnitudes.extend(
-            zip(gradients, torch._foreach_norm(list(gradients.values()), math.inf), strict=True)
-        )
+        # The magnitudes stay on the GPU for now, because reading them would wait for it.
+        magnitudes = torch._foreach_norm(list(gradients.values()), math.inf)
+        self.gpu_magnitudes.extend(zip(gradients, magnitudes, strict=True))
         self.add_all_on_gpu(bucket, gradients, Rounding(self.scales, self.limit))
 
     def record(self, index: int, magnitude: float) -> None:
-        self.magnitudes[index] = (
-            math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
-        )
+        """Keeps the parameter's largest magnitude over the shards. NaN counts as infinity."""
+        if math.isnan(magnitude):
+            self.magnitudes[index] = math.inf
+        else:
+            self.magnitudes[index] = max(self.magnitudes[index], magnitude)
 
     def unread_magnitudes(self) -> Tensor:
         """The magnitudes that are still on a GPU, for `complete_magnitudes`."""
-        return (
-            torch.stack([value for _, value in self.gpu_magnitudes])
-            if self.gpu_magnitudes
-            else torch.empty(0, device="cpu")
-        )
+        if not self.gpu_magnitudes:
+            return torch.empty(0, device="cpu")
+        return torch.stack([value for _, value in self.gpu_magnitudes])
 
     def complete_magnitudes(self, unread: list[float]) -> list[float]:
-        """The largest absolute value of each parameter's gradients."""
+        """Each parameter's largest magnitude, or `ABSENT` if it had no gradient. `unread` holds the
+        values of the tensor that `unread_magnitudes` returned.
+        """
         for (index, _), magnitude in zip(self.gpu_magnitudes, unread, strict=True):
             self.record(index, magnitude)
         return self.magnitudes
 
     def assign(self, is_present: list[bool], loss_scale: float) -> None:
-        """Makes the reduced sums the gradients of the parameters."""
+        """Makes the reduced sums the gradients of the parameters. `is_present` says for each
+        parameter whether any worker had a gradient for it.
+        """
         present = [index for index, has_gradient in enumerate(is_present) if has_gradient]
         self.to_floats({index: self.scales[index] for index in present})
         if loss_scale != 1 and present:

@@ -1,8 +1,15 @@
 """The *replica* (a worker's copy of the model and optimizer) for a script without `python.ranks`.
 
 Each batch is split into fixed *data shards*. The worker computes its shards one after another on a
-single model. For each *run* of a step, the Rust side calls `begin_run`, then `forward` and
-`backward` per shard, then `read_results` and `apply`. A *spare* is a worker that has no shards.
+single model. A *run* is one attempt at a step, which is repeated if, for example, its gradients did
+not fit their scale. For each run, the Rust side calls `begin_run`, then `forward` and `backward`
+per shard, then `read_results`. After the last run it calls `apply`.
+
+A *spare* is a worker that owns no shards: it adds zeros to the sums, and applies the same update as
+the others. A new spare also computes one shard, only to compare its result with the owner's.
+
+The model's *flags* are each module's `training` and each parameter's `requires_grad`. The script
+may change them, so every shard starts from those saved at the end of the previous step.
 """
 
 import contextlib
@@ -35,6 +42,7 @@ class RunResults(NamedTuple):
     # `losses` and `logged` have one entry per shard.
     losses: list[float]
     logged: list[list[tuple[str, float]]]
+    # Whether every shard's changes to the model's buffers were finite.
     are_buffers_finite: bool
 
 
@@ -98,13 +106,17 @@ class LossReplica(Replica):
         return self.state.load(tensors, is_fork)
 
     def extra_state_names(self) -> list[str]:
-        return list(self.state.describe("")[1]["extra"])
+        _weights, rest = self.state.describe("")
+        return list(rest["extra"])
 
     def train_without_peers(self) -> None:
-        # With a single shard, buffers always equal their mean, so there is nothing to check.
+        """Prepares for a single-process trial, whose steps compute only the first data shard."""
+        # The Rust side chooses the shards, so only the buffer check is affected. It compares a
+        # shard's buffers with the mean over the shards, which tells nothing if there is only one.
         self.buffer_check.watched.clear()
 
     def begin_run(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
+        """Resets the sums and the results. `GradientSums.begin` explains the arguments."""
         self.gradients.begin(scales, limit, idle_buckets)
         self.buffers.begin()
         self.losses: list[Tensor] = []
@@ -113,7 +125,9 @@ class LossReplica(Replica):
         self.logged: list[ShardValues] = []
 
     def forward(self, batch: Any, step: int, shard: int, samples: int | None = None) -> Tensor:
-        """Returns a batch's mean loss. A per-sample loss must have `samples` values, if given."""
+        """Returns a batch's mean loss. A per-sample loss must have `samples` values, if given.
+        Leaves the logged values in `latest_values`, and per-sample results in `latest_results`.
+        """
         self.clear_gradients()
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
@@ -141,24 +155,27 @@ class LossReplica(Replica):
         # A share of 0 comes from `contribute_zeros`. It has no results or values to report.
         self.is_spare = not share
         self.losses.append(loss.detach().to(self.device))
-        self.sample_results += [self.latest_results] if self.latest_results and share else []
-        self.logged += [self.latest_values] if share else []
+        if not self.is_spare:
+            if self.latest_results:
+                self.sample_results.append(self.latest_results)
+            self.logged.append(self.latest_values)
         self.buffers_are_finite += self.buffers.add(share)
         self.buffers.restore()
-        # The buffers' sums are numbered after the gradient buckets; see `build_state`.
-        for group in range(len(self.buffers.groups) if is_last else 0):
-            link.submit(len(self.gradients.buckets) + group)
+        if is_last:
+            # The buffers' sums are numbered after the gradient buckets; see `build_state`.
+            for group in range(len(self.buffers.groups)):
+                link.submit(len(self.gradients.buckets) + group)
 
     def contribute_zeros(self, step: int, link: convoy_native.Link) -> None:
         """Takes part in a step as a spare, by acting as a last shard with no samples."""
         if self.losses:
-            # This worker computed a shard only as a cross-check, so discard that shard's sums.
+            # A new spare has just computed a shard for comparison. The shard's owner contributes
+            # it to the step, so discard these sums.
             self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
         self.clear_gradients()
         self.script.skip_loss(self.progress(step))
-        self.backward(
-            torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True
-        )
+        zero_loss = torch.zeros((), dtype=torch.float32, device=self.device)
+        self.backward(zero_loss, share=0.0, loss_scale=1.0, link=link, is_last=True)
 
     def read_results(self) -> RunResults:
         """Reads all results of the run, including those per sample, with a single GPU sync."""
@@ -174,10 +191,12 @@ class LossReplica(Replica):
         contents, logged = read_with_values(vectors, self.logged)
         # Take the results apart in the order of `vectors`.
         lists = iter(contents)
-        values = next(lists)
+        scalar_values = next(lists)
+        losses = scalar_values[:shards]
+        are_buffers_finite = all(scalar_values[shards:])
         magnitudes = self.gradients.complete_magnitudes(next(lists))
         self.sample_lists = [tuple(next(lists) for _ in results) for results in by_sample]
-        return RunResults(magnitudes, values[:shards], logged, all(values[shards:]))
+        return RunResults(magnitudes, losses, logged, are_buffers_finite)
 
     def read_sample_results(self) -> list[tuple[list[Any], ...]]:
         """Each shard's losses, labels and predictions in the latest run; empty if not available."""
@@ -215,6 +234,7 @@ class LossReplica(Replica):
 
     @contextlib.contextmanager
     def keeping_state(self) -> Iterator[None]:
+        """On exit, restores the buffers and flags, and clears the gradients."""
         self.buffers.begin()
         try:
             yield

@@ -31,13 +31,13 @@ class State:
         steps_per_epoch: int,
         settings: object,
     ) -> None:
-        self.model, self.optimization, self.device, self.steps_per_epoch = (
-            model,
-            optimization,
-            device,
-            steps_per_epoch,
-        )
+        self.model = model
+        self.optimization = optimization
+        self.device = device
+        self.steps_per_epoch = steps_per_epoch
+        # Each module's `training` and each parameter's `requires_grad`.
         self.flags = Flags(model)
+        # The completed steps and epochs, which `LossReplica` advances.
         self.steps = self.epochs = 0
         # `recipe` is a digest that shows whether a fork (a job started from another's checkpoint)
         # has a different schedule than its parent, in which case its schedule is replayed. A lambda
@@ -70,6 +70,7 @@ class State:
             "extra": {
                 name: value for name, value in entries.items() if not isinstance(value, Tensor)
             },
+            # The non-persistent buffers, which `state_dict` leaves out.
             "buffers": {
                 name: buffer for name, buffer in self.model.named_buffers() if name not in entries
             },
@@ -89,11 +90,10 @@ class State:
         weights, own = self.describe("")
         decoder = Decoder(tensors, self.device, Encoder(own).objects)
         stored = decoder.value
-        check_shapes(
-            {**weights, **own["buffers"]},
-            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
-            | stored["buffers"],
-        )
+        stored_weights = {
+            name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)
+        }
+        check_shapes({**weights, **own["buffers"]}, stored_weights | stored["buffers"])
         check_order(own["order"], stored["order"])
         load_entries(self.model, "", tensors, stored["extra"])
         for name, buffer in own["buffers"].items():

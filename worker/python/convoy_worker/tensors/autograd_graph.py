@@ -8,6 +8,8 @@ from torch import Tensor
 
 
 def graph_nodes(loss: Tensor) -> Iterator[Any]:
+    """Yields each node of the graph once."""
+    # None stands for an input that needs no gradient. Counting it as seen skips it.
     seen: set[Any] = {None}
     nodes: list[Any] = [loss.grad_fn]
     while nodes:
@@ -31,6 +33,7 @@ def used_leaves(loss: Tensor) -> set[int] | None:
     for node in graph_nodes(loss):
         if is_opaque(node):
             return None
+        # An AccumulateGrad node holds its leaf tensor in `variable`.
         if hasattr(node, "variable"):
             leaves.add(id(node.variable))
     return leaves

@@ -46,12 +46,11 @@ class BucketSums:
             sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device
         )
         # On a CPU, integer sums are converted to floats in place, so `floats` shares memory with
-        # `sums`.
-        self.floats = (
-            torch.zeros_like(self.sums, dtype=torch.float32)
-            if self.on_gpu and is_bitwise
-            else self.sums.view(torch.float32)
-        )
+        # `sums`. It also does in "fast" mode, where the sums are floats already.
+        if self.on_gpu and is_bitwise:
+            self.floats = torch.zeros_like(self.sums, dtype=torch.float32)
+        else:
+            self.floats = self.sums.view(torch.float32)
         self.buckets = self.sums.split(lengths)
         self.float_buckets = self.floats.split(lengths)
         # The indexes of the parameters in each bucket.
@@ -62,11 +61,9 @@ class BucketSums:
         for index, (parameter, offset) in enumerate(zip(parameters, offsets, strict=True)):
             self.members[self.bucket_of[index]].append(index)
             self.parts.append(self.sums[offset : offset + parameter.numel()])
-            self.views.append(
-                self.floats.as_strided(
-                    parameter.shape, torch.empty_like(parameter).stride(), offset
-                )
-            )
+            # `empty_like` gives dense strides in the parameter's layout, such as channels-last.
+            strides = torch.empty_like(parameter).stride()
+            self.views.append(self.floats.as_strided(parameter.shape, strides, offset))
 
     def in_layout(self, index: int, gradient: Tensor) -> Tensor:
         """Returns the gradient with the dtype and strides of its sum, copying only if needed."""
@@ -83,11 +80,12 @@ class BucketSums:
         """
         part = self.parts[index]
         scale_and_limit = (rounding.scales[index], rounding.limit) if self.is_bitwise else None
-        return convoy_native.add_gradient(
-            gradient.as_strided(part.shape, (1,)), part, scale_and_limit, is_first
-        )
+        # The elements in memory order, which `in_layout` has made the same as that of the sum.
+        flat = gradient.as_strided(part.shape, (1,))
+        return convoy_native.add_gradient(flat, part, scale_and_limit, is_first)
 
     def add_all_on_gpu(self, bucket: int, gradients: dict[int, Tensor], rounding: Rounding) -> None:
+        """Adds the gradients, given by parameter index, to their sums in `bucket`."""
         values = list(gradients.values())
         views = [self.views[index] for index in gradients]
         if not self.is_bitwise:
@@ -98,10 +96,13 @@ class BucketSums:
         floats = self.float_buckets[bucket].zero_()
         torch._foreach_copy_(views, values)
         torch._foreach_mul_(views, [rounding.scales[index] for index in gradients])
-        self.buckets[bucket].add_(floats.clamp_(-rounding.limit, rounding.limit).round_().int())
+        floats.clamp_(-rounding.limit, rounding.limit).round_()
+        self.buckets[bucket].add_(floats.int())
 
     def to_floats(self, scales: dict[int, float]) -> None:
-        """Fills the `views` of these parameters from their integer sums. Does nothing in "fast"."""
+        """For each parameter index in `scales`, fills its entry of `views` with its integer sum
+        divided by its scale. Does nothing in "fast" mode.
+        """
         if self.is_bitwise and self.on_gpu and scales:
             for bucket in {self.bucket_of[index] for index in scales}:
                 self.float_buckets[bucket].copy_(self.buckets[bucket])
@@ -120,9 +121,8 @@ def magnitudes_of(tensors: list[Tensor]) -> list[float]:
         extremes = [torch.aminmax(tensor.detach()) for tensor in tensors]
         values = [max(-lowest.item(), highest.item()) for lowest, highest in extremes]
     else:
-        (values,) = read_vectors(
-            [torch.stack(torch._foreach_norm([tensor.detach() for tensor in tensors], math.inf))]
-        )
+        norms = torch._foreach_norm([tensor.detach() for tensor in tensors], math.inf)
+        (values,) = read_vectors([torch.stack(norms)])
     # `abs` turns -0.0 into 0.0, because magnitudes are later compared by their bit patterns.
     return [math.inf if math.isnan(value) else abs(value) for value in values]
 

@@ -25,8 +25,9 @@ def word_chunks(tensors: Iterable[Tensor], device: torch.device) -> Iterator[Ten
     parts: list[Tensor] = []
     free_bytes = CHUNK_BYTES
     for tensor in tensors:
-        # First the tensor's bytes, then its padding.
-        for rest in (flat_bytes(tensor), zeros[: -tensor.nbytes % WORD_BYTES]):
+        padding_bytes = -tensor.nbytes % WORD_BYTES
+        # `rest` is what has yet to go into a chunk: of the tensor's bytes, then of its padding.
+        for rest in (flat_bytes(tensor), zeros[:padding_bytes]):
             while len(rest):
                 parts.append(rest[:free_bytes].to(device, non_blocking=True))
                 rest = rest[free_bytes:]
@@ -50,7 +51,8 @@ def digest_on(device: torch.device, tensors: Iterable[Tensor]) -> str:
     for chunk in word_chunks(tensors, device):
         values = chunk.view(torch.int32)
         # The first chunk is the longest, so its keys suffice for all chunks.
-        keys = odd_keys(len(values), device) if keys is None else keys
+        if keys is None:
+            keys = odd_keys(len(values), device)
         # The sum wraps around modulo 2^64. Because the keys are odd, changing any single value
         # changes the sum.
         sums.append((values * keys[: len(values)]).sum())

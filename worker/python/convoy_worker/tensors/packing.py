@@ -46,11 +46,11 @@ def is_expanded(tensor: Tensor) -> bool:
 
 
 def from_bytes(data: bytearray, dtype: str, shape: list[int]) -> Tensor:
-    return (
-        torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape)
-        if data
-        else torch.empty(shape, dtype=DTYPES[dtype])
-    )
+    """Returns a tensor that shares memory with `data`. `dtype` is a key of `DTYPES`."""
+    if not data:
+        # `frombuffer` rejects an empty buffer.
+        return torch.empty(shape, dtype=DTYPES[dtype])
+    return torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape)
 
 
 def from_text(text: str) -> Tensor:
@@ -92,15 +92,18 @@ def with_header(tensors: Tensors) -> list[Tensor]:
 
 def unpack(packed: Tensor) -> Tensors:
     """The inverse of `pack`. The returned tensors are views of `packed`."""
+    # The next word to read. Word 0 holds the length of the header in bytes.
     offset = 1
 
     def take(dtype: torch.dtype, shape: list[int]) -> Tensor:
         nonlocal offset
         count = torch.Size(shape).numel()
-        start, offset = offset, offset + words_for(count * dtype.itemsize)
+        start = offset
+        offset += words_for(count * dtype.itemsize)
         return packed[start:offset].view(dtype)[:count].view(shape)
 
-    header = json.loads(to_text(take(torch.uint8, [int(packed[0])])))
+    header_bytes = take(torch.uint8, [int(packed[0])])
+    header = json.loads(to_text(header_bytes))
     return {name: take(DTYPES[dtype], shape) for name, dtype, shape in header}
 
 
@@ -109,17 +112,16 @@ def zero_words(count: int) -> Tensor:
 
 
 def words_for(byte_count: int) -> int:
+    """The number of words that hold `byte_count` bytes, rounded up."""
     return -(-byte_count // WORD_BYTES)
 
 
 def pack_text(text: str) -> Tensor:
     """The text as words. It must not end with NUL."""
     data = text.encode(errors="replace")
-    return from_bytes(
-        bytearray(data.ljust(words_for(len(data)) * WORD_BYTES, b"\0")),
-        "I64",
-        [words_for(len(data))],
-    )
+    word_count = words_for(len(data))
+    padded = data.ljust(word_count * WORD_BYTES, b"\0")
+    return from_bytes(bytearray(padded), "I64", [word_count])
 
 
 def unpack_text(words: Tensor) -> str:
