@@ -49,6 +49,21 @@ def test_long_module_that_would_train_wrongly_is_refused_with_a_cure(project, ph
     assert_contains(project.write("lightning_hooks.py", REFUSED[phrase]).error(), phrase)
 
 
+def test_long_derived_module_is_trained_and_not_its_base(project):
+    code = """
+class Derived(Module):
+    def training_step(self, batch, index):
+        raise RuntimeError('the derived step ran')"""
+    assert_contains(project.write("lightning_hooks.py", code).error(), "the derived step ran")
+
+
+def test_long_step_gets_the_batch_index_under_any_name(project):
+    code = """
+plain_step = Module.training_step
+Module.training_step = lambda self, *inputs: plain_step(self, *inputs)"""
+    assert project.write("lightning_hooks.py", code).validate()["train_samples"] > 0
+
+
 def test_long_devices_of_the_trainer_multiply_its_batch_and_need_not_exist(project):
     project.write("lightning_main.py").set(python={"arguments": ["--lr=0.1", "--gpus=2"]})
     chosen = project.choose(*BATCH_KEYS)

@@ -59,8 +59,9 @@ class Discovery:
         if is_function(builder):
             return self.script.bind(builder)
         subclasses = {kind for kind in self.classes.values() if ancestors(kind) & set(bases)}
-        # Ignore a class that derives from another one that was found.
-        candidates = [kind for kind in subclasses if not ancestors(kind) & subclasses]
+        # Ignore a class that is only the base of another one.
+        inherited = {ancestor for kind in subclasses for ancestor in ancestors(kind)}
+        candidates = list(subclasses - inherited)
         if not candidates:
             return lambda: None
         names = sorted(kind.__name__ for kind in candidates)

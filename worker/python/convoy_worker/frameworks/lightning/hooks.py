@@ -98,14 +98,14 @@ def with_replacement(name: str, text: str) -> str:
 
 def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
     """Calls `training_step` or `validation_step`, which need not take the batch's index."""
+    kinds = [parameter.kind for parameter in inspect.signature(step).parameters.values()]
     # A lone `*args`, as in a decorator's wrapper, counts as one parameter but accepts the index.
-    if len(inspect.signature(step).parameters) == 1 and not takes(step, "args"):
+    if len(kinds) == 1 and kinds[0] != inspect.Parameter.VAR_POSITIONAL:
         return step(batch)
     return step(batch, index)
 
 
 def takes(function: Callable[..., Any], argument: str) -> bool:
-    """Whether `function` has a parameter with this name. For `*args`, the name is "args"."""
     return argument in inspect.signature(function).parameters
 
 
