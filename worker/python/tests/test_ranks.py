@@ -23,6 +23,11 @@ def test_every_collective_returns_what_torch_documents(project, monkeypatch):
     assert Group(project, workers=2).train(1).reductions > 50
 
 
+def test_ranks_may_hold_a_generator_that_has_no_state(project):
+    project.linear("import random\nunused = random.SystemRandom()")
+    assert Group(project).train(1).steps == 1
+
+
 def test_long_kill_at_any_collective_changes_nothing(project):
     assert_kills_change_nothing(project.linear())
 

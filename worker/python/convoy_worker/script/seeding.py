@@ -120,6 +120,9 @@ def state_of(generator: Any) -> bytes:
 
 def save_generator(generator: Any) -> Callable[[], None]:
     """Returns a function that takes the generator back to its present state."""
+    if isinstance(generator, random.SystemRandom):
+        # It reads from the operating system, and has no state.
+        return lambda: None
     if hasattr(generator, "bit_generator") and not hasattr(generator, "get_state"):
         return functools.partial(
             setattr, generator.bit_generator, "state", generator.bit_generator.state
