@@ -28,7 +28,10 @@ def files_with_build(factor):
         sys.path.append("data")
         importlib.import_module("fast")
         sources.complete()
-        Path("names").write_text("\n".join(sources.describe()))
+        files = sources.describe()
+        # A used file that only one worker has would count as changed code.
+        assert not any(file["is_used"] for file in files.values())
+        Path("names").write_text("\n".join(files))
 
     assert wait_for(fork(describe)) == 0
     return Path("names").read_text().splitlines()

@@ -96,6 +96,35 @@ fn edit_with_the_same_results_continues_and_is_named_until_it_is_undone() {
 }
 
 #[test]
+fn other_build_of_a_compiled_module_is_named_only_if_the_results_differ() {
+    let with_build = |canary, build| {
+        let file = FileFingerprint {
+            digest: 0,
+            is_used: false,
+        };
+        with(script(canary, 1), |script| {
+            script
+                .files
+                .insert(format!("fast.so (build {build})"), file);
+        })
+    };
+    let resumed_with_results = |canary| {
+        let mut fleet = Fleet::training(with_build(1, "a"), false);
+        fleet.lose_node("old");
+        resume_on(&mut fleet, "new", with_build(canary, "b"));
+        fleet
+    };
+    let same = resumed_with_results(1);
+    assert_ne!(same.job().state(), PhaseName::Failed);
+    assert_eq!(note(&same), None);
+
+    let mut different = resumed_with_results(2);
+    let reason = different.fixture.reason();
+    assert!(reason.contains("fast.so (build a)"), "{reason}");
+    assert!(reason.contains("fast.so (build b)"), "{reason}");
+}
+
+#[test]
 fn added_file_is_named_only_if_the_script_uses_it() {
     for is_used in [false, true] {
         let file = FileFingerprint { digest: 1, is_used };

@@ -5,12 +5,18 @@
 //! and a fingerprint of its files, package versions and CPU. Nodes with the same class are of one
 //! *kind*.
 
+use std::collections::BTreeSet;
+
 use convoy_common::ids::NodeId;
 use convoy_common::script::{CHANGED_CODE, CHANGED_CODE_ANNOTATION, ScriptFingerprint};
 use convoy_common::units::short_list;
 
 use crate::job::Job;
 use crate::numerics::NumericsClass;
+
+/// A worker lists each compiled module from outside the job's code as an unused file with a name
+/// such as `fast.so (build DIGEST)`.
+const BUILD_MARKER: &str = " (build ";
 
 /// Names the files that are in both classes but have different contents. Files that only one class
 /// has are ignored, because workers of one job may import different modules, for example when only
@@ -59,6 +65,19 @@ fn used_only_by<'a>(
     })
 }
 
+/// Names the builds of compiled modules that only one class has, if both have such builds.
+fn differing_builds(before: &NumericsClass, now: &NumericsClass) -> Option<String> {
+    let before = builds(before.script.as_ref()?);
+    let now = builds(now.script.as_ref()?);
+    let differ = !before.is_subset(&now) && !now.is_subset(&before);
+    differ.then(|| short_list(before.symmetric_difference(&now).copied()))
+}
+
+fn builds(script: &ScriptFingerprint) -> BTreeSet<&str> {
+    let names = script.files.keys().map(String::as_str);
+    names.filter(|name| name.contains(BUILD_MARKER)).collect()
+}
+
 /// Formats a short list of the file names, starting with the files that the script uses.
 fn list_names(files: &[ChangedFile<'_>]) -> Option<String> {
     let used = files.iter().filter(|file| file.is_used);
@@ -101,7 +120,9 @@ pub fn explain_results(
     before: &NumericsClass,
     now: &NumericsClass,
 ) -> Option<String> {
-    let files = changed_files(before, now).filter(|_| is_same_platform(before, now))?;
+    if !is_same_platform(before, now) {
+        return None;
+    }
     let id = &job.id;
     let next = if job.is_untrained_continuation() {
         "rerun the command"
@@ -109,6 +130,14 @@ pub fn explain_results(
         "pause and resume the job"
     } else {
         "resume the job"
+    };
+    let Some(files) = changed_files(before, now) else {
+        let builds = differing_builds(before, now)?;
+        return Some(format!(
+            "job {id} gives different results on node {node}, which has another build of a \
+             compiled module: {builds}. Use the same build on all nodes and {next}, or run \
+             `convoy fork {id}` to continue with the new build"
+        ));
     };
     if differs_only_in_imports(before, now) {
         return Some(format!(

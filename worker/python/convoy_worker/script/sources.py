@@ -65,6 +65,8 @@ class Sources:
         self.digests: dict[str, str] = {}
         self.names: dict[str, str] = {}
         # Set by `complete`, at the end of startup. Later imports are checked instead of added.
+        # Such as `fast.so (build DIGEST)`; see `BUILD_MARKER` in Rust.
+        self.builds: list[str] = []
         self.is_complete = False
         # The packages that a warning has already named for being imported after startup.
         self.late_packages: set[str] = set()
@@ -140,8 +142,8 @@ class Sources:
         self.is_complete = True
 
     def add_extension_modules(self) -> None:
-        """Adds the compiled modules that have been imported. The name of each includes its digest,
-        so that a report of differing workers shows that they have different builds.
+        """Records the builds of the imported compiled modules that are neither installed nor
+        pinned.
         """
         for name, module in list(sys.modules.items()):
             path = extension_file(module)
@@ -151,8 +153,7 @@ class Sources:
                 continue
             with contextlib.suppress(OSError):
                 digest = digest_of(Path(path).read_bytes())
-                self.digests[path] = digest
-                self.names[path] = f"{Module(name, path).file_name()} (build {digest})"
+                self.builds.append(shorten(f"{Module(name, path).file_name()} (build {digest})"))
 
     def outside_names(self) -> list[str]:
         return sorted(self.names.values())
@@ -179,6 +180,10 @@ class Sources:
                 "digest": int(digest, 16),
                 "is_used": any(entry.is_used for _, entry in members),
             }
+        # Builds on two nodes often differ but give the same results. As unused files with
+        # different names, they never count as changed code.
+        for name in sorted(self.builds)[: MAX_FILES - len(described)]:
+            described[name] = {"digest": 0, "is_used": False}
         return described
 
 
