@@ -185,8 +185,10 @@ impl<'a> Linters<'a> {
         // A folder with only a link to torch, since its neighbours would hide mypy's own stubs.
         let folder = self.workspace.target.join("mypy-torch");
         let link = folder.join("torch");
-        if !link.is_symlink() {
-            let torch = python::TORCHVISION.folder(self.workspace).join("torch");
+        let torch = python::TORCHVISION.folder(self.workspace).join("torch");
+        if !fs::read_link(&link).is_ok_and(|target| target == torch) {
+            // There is an old link only if the checkout was moved.
+            let _ = fs::remove_file(&link);
             let created = fs::create_dir_all(&folder).and_then(|()| symlink(torch, &link));
             created.with_context(|| format!("cannot create {}", link.display()))?;
         }

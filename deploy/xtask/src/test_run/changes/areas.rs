@@ -208,8 +208,6 @@ pub(super) const TABLE: &Table<Area> = &[
     ("worker/membership/", &[Recovery, Faults]),
     ("worker/metrics/", &[Networks]),
     ("worker/network/", &[Training, Networks]),
-    ("worker/python/convoy_worker/data/", &[Debugging, Scripts, ScriptChecks, GpuScripts]),
-    ("worker/python/convoy_worker/distributed/", &[Ranks, GpuScripts]),
     ("worker/python/convoy_worker/frameworks/hugging_face/", &[Trainers]),
     ("worker/python/convoy_worker/frameworks/", &[ScriptFeatures, Ranks, Trainers]),
     ("worker/python/convoy_worker/ranks/", &[Ranks, GpuScripts]),
