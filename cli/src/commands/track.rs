@@ -1,6 +1,6 @@
 //! `convoy track`: follows a job and sends its metrics to an experiment tracker. The upload is done
-//! by `convoy/tracking.py`, which runs in the user's Python and reads JSON lines from this process.
-//! That file documents the messages.
+//! by `convoy_tracking`, which runs in the user's Python and reads JSON lines from this process.
+//! That package documents the messages.
 
 pub(super) mod background;
 mod images;

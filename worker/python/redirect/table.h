@@ -1,6 +1,6 @@
 // Looks up paths in the table of a job's pinned files: the files of its code folder, of which
-// Convoy took a copy when the job was submitted. `convoy_worker/process/pins.py` writes the table, and all
-// processes of a worker share it.
+// Convoy took a copy when the job was submitted. `convoy_worker/process/pins.py` writes the
+// table, and all processes of a worker share it.
 //
 // This code must not call the functions that `redirect.c` wraps, so it makes raw system calls.
 

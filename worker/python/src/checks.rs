@@ -1,6 +1,6 @@
 //! Runs the checks that a user's script gives reproducible results: at startup, between the members
-//! (workers) of a group, and across a checkpoint. The Python module `convoy_worker.diagnostics.checks`
-//! interprets any differences.
+//! (workers) of a group, and across a checkpoint. The Python module `diagnostics.checks` interprets
+//! any differences.
 //!
 //! A *probe* computes one data shard of a batch and hashes the results. The *canary* is a hash of
 //! the startup results and library versions; workers with equal canaries form a *numerics class*.

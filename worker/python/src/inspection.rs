@@ -1,5 +1,5 @@
 //! Recomputes one data shard (part of a batch) of a script's step and records each operation, for
-//! replay and for diagnosing a NaN. The Python module `convoy_worker.diagnostics.inspection` does the
+//! replay and for diagnosing a NaN. The Python module `diagnostics.inspection` does the
 //! observing; this file converts its results.
 
 use convoy_common::spec::Precision;

@@ -63,7 +63,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         self.static_graph = static_graph
         self.require_backward_grad_sync = True
         self.average = self.new_average()
-        # Without `init_sync`, the script vouches for equal weights, so this changes nothing.
+        # All ranks must have the same weights, so these are copied even without `init_sync`.
         self.average.broadcast_parameters()
         if init_sync and syncs_buffers_at_start:
             self.average.broadcast_buffers()
