@@ -54,7 +54,8 @@ def check_collectives(rank, size):
         dist.all_gather_single(flat := torch.empty(2 * size), own())
         assert_equal(flat, everyone.flatten())
     if hasattr(dist, "gather_single"):
-        dist.gather_single(own(), flat.zero_() if rank == 1 else None, 1)
+        flat.zero_()
+        dist.gather_single(own(), flat if rank == 1 else None, 1)
         assert_equal(flat, everyone.flatten() * (rank == 1))
     dist.gather(own(), list(parts := torch.zeros(size, 2)) if rank == 1 else None, 1)
     assert rank != 1 or torch.equal(parts, everyone)

@@ -86,7 +86,8 @@ def may_have_fused_attention(loss: Tensor) -> bool:
 def set_tf32(is_allowed: bool) -> None:
     """Sets whether matrix products, convolutions and RNNs on a GPU may use TF32."""
     # Since torch 2.9, an operator whose own flag is off inherits these more general ones.
-    for backend in (torch.backends, torch.backends.cudnn):
+    backends: list[Any] = [torch.backends, torch.backends.cudnn]
+    for backend in backends:
         if hasattr(backend, "fp32_precision"):
             backend.fp32_precision = "none"
     torch.set_float32_matmul_precision("high" if is_allowed else "highest")
