@@ -51,6 +51,7 @@ HINTS = {
 # Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
+# A *cure* is the advice at the end of an error message.
 DATASET_CURE = (
     "A sample must depend only on its index, the latest set_epoch() and seeded generators. Sort "
     "file lists, and keep no state between reads."

@@ -170,6 +170,7 @@ class Pins:
 
     def new_warnings(self) -> Iterator[str]:
         """Yields one warning for each changed file that the script uses or may have seen."""
+        # A program that has not loaded the library reads the originals, and sets no flags.
         has_unredirected_programs = HEADER.unpack_from(self.table)[UNREDIRECTED_FIELD] > 0
         # The dynamic linker bypasses the redirection, so find loaded libraries in the memory map.
         # Their paths are kept without the leading slash.

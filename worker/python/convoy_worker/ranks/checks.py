@@ -4,6 +4,11 @@ Here a *probe* is a digest of one whole step of rank 0, run without other worker
 any data shard. The worker that owns rank 0 uses the model that it trains with, while other workers
 build a new one from the saved state. Probes therefore also differ if the script keeps anything
 outside its state. *Drift* means the unsaved attributes that have changed since startup.
+
+The checks run steps on the ranks that also train, but need no undo: they never commit a step, so
+the next `self.ranks.get` restores the rank from the saved state, `self.ranks.snapshot`. That state
+consists of the weights, the *shared* part (optimizers and schedulers), and each rank's *private*
+part (the rest). A *cure* is the advice at the end of an error message.
 """
 
 import contextlib
@@ -104,6 +109,7 @@ class RankChecks(Checks):
     def state_digests(self) -> Snapshot:
         tensors = self.replica.state_tensors("")
         if self.may_store_times:
+            # Leave out the packed private parts, which include the plain values.
             tensors = {
                 name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)
             }
@@ -137,7 +143,9 @@ class RankChecks(Checks):
         return hash_of(trace)
 
     def trace(self, works: list[Work], step: int, peers: Peers) -> list[list[str]]:
-        """Computes a step. Returns, for each rank, digests of its contributions and final state."""
+        """Computes a step. Returns, for each rank, digests of its contributions to collectives and
+        of its final state. If the step needs a rank that is not in `peers`, the digests end there.
+        """
         traces: list[list[str]] = [[] for _ in works]
         for work, trace in zip(works, traces, strict=True):
             work.local.rank.trace = trace
@@ -203,6 +211,7 @@ class RankChecks(Checks):
             f"share all globals. {cure}"
         ):
             together = self.trace(works, step, recording)
+        # Ranks whose step was interrupted have been released, and are not compared.
         self.require_equal_weights(
             [work.local for work in works if work.local.rank.index in self.ranks.built]
         )
@@ -293,6 +302,7 @@ class RankChecks(Checks):
         """Checks that this worker's ranks agree, since the snapshot stores only the first rank's
         weights.
         """
+        # Skip the ranks that are out of date, or that a check or an evaluation has changed.
         current = [
             local
             for local in self.ranks.built.values()
@@ -310,6 +320,7 @@ class RankChecks(Checks):
         return differences(self.as_built, self.attribute_snapshot())
 
     def has_new_drift(self) -> bool:
+        """Whether rank 0 has drift that `check_drift` has not yet found to be harmless."""
         if 0 not in self.ranks.built:
             return False
         drifted = map(container_of, self.drift_since_setup())

@@ -1,5 +1,10 @@
-"""Extends `state.encoding` for a script with `python.ranks`. It adds devices, and instances
-of the script's own classes, such as a logger's meters, which a step may create.
+"""Extends `state.encoding`, which stores nested Python values as JSON and tensors, for a script
+with `python.ranks`. It adds two kinds of values: a `torch.device`, and an instance of a class from
+the job's code, such as a logger's meter.
+
+The base classes store other objects only as a path, and the receiver substitutes its own object
+from that path. That fails for an object that a step has created, which a new rank lacks. Such an
+instance is therefore stored as its class's name and its attributes, and rebuilt when decoding.
 """
 
 import sys
@@ -17,6 +22,9 @@ class RankEncoder(Encoder):
         if isinstance(value, torch.device):
             return ["device", str(value)]
         kind = type(value)
+        # An object has its *own state* if its class defines `state_dict` and `load_state_dict`. The
+        # base class saves it through those methods. The last condition excludes a class that the
+        # decoder could not find by name or instantiate, such as one defined inside a function.
         if (
             is_script_object(value)
             and not has_own_state(value)

@@ -21,6 +21,11 @@ def run_alone(task: Task, warn_once: Callable[[str], None]) -> Any:
 
 
 class EvaluationLockstep(Lockstep):
+    """A `Lockstep` runs a worker's ranks and performs their collectives. This one has a single rank
+    and no connection. Each other rank is assumed to contribute the same values, and a collective
+    that needs a particular other rank raises `MissingRank`.
+    """
+
     def __init__(self, task: Task, warn_once: Callable[[str], None]) -> None:
         super().__init__([task], Peers([task.rank.index], Rank.world.device))
         self.warn_once = warn_once

@@ -1,6 +1,6 @@
 """Loads the optimizers of a *fork*, which is a new job that starts from a parent job's checkpoint,
-for a script in the "step" form. The fork takes the parent's optimizer moments, but keeps its own
-hyperparameters and learning-rate schedules.
+for a script that defines `setup()` and `step()`. The fork takes the parent's optimizer moments, but
+keeps its own hyperparameters and learning-rate schedules.
 """
 
 from collections.abc import Callable
@@ -37,6 +37,8 @@ def load_with_own_schedules(
                 "param_groups": optimizer.state_dict()["param_groups"],
             }
     state.load_optimizers(optimizer_states)
+    # Two kinds of scheduler stay as `setup()` built them: one that follows a metric, whose past
+    # values are not stored, and timm's, which is given the step or epoch on each call.
     for path, scheduler in state.schedulers.items():
         if path in replayed:
             for _ in range(advances_of(stored.get(path, {}))):

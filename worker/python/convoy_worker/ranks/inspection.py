@@ -1,5 +1,8 @@
 """Implements `Inspection` for a script with `python.ranks`: recomputes the step of one rank,
 without the other ranks, and records its operations, for example to find the source of a NaN.
+
+Running a step changes the rank, but is never committed. Each pass therefore calls `ranks.get`
+again, which restores the rank to its state before the step.
 """
 
 import contextlib

@@ -1,8 +1,13 @@
 """Builds the ranks that a worker runs for a script with `python.ranks`, and keeps them up to date.
 
-Each rank has its own *replica*: the model, optimizer and other state that the script's `setup()`
-returns. The *snapshot* is the worker's copy of the state of all ranks after the last complete step.
-A replica is restored from it when the worker takes over a rank or has to undo a pass.
+Each rank has its own *state*: the dict with the model, optimizer and so on that the script's
+`setup()` returns. The *snapshot* is the worker's copy of the state of all ranks after the last
+complete step. It has one copy of the weights and of the *shared* part (optimizers and schedulers),
+and each rank's *private* part (the rest, such as buffers).
+
+**Invariant:** the built ranks are only a cache of the snapshot, so any of them may be released
+between steps. A rank is *valid* while its `version` equals the snapshot's, and `get` restores an
+invalid one. Code that changes a rank must call `mark_changed` first; no other undo is needed.
 """
 
 import gc
@@ -37,6 +42,8 @@ REPEATED_SETUP_NOTE = (
 
 @dataclass
 class LocalRank:
+    """A rank that is built on this worker. `rank` is its identity in `torch.distributed`."""
+
     rank: Rank
     state: RankState
     # Seeds the global random generators, and also those in this rank's state.
@@ -47,6 +54,7 @@ class LocalRank:
     is_as_built: bool = True
 
     def mark_changed(self) -> None:
+        """Invalidates the rank, so that the next `LocalRanks.get` restores it."""
         self.version = None
         self.is_as_built = False
 
@@ -89,9 +97,10 @@ class LocalRanks:
         self.capacity = Rank.world.size
         state = self.build_first().state
         captured = state.capture()
-        # The recipe tells a fork of the job whether to restart its schedulers. A scheduler that
-        # follows a metric can't be replayed, so in that case `settings` are left out, and only a
-        # change to the initial state counts.
+        # A fork (a new job that starts from this job's checkpoint) replays its schedulers from the
+        # start if its recipe differs from this one. A scheduler that follows a metric can't be
+        # replayed, so in that case `settings` are left out, and only a change to the initial state
+        # counts.
         is_repeatable = not any(map(follows_metric, state.schedulers.values()))
         recipe = Recipe(
             digest([captured.shared[JSON_NAME]]),
@@ -122,7 +131,9 @@ class LocalRanks:
         return local
 
     def get_as_rank_zero(self, index: int) -> LocalRank:
-        """Returns the rank, loaded with rank 0's buffers and other per-rank state."""
+        """Returns the rank, loaded with rank 0's private part instead of its own. This leaves it
+        invalid, so the caller may change it, and the next `get` restores it.
+        """
         local = self.built.get(index) or self.build(index)
         private = self.snapshot.private_tensors(0)
         assert private is not None
@@ -185,6 +196,7 @@ class LocalRanks:
         """Releases every built rank that is not in `indexes`."""
         released = [index for index in self.built if index not in indexes]
         for index in released:
+            # Each DDP module has a `GradientAverage`, with hooks on the module's parameters.
             for average in self.built.pop(index).rank.averages:
                 average.remove_hooks()
         if released:

@@ -118,13 +118,15 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
         # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
         copies = 2 if buffers.on_gpu and buffers.is_bitwise else 1
         sum_bytes += buffers.sums.nbytes * copies
-    # The worker also keeps a snapshot of the state. While that is updated, it holds both the old
-    # and the new per-rank part.
+    # The worker also keeps a *snapshot*, a copy of the state after the last step. While that is
+    # updated, it holds both the old and the new *private* part, which is all but the weights,
+    # optimizers and schedulers.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
     # Accumulated gradients may differ on every rank, and the snapshot holds them all. Non-finite
     # ones don't count: they only mean that a GradScaler skipped its update.
     gradients = [parameter.grad for parameter in pending if parameter.grad is not None]
     if all(gradient.to_dense().isfinite().all() for gradient in gradients):
+        # The old and the new gradients of each other rank.
         snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     if Rank.world.device.type == "cpu":
         snapshot_bytes += total_bytes(local.rank.broadcasts)

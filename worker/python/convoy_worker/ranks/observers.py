@@ -1,4 +1,6 @@
-"""The observers with which the checks watch a rank's step."""
+"""The observers with which `ranks.checks` watches a rank's step. A rank calls its observer around
+each backward pass, and around each wait in a collective, during which the worker's other ranks run.
+"""
 
 import contextlib
 from collections.abc import Iterator

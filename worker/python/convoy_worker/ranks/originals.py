@@ -16,7 +16,8 @@ from torch import Tensor
 from convoy_worker.ranks.state_parts import items_of
 from convoy_worker.tensors.packing import is_expanded
 
-# The keys and indexes that lead to a value.
+# The path of a container in the state, and then the keys and indexes that lead to a value. In the
+# state {"history": {"loss": []}}, the list is at ("", "history", "loss").
 Location = tuple[Any, ...]
 CONTAINER_TYPES = (dict, list, tuple, deque)
 
@@ -42,6 +43,7 @@ class Originals:
         )
 
     def remaining(self) -> list[Any]:
+        """The originals that no step has replaced."""
         return [
             original for location, original in self.objects.items() if location not in self.replaced
         ]
@@ -127,6 +129,7 @@ def fill_tensor(original: Tensor, value: Tensor) -> None:
     if not fits:
         # Replace the memory but keep the tensor object, so that references to it stay valid.
         original.data = value
+    # The result of `expand()` can't be written to, so it counts as a constant.
     elif not is_expanded(original):
         original.copy_(value)
 

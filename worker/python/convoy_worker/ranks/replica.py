@@ -1,9 +1,15 @@
 """The `Replica` for a script with `python.ranks`, which runs its training steps and evaluations.
 
 Each of the worker's data shards (fixed parts of the batch) is a *rank* with its own model and
-optimizer. `train` runs one step of these ranks. The result is then either committed to the
-*snapshot*, the worker's copy of the state of all ranks, or rolled back. A spare worker runs a
-*shadow*, which repeats the step of rank 0 but contributes nothing.
+optimizer. The *snapshot* is the worker's copy of the state of all ranks after the last complete
+step: the weights, the *shared* part (optimizers and schedulers, equal on all ranks), and each
+rank's *private* part (the rest, such as buffers). A spare worker has no shard. To keep its weights
+current, it runs a *shadow*: a rank that repeats the step of rank 0 but contributes nothing.
+
+**Invariant:** the ranks are only a cache of the snapshot. A rank is *valid* while its `version`
+equals the snapshot's, and `self.ranks.get` restores an invalid rank before returning it. `train`
+invalidates its ranks (`mark_changed`) before it changes them, and does not change the snapshot.
+`commit` then writes the result to the snapshot, and marks those ranks as valid again.
 """
 
 import contextlib
@@ -86,10 +92,12 @@ class RankReplica(Replica):
         self.has_peers = True
         self.failed_shard: int | None = None
         self.heap = Heap()
-        # `update` and `stepped` hold a computed step until it is committed or rolled back.
+        # Set from `train` until `commit` or `roll_back`: the pending change to the snapshot, and
+        # the ranks that already hold the new state, which `commit` will mark as valid.
         self.update: Update | None = None
         self.stepped: list[LocalRank] = []
-        # The rank that is loaded with rank 0's buffers for the current evaluation.
+        # The rank that an evaluation has loaded with rank 0's private part. It is invalid for
+        # training, and is remembered only so that it is not loaded again for every batch.
         self.evaluated: LocalRank | None = None
         return {}
 
@@ -123,7 +131,10 @@ class RankReplica(Replica):
         return self.ranks.snapshot.tensors(engine)
 
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
-        """Loads a checkpoint or a handover, and returns the part of the state that Rust holds."""
+        """Loads a checkpoint or another worker's state into the snapshot, and returns Rust's part.
+        A *fork* is a new job that starts from a parent job's checkpoint. If its *recipe* (digests
+        of the optimizer and scheduler settings) differs from the parent's, its own settings apply.
+        """
         snapshot = self.ranks.snapshot
         update, description = snapshot.read(tensors)
         if is_fork and description["recipe"] != list(snapshot.recipe):
@@ -207,8 +218,8 @@ class RankReplica(Replica):
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
             self.warning_log.warn_once(LARGE_JSON_WARNING)
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
-        # In "fast" mode, a shadow's results may differ from rank 0's, so it reloads the snapshot
-        # instead of keeping them.
+        # In "fast" mode, a shadow's private part may differ from that of the real rank 0, which
+        # the snapshot gets. The shadow then stays invalid, and is restored before the next step.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
         by_sample = [result.samples for result in results if result.samples]
         losses, logged = read_with_values(
@@ -252,23 +263,24 @@ class RankReplica(Replica):
         self.ranks.snapshot.commit(self.update)
         self.update = None
         for local in self.stepped:
-            # These ranks already have the committed state, so `LocalRanks.get` need not restore
-            # them.
+            # The rank already has the committed state, so it is valid without a restore.
             local.version = self.ranks.snapshot.version
         self.stepped = []
 
     def skip(self) -> None:
-        """Undoes a step that was not finite."""
+        """Discards a non-finite step, and the gradients that earlier steps have accumulated."""
         self.roll_back()
         self.ranks.snapshot.drop_gradients()
 
     def roll_back(self) -> None:
-        """Discards the step. Its ranks are restored from the snapshot when they are next needed."""
+        """Discards the step. There is nothing to undo here: the snapshot is unchanged, and the
+        ranks that ran are still marked as invalid, so the next `self.ranks.get` restores them.
+        """
         self.update = None
         self.stepped = []
 
     def compute(self, works: list[Work], step: int, peers: Peers) -> list[StepResult]:
-        """Runs the script's step, which changes the ranks but not the snapshot."""
+        """Runs the script's step. This leaves the ranks invalid, and the snapshot unchanged."""
         progress = self.progress(step)
         tasks = []
         for work in works:
@@ -281,8 +293,8 @@ class RankReplica(Replica):
             with self.kernels.strict_determinism():
                 results = Lockstep(tasks, peers).run()
         except BaseException:
-            # Discard the interrupted ranks. Restoring them would not reset what `state_dict` omits,
-            # such as a GradScaler's stage within the step.
+            # Free the interrupted ranks, so that `get` builds new ones. A restore would not reset
+            # what `state_dict` omits, such as a GradScaler's stage within the step.
             interrupted = [work.local.rank.index for work in works]
             self.ranks.keep_only([index for index in self.ranks.built if index not in interrupted])
             raise
@@ -333,6 +345,8 @@ class RankReplica(Replica):
         # Report a learning rate even if the step made no update.
         for optimizer in local.state.optimizers.values():
             rank.note_learning_rate(optimizer)
+        # An *average* does the gradient averaging of one DDP module. Each forward pass arms it for
+        # the next backward pass, and that must not carry over into the next step.
         for average in rank.averages:
             average.disarm()
 

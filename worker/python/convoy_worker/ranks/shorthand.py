@@ -37,7 +37,8 @@ class Shorthand:
         )
         self.monitors = optimization.monitors()
         self.optimizations[Rank.current] = optimization
-        # The constructor registers the object with the rank. Don't overlap reductions, since any
+        # This averages the gradients over all ranks, in place of DDP. The constructor adds it to
+        # the rank's `averages`. Don't overlap reductions with the backward pass, since any
         # parameter may be unused on any rank.
         GradientAverage(uncompiled(model), overlaps=False)
         return {
@@ -53,6 +54,9 @@ class Shorthand:
         }
 
     def load_with_own_schedule(self, state: RankState, optimizer_state: dict[str, Any]) -> None:
+        """For a fork (a new job that starts from another job's checkpoint): takes the moments from
+        the parent's `optimizer_state`, and replays this job's schedule up to the parent's step.
+        """
         optimization = self.optimizations[state.rank]
         optimization.load_with_own_schedule(
             {"optimizer": optimizer_state},
@@ -80,6 +84,7 @@ class Shorthand:
             )
             loss, results = average_loss(returned, samples)
         logged = ShardValues(values, replica.warning_log.warn_once)
+        # Make the next backward pass average the gradients, as DDP's forward pass would.
         average.arm()
         # Begin the pass now, so that the rank joins the reduction even if its loss reaches no
         # parameter.
@@ -88,6 +93,7 @@ class Shorthand:
         if loss.requires_grad:
             scaled.backward()
         else:
+            # There is no backward pass, whose end would otherwise complete the reduction.
             finish_averages(local.rank)
         # Reseed, because an optimizer or `after_step` that draws random numbers must get the same
         # ones on all ranks.

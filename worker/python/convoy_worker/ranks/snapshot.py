@@ -49,6 +49,8 @@ LARGE_PREFIX = "state.large."
 
 
 class PrivatePart(NamedTuple):
+    """One rank's private part. The bytes of its large tensors are in `Snapshot.large`."""
+
     # The small tensors; see `packing.pack`.
     packed: Tensor
     # The [key, dtype, shape] of each large tensor, by name.
@@ -65,7 +67,9 @@ class Recipe(NamedTuple):
 
 
 class Update(NamedTuple):
-    """A step's pending change to the snapshot. Weights and shared part are not copied yet."""
+    """A pending change to the snapshot. After a step, `weights` and `shared` are still a rank's
+    live tensors, so that rank must not change until `Snapshot.commit` has copied them.
+    """
 
     weights: Tensors
     shared: Tensors
@@ -88,14 +92,18 @@ class Snapshot:
         self.large: Tensors = {}
         # The metrics of the latest evaluation.
         self.metrics: dict[str, float] = {}
-        # Whether the accumulated gradients in the private parts are still valid.
+        # The private parts include gradients that were accumulated but not yet applied. While this
+        # is False, they are still stored, but a restore discards them.
         self.keeps_gradients = True
-        # Incremented on every change in this process, to tell which ranks are out of date.
+        # Incremented whenever the ranks' state changes here. A `LocalRank` with another version is
+        # out of date. The number is local to this process, and is not saved.
         self.version = 0
 
     def prepare(self, captured: dict[int, Captured], is_shadow: bool, peers: Peers) -> Update:
-        """Exchanges the private parts of all ranks with the other workers. The first entry of
-        `captured` must include the shared part. A shadow (a spare's rank) only receives.
+        """Exchanges the private parts of all ranks with the other workers, without changing the
+        snapshot. `captured` holds this worker's ranks by index; its first entry supplies the
+        weights and the shared part. A *shadow*, the copy of rank 0 that a spare worker runs, only
+        receives.
         """
         own_large: Tensors = {}
         own = {rank: self.split(state.private, own_large) for rank, state in captured.items()}

@@ -47,9 +47,12 @@ class Description(NamedTuple):
 
 class RankState:
     def __init__(self, root: dict[str, Any], rank: Rank, global_ids: Container[int]) -> None:
-        """`global_ids` identifies the objects that all of a worker's ranks share."""
+        """`root` is the dict that `setup()` has just returned. `global_ids` identifies the objects
+        that are reachable from the script's globals, which all of a worker's ranks share.
+        """
         self.root = root
         self.rank = rank
+        # The dict as `setup()` left it, sorted into objects with a `state_dict` and plain values.
         self.initial = StateParts(root)
         objects = self.initial.objects
         modules = {path: value for path, value in objects.items() if isinstance(value, nn.Module)}
@@ -85,6 +88,7 @@ class RankState:
         # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
         # optimizers, and `load_state_dict` would break that by replacing them.
         self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
+        # Saves and restores the entries without a `state_dict`, such as counters and tensors.
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
         # The paths of objects that can't be stored. A restored rank keeps the ones from its own
@@ -121,7 +125,9 @@ class RankState:
         return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
 
     def saved_ids(self) -> set[int]:
-        """The ids of objects that are saved with the state, even if a module also holds them."""
+        """The ids of objects that are saved with the state, even if a module also holds them. The
+        checks skip these when they search for unsaved attributes.
+        """
         originals = self.values.originals.remaining()
         saved = [*originals, *self.schedulers.values(), *self.others.values()]
         return {id(value) for value in saved}
@@ -259,8 +265,10 @@ class RankState:
             "buffers": {
                 name: buffer for name, buffer in self.named_buffers() if name not in entries
             },
+            # The gradients that were accumulated, but that no optimizer has applied yet.
             "gradients": pending_gradients.describe(self.named_parameters()),
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
+            # For each DDP module, whether its next forward pass copies the buffers from rank 0.
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
             "objects": {path: value.state_dict() for path, value in self.others.items()},
             **self.values.describe(parts),

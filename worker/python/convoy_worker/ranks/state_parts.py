@@ -121,12 +121,18 @@ def items_of(container: Any) -> Iterable[tuple[Any, Any]]:
 
 
 def has_own_state(value: Any) -> bool:
+    """Whether `value` is an *object*: a parameter, or something that saves itself through
+    `state_dict` and `load_state_dict`.
+    """
     if isinstance(value, Tensor):
         return isinstance(value, nn.Parameter)
     return hasattr(type(value), "state_dict") and hasattr(type(value), "load_state_dict")
 
 
 def is_container(value: Any) -> bool:
+    """Whether the entries of `value` are sorted one by one. A dict, list or tuple that holds only
+    data, such as a list of losses, is a single value instead.
+    """
     if is_plain_object(value):
         return True
     return isinstance(value, dict | list | tuple) and any(
@@ -172,6 +178,7 @@ def is_optimizer(value: Any) -> bool:
 
 
 def is_scheduler(value: Any) -> bool:
+    """Tests for an `optimizer` attribute, since not all schedulers derive from `LRScheduler`."""
     return (
         not is_optimizer(value)
         and not isinstance(value, nn.Module)

@@ -20,7 +20,8 @@ Values = dict[str, dict[Any, Any]]
 
 class StateValues:
     """Entries that are unchanged since `setup()` are not saved, so that a job started from the
-    checkpoint with different parameters gets its own values for them.
+    checkpoint with different parameters gets its own values for them. Tensors, arrays, sets and
+    deques are always saved, since no initial copy is kept to compare them with.
     """
 
     def __init__(self, initial: StateParts, global_ids: Container[int]) -> None:
@@ -29,6 +30,8 @@ class StateValues:
             path: {key: copy_if_plain(value) for key, value in values.items()}
             for path, values in initial.values.items()
         }
+        # The tensors and containers that `setup()` created. A restore fills them in place, because
+        # a module or a closure may refer to them too.
         self.originals = Originals(initial.values, global_ids)
 
     def describe(self, parts: StateParts) -> dict[str, Any]:
@@ -69,6 +72,9 @@ class StateValues:
 
 
 def set_entries(container: Any, present_keys: list[Any], values: dict[Any, Any]) -> None:
+    """Replaces the container's plain entries, now at `present_keys`, with `values`. Its other
+    entries, such as modules, stay.
+    """
     # Delete in reverse order, so that the indexes stay valid if the container is a list.
     for key in reversed(present_keys):
         if key not in values:
@@ -97,6 +103,7 @@ def is_unchanged(initial: Any, value: Any) -> bool:
         return repr(initial) == repr(value)
     if type(value) is tuple and len(value) == len(initial):
         return all(map(is_unchanged, initial, value))
+    # Being the same object proves nothing for data such as a tensor, which may change in place.
     return initial is value and not is_data(value)
 
 

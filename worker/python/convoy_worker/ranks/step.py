@@ -22,7 +22,9 @@ class RankProgress(Progress):
 
 
 class Work(NamedTuple):
-    """A batch for a rank. A check may give a rank the batch and the seed of another shard."""
+    """A batch for a rank. `shard` is the data shard that the batch and the seed belong to. In
+    training that is the rank's index, but a check may give a rank another shard.
+    """
 
     local: LocalRank
     batch: Any

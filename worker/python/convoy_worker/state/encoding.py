@@ -26,7 +26,8 @@ class Encoder:
 
     def __init__(self, value: Any) -> None:
         self.tensors: Tensors = {}
-        # Functions and other objects are not stored, only listed here by path. When decoding, the
+        # Functions and other objects are not stored, only listed here by *path*: the keys and
+        # indexes that lead to them, such as `state.schedulers.0.anneal_func`. When decoding, the
         # receiver substitutes its own object from the same path.
         self.objects: dict[str, Any] = {}
         self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))

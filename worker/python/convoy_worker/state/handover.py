@@ -28,6 +28,7 @@ class Handover:
         return sum(words_for(part.nbytes) for part in with_header(tensors))
 
     def outgoing(self, tensors: Tensors) -> Iterator[Tensor]:
+        """The buffers to send, in order. They match those of the receiver's `incoming`."""
         if self.device.type == "cpu":
             return iter([pack(tensors)])
         return word_chunks(with_header(tensors), self.device)
@@ -58,6 +59,7 @@ class Handover:
             return
         for part in packed.split(CHUNK_BYTES // WORD_BYTES):
             if part.is_cpu:
+                # `allocate` fell back to host memory, but NCCL can only receive on the GPU.
                 buffer = torch.empty_like(part, device=self.device)
                 yield buffer
                 part.copy_(buffer)

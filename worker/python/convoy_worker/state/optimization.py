@@ -49,6 +49,10 @@ class Schedule:
 
 
 class Optimization:
+    """The optimizer and its schedulers, for a script whose weights Convoy updates. `steps` is the
+    length of the job.
+    """
+
     def __init__(
         self, script: Script, model: nn.Module, steps: int, clip_norm: float | None
     ) -> None:
@@ -112,6 +116,7 @@ class Optimization:
             )
         if self.clip_norm is not None:
             nn.utils.clip_grad_norm_(self.trained.values(), self.clip_norm)
+        # Gradients are summed as dense tensors, but SparseAdam accepts only sparse ones.
         if isinstance(self.optimizer, torch.optim.SparseAdam):
             for parameter in self.trained.values():
                 parameter.grad = None if parameter.grad is None else parameter.grad.to_sparse(1)
@@ -142,6 +147,7 @@ class Optimization:
             self.optimizer,
             {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]},
         )
+        # A scheduler that follows a metric starts anew, since the past metrics are not stored.
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
             epoch, steps_into_epoch = divmod(step, steps_per_epoch)
