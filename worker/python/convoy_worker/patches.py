@@ -2,6 +2,17 @@
 
 The replacements live with the features that need them, and are applied only through a `Patch` of
 this module. Each patch is tested with the oldest and the newest version of its `library`.
+
+Terms in the reasons below:
+
+- "With ranks" and "without ranks" say whether the job sets `python.ranks`. If it does, each data
+  shard (a fixed part of the batch) acts as one rank of `torch.distributed`, and a worker may run
+  several. If not, each shard runs in a world of size 1.
+- "Breaks compiled graphs" means a deliberate *graph break*: torch.compile ends its graph at the
+  call, and runs the call eagerly. A worker's ranks share their graphs, so a graph must not contain
+  anything specific to one rank.
+- "Stops the script" refers to a script that starts a Lightning or Hugging Face `Trainer`. Convoy
+  interrupts it there and runs the training loop itself; see `script/takeover.py`.
 """
 
 import contextlib
@@ -24,13 +35,15 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True)
 class Patch:
+    """Names what to patch. Nothing changes until a feature calls `replace` or `wrap`."""
+
     library: Library
     reason: str
     # Each of these modules is patched if it has been imported. A patch never imports one.
     modules: tuple[str, ...]
     # Attributes of these modules, such as "Trainer.fit".
     names: tuple[str, ...]
-    # Whether some versions of the library lack some of the names.
+    # Whether some versions of the library lack some of the names. If so, missing ones are skipped.
     is_optional: bool = False
 
     def replace(self, replacement: Any) -> None:

@@ -47,6 +47,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         static_graph: bool = False,
         **options: Any,
     ) -> None:
+        # Skip DDP's constructor, which would set up PyTorch's own gradient reduction.
         nn.Module.__init__(self)
         warn_of_ignored_options(arguments, options)
         # `forward_sync_buffers` replaces `broadcast_buffers`, which also applies to the start.
@@ -93,7 +94,8 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         lockstep = Rank.current.lockstep
         if not lockstep:
             return
-        # The buffers come from rank 0, which may be absent in an evaluation or an inspection.
+        # The buffers come from rank 0. An evaluation or an inspection runs a single rank, so rank 0
+        # may not be among those that take part, `peers.ranks`.
         if self.broadcast_buffers and self.average.syncs_buffers and 0 in lockstep.peers.ranks:
             self.average.broadcast_buffers()
         # As in DDP, a pass under `no_grad()` or `no_sync()` averages no gradients, and the pass
@@ -103,6 +105,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
             self.average.arm()
 
     def __getstate__(self) -> dict[str, Any]:
+        """A copy needs a `GradientAverage` of its own, with hooks on the copied parameters."""
         return {name: value for name, value in vars(self).items() if name != "average"}
 
     def __setstate__(self, state: dict[str, Any]) -> None:

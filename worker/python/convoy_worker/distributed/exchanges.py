@@ -2,8 +2,20 @@
 `torch.distributed` for scripts with `python.ranks`.
 
 One worker may run several ranks. Results don't depend on which worker runs which rank, because
-values are either gathered and then reduced in rank order, or summed as integers. Each class is a
-`Call`, whose *answer* is what the collective returns to every rank.
+values are either gathered and then reduced in rank order, or summed as integers.
+
+Each class is a `Call`: every rank creates one, and its *answer* is what the collective returns. In
+a step, `measure` and then `perform` run once per worker, on the first of `calls`, which has one
+call for each of the worker's ranks. Outside a step, as in `setup()`, ranks run one after another,
+and `answer_outside_step` runs instead.
+
+Two kinds of ranks supply no values:
+
+- A *shadow* is the rank of a spare worker. It repeats rank 0's work and needs the answers, but
+  must not count as a second rank 0. `contributing(calls)` leaves out its call, and so is empty on a
+  spare.
+- An *absent* rank is one that `peers.ranks` lacks, because an evaluation or a check runs only some
+  ranks. Each `perform` substitutes values for it from the present ranks.
 """
 
 import functools
@@ -63,8 +75,7 @@ class Gather(Call):
         stacked = self.collect(calls, list(peers.ranks), peers)
         if len(stacked) == Rank.world.size:
             return stacked
-        # Only some ranks take part, as in an evaluation. Fill in the missing ones with the last
-        # row.
+        # Each absent rank gets the tensor of the last present one.
         rows = []
         for rank in range(Rank.world.size):
             row = peers.ranks.index(rank) if rank in peers.ranks else -1
@@ -104,11 +115,17 @@ class Broadcast(Gather):
         return super().digest() if self.rank.index == self.source else ""
 
     def answer_outside_step(self) -> Tensor:
-        """Records rank 0's broadcasts, and replays them to the other ranks, which run later."""
+        """Records rank 0's broadcasts, and replays them to the other ranks, which run later.
+
+        `rank.broadcasts` is the recording: one list object that the worker's ranks share. Each rank
+        has its own position in it, `rank.received_broadcasts`. Every worker builds rank 0 first,
+        even if it does not train that rank.
+        """
         rank = self.rank
         if self.source != 0:
+            # This raises an error.
             return super().answer_outside_step()
-        # Rank 0 records the broadcast, unless it already has one at this position.
+        # A rank 0 that is built again finds the recording already there, and replays it too.
         if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
             rank.broadcasts.append(self.tensor.to("cpu", copy=True))
         if (
@@ -147,7 +164,9 @@ class AllReduce(Gather):
         self.operation = operation
 
     def measure(self, calls: list[Any]) -> list[float]:
-        """Returns the largest absolute value if the sum should use fixed point; otherwise []."""
+        """Returns the largest absolute value on this worker if the sum should use fixed point;
+        otherwise []. `perform` receives the maximum over all workers as `magnitudes`.
+        """
         size = Rank.world.size
         is_float_sum = (
             self.operation in ("SUM", "AVG")
@@ -156,10 +175,13 @@ class AllReduce(Gather):
         )
         if not is_float_sum or size <= 2 or size * self.tensor.numel() <= MAX_GATHERED_ELEMENTS:
             return []
+        # A spare has no tensor to measure. `ABSENT` is -1, so it doesn't affect the maximum. It
+        # means "no tensor", and is unrelated to absent ranks.
         return [max(magnitudes_of([call.tensor for call in contributing(calls)]), default=ABSENT)]
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
-        # Without a finite magnitude, gather the tensors and reduce them in rank order.
+        # Integers can't hold infinity or NaN, so such tensors are gathered too, like those that
+        # `measure` has ruled out, and reduced in rank order.
         if magnitudes and math.isfinite(magnitudes[0]):
             total = self.sum_in_fixed_point(calls, magnitudes[0], peers)
         else:
@@ -184,6 +206,6 @@ class AllReduce(Gather):
         for call in contributing(calls):
             total += call.tensor.to(peers.device, torch.float64).mul_(scale).round_().long()
         peers.reduce(total.view(-1))
-        # If only some ranks took part, scale their sum up to the world size.
+        # If some ranks are absent, scale the sum of the present ones up to the world size.
         factor = size / len(peers.ranks) / scale
         return total.double().mul_(factor).to(self.tensor.device, self.tensor.dtype)

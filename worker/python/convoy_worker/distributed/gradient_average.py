@@ -5,6 +5,12 @@ Gradients are reduced in *buckets* of several parameters. With `reproducibility 
 ranks first agree on each gradient's *magnitude* (largest absolute value), which travels in the
 header that precedes each collective. They then scale the gradients to integers and sum those. The
 scales therefore don't depend on earlier steps, and the sums can't overflow.
+
+An *average* is a `GradientAverage`. Each rank has one per DDP module, but the ranks of a worker
+share one `BucketSums` for that module. `BucketAverage.perform` runs once per worker: it adds up the
+local ranks' gradients there, and starts the all-reduce. `EndOfBackward.perform` turns the sums into
+means, which each rank then copies. On a spare worker, `contributing(calls)` is empty, so it adds
+zeros.
 """
 
 import collections
@@ -40,6 +46,7 @@ SUM_BITS = 30
 # Keeps a scale, its product with the number of ranks, and their inverses within float32.
 MAX_EXPONENT = 110
 
+# The original, saved before `data_parallel.install` replaces it with `backward` below.
 torch_backward = torch.autograd.backward
 
 
@@ -48,6 +55,9 @@ class GradientAverage:
 
     A forward pass calls `arm`. During the backward pass, `on_gradient` sends complete buckets. At
     its end, `finish_averages` sends the rest, waits for the sums, and calls `assign`.
+
+    All ranks must make the same calls, so buckets are sent in index order: `next_bucket` is the
+    first one not sent yet. It is complete once its set in `awaited` is empty.
     """
 
     def __init__(self, module: nn.Module, overlaps: bool, ignored: Sequence[str] = ()) -> None:
@@ -241,7 +251,9 @@ class BucketAverage(Call):
         return digest_on(Rank.world.device, self.gradients.values())
 
     def measure(self, calls: list[Any]) -> list[float]:
-        """For each parameter of the bucket, its largest magnitude on this worker's ranks."""
+        """For each parameter of the bucket, its largest magnitude on this worker's ranks, or
+        `ABSENT` if none of them has a gradient for it.
+        """
         largest = dict.fromkeys(self.average.sums.members[self.bucket], ABSENT)
         gradients = [item for call in contributing(calls) for item in call.gradients.items()]
         magnitudes = magnitudes_of([gradient for _, gradient in gradients])
@@ -251,6 +263,7 @@ class BucketAverage(Call):
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> None:
         sums = self.average.sums
+        # The parameters that have a gradient on any rank. The others keep a gradient of None.
         present = {
             index: magnitude
             for index, magnitude in zip(sums.members[self.bucket], magnitudes, strict=True)
@@ -310,6 +323,7 @@ class EndOfBackward(Call):
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> list[list[int]]:
         peers.confirm()
+        # `self` is the call of the worker's first rank, whose averages hold the `scales`.
         for average in self.averages:
             sums = average.sums
             # Turn the sums into means. `to_floats` divides only integer sums.

@@ -1,7 +1,14 @@
 """Runs one training step of all the ranks on this worker, for a script with `python.ranks`.
 
 The ranks take turns: each runs until its next collective and pauses. When the last rank arrives, it
-performs the collective for all of them, together with the other workers.
+performs the collective for all of them, together with the other workers. At a *non-blocking* call
+(one of DDP's gradient buckets) a rank does not pause, so it may queue several calls in one turn.
+
+**Invariant:** the last rank runs only while each other rank is paused in a blocking call, which is
+the newest in that rank's queue. Each call of the last rank takes the oldest call from every queue.
+When it takes the blocking ones, the last rank pauses too, or fails because its own call differs.
+It therefore never finds a queue empty. This also holds for a rank that has finished its work,
+because `complete` ends with a blocking call.
 
 Every collective begins by all-reducing a fixed-size *header*, which holds a hash of the call's
 signature and the *magnitudes* (largest absolute values) of any tensors to be summed in fixed point.
@@ -26,8 +33,8 @@ from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.tensors.packing import pack_text, unpack_text
 
-# A header holds two hash words and their complements, so that a single max all-reduce reveals any
-# difference between the workers.
+# A header holds two hash words and their complements, so that a single max all-reduce yields both
+# the largest and the smallest hash. If those differ, every worker sees that its words have changed.
 HASH_WORDS = 4
 # With the hash words, this makes a header of 256 int32 values.
 MAX_MAGNITUDES = 252
@@ -59,6 +66,8 @@ class Collective(NamedTuple):
 
 
 class Lockstep:
+    """Serves one step: call `run` once. The tasks then reach `send` through `Call.send`."""
+
     def __init__(self, tasks: list[Task], peers: Peers) -> None:
         self.tasks = {task.rank: task for task in tasks}
         self.last_rank = tasks[-1].rank
@@ -69,11 +78,12 @@ class Lockstep:
         self.threads: dict[Rank, RankThread] = {}
         if len(tasks) > 1:
             self.threads = dict(zip(self.tasks, idle_threads(len(tasks)), strict=True))
-        # A non-blocking collective is performed at the next call, by which time its header has been
-        # reduced.
+        # A non-blocking collective is performed at the next call, so that its header is reduced
+        # while the rank computes.
         self.deferred: Collective | None = None
         # The result of the latest blocking collective, which each rank reads when it resumes.
         self.answer: Any = None
+        # Once this is set, every rank raises it in `send`.
         self.failure: BaseException | None = None
 
     def run(self) -> list[Any]:
@@ -122,6 +132,7 @@ class Lockstep:
         return [thread.take_result() for thread in self.threads.values()]
 
     def switch_to(self, rank: Rank, run: Callable[[], None]) -> None:
+        """Gives the rank one turn. `run` starts or resumes its thread, and waits for it."""
         rank.activate()
         run()
         if self.threads[rank].error:
@@ -148,6 +159,7 @@ class Lockstep:
             rank.trace.append(call.digest())
         self.unmatched_calls[rank].append(call)
         if not call.is_blocking:
+            # There is no answer to wait for: `advance` returns None, and the rank keeps its turn.
             return self.advance(rank)
         # All threads share the autocast cache, and any of them may empty it. Clear it before
         # switching ranks, so that results don't depend on the other local ranks.
@@ -155,6 +167,7 @@ class Lockstep:
         with rank.observer.around_wait():
             self.advance(rank)
             if self.threads:
+                # The other ranks use the same global random generators in the meantime.
                 with self.tasks[rank].seeder.keeping_generators():
                     self.threads[rank].pause()
         if self.failure:
@@ -167,6 +180,7 @@ class Lockstep:
             self.peers.check()
             if rank is self.last_rank:
                 with torch.no_grad():
+                    # No queue is empty; see the module's invariant.
                     self.begin([calls.popleft() for calls in self.unmatched_calls.values()])
         except BaseException as error:
             self.failure = error
@@ -183,7 +197,7 @@ class Lockstep:
         hash_words = hash_signature(first.signature)
         magnitudes = first.measure(calls)
         # Send the magnitudes as int32: non-negative floats have the same order as their bit
-        # patterns.
+        # patterns. The only negative one, `ABSENT` for "no tensor", is also negative as an int32.
         magnitude_bytes = struct.pack(f"{len(magnitudes)}f", *magnitudes)
         magnitude_words = struct.unpack(f"{len(magnitudes)}i", magnitude_bytes)
         words = [*hash_words, *magnitude_words]
@@ -201,6 +215,7 @@ class Lockstep:
         calls = collective.calls
         self.peers.wait()
         # Another worker made a different call. Gather all descriptions, for the error message.
+        # A shadow (a spare worker's copy of rank 0) sends none, as it would be added to rank 0's.
         if collective.header[:HASH_WORDS].tolist() != collective.hash_words:
             own = {
                 call.rank.index: [pack_text(describe(call))]

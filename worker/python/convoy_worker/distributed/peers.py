@@ -1,7 +1,12 @@
 """The connection from one worker's ranks to the ranks on other workers, for a script with
 `python.ranks`. All communication consists of in-place all-reduces.
 
-`GroupPeers` is the real connection. The other classes let checks run a step on one worker alone.
+A rank is *present* if it takes part in the all-reduces, and *absent* otherwise. In training, all
+ranks are present, through `GroupPeers`. The other classes run one or two ranks without any other
+worker: for evaluations, checks, inspections, and the trial run of `convoy validate`.
+
+This module only lists the present ranks, in `Peers.ranks`. The collectives in `exchanges.py` read
+that list, and make up for the absent ranks themselves.
 """
 
 from collections import deque
@@ -18,15 +23,19 @@ Operation = Literal["sum", "max"]
 
 
 class MissingRank(BaseException):
-    """Ends a step that runs without other workers, when it needs a value from an absent rank."""
+    """Ends a step that needs a broadcast from an absent rank. The code that started the step
+    catches it, and a script's `except Exception` does not.
+    """
 
 
 class Peers:
-    """The base class has no connection, so only `ranks`, the worker's own, are present. Each absent
-    rank is assumed to contribute the same as the last present one.
+    """The base class is also used directly, when all present ranks run on this worker. Its methods
+    do nothing: a caller combines the values of the worker's own ranks in the buffer before it
+    submits that, so without other workers the buffer already holds the result.
     """
 
     def __init__(self, ranks: Sequence[int], device: torch.device) -> None:
+        # The indexes of the present ranks, on this worker or on others.
         self.ranks = ranks
         self.device = device
 
@@ -45,12 +54,13 @@ class Peers:
         """Raises `GroupBroken` if the group has failed."""
 
     def reduce(self, buffer: Tensor, operation: Operation = "sum") -> None:
+        """A blocking all-reduce."""
         self.submit(buffer, operation)
         self.confirm()
 
     def gather_words(self, parts: dict[int, list[Tensor]], count: int) -> dict[int, list[Tensor]]:
         """An all-gather: takes `count` int64 vectors from each of this worker's ranks, and returns
-        those of all present ranks. The vectors' lengths may differ.
+        those of all present ranks. Both dicts are keyed by rank. The vectors' lengths may differ.
         """
         # Two sums over zeroed buffers, in which each rank fills only its own part: first the
         # lengths, then the contents.
@@ -97,7 +107,9 @@ class GroupPeers(Peers):
 
 
 class RecordingPeers(Peers):
-    """Records the result of each all-reduce, while several ranks run on this worker."""
+    """Records the result of each all-reduce, while several ranks run on this worker. With
+    `ReplayingPeers`, it lets a check verify that a rank computes the same when it runs alone.
+    """
 
     def __init__(self, ranks: Sequence[int], device: torch.device) -> None:
         super().__init__(ranks, device)

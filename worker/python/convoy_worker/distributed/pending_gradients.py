@@ -2,6 +2,11 @@
 
 A gradient is *pending* until an optimizer update uses it. A training loop must clear a used
 gradient before its next backward pass, so only pending gradients need to be saved with the state.
+
+To tell the two kinds apart, each update *marks* its gradients as used. The end of the step drops
+the marked gradients, so no mark outlasts a step. After `zero_grad()`, a backward pass creates new
+tensors, which have no mark. After `zero_grad(set_to_none=False)`, it accumulates into the marked
+tensors, so `unmark_cleared` must remove their marks, or pending values would be dropped.
 """
 
 from collections.abc import Iterable
@@ -12,8 +17,9 @@ from torch import Tensor
 
 from convoy_worker.state.optimization import parameters_of
 
-# Marks a gradient as used, and holds its version at that time. The mark is an attribute of the
-# gradient, because keeping a reference elsewhere would keep it in memory after `zero_grad()`.
+# The name of the mark. Its value is the gradient's `_version` (torch's count of in-place changes)
+# at the update. The mark is an attribute of the gradient, because keeping a reference elsewhere
+# would keep it in memory after `zero_grad()`.
 USED_ATTRIBUTE = "version_used_by_update"
 
 NamedParameters = Iterable[tuple[str, Tensor]]
@@ -27,8 +33,9 @@ def mark_as_used(optimizer: Any) -> None:
 
 
 def unmark_cleared(optimizer: Any) -> None:
-    """Removes the mark from used gradients that have changed since their update, since they may
-    have been cleared in place by `zero_grad(set_to_none=False)`. Call this before a backward pass.
+    """Removes the mark from gradients that were cleared in place, since what the next backward pass
+    adds to them is pending. Any change since the update counts as clearing. Call this before a
+    backward pass, which changes the versions too.
     """
     for parameter in parameters_of(optimizer):
         gradient = parameter.grad
@@ -40,7 +47,7 @@ def unmark_cleared(optimizer: Any) -> None:
 
 def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -> bool:
     """Drops the used gradients, and those of parameters outside `optimized`, which no update can
-    use. Returns whether any gradient is left.
+    use. Returns whether any gradient is left. Call this at the end of a step.
     """
     has_optimizer = set(map(id, optimized))
     has_pending = False
@@ -53,6 +60,8 @@ def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -
         ):
             parameter.grad = None
         else:
+            # After `backward(create_graph=True)`, a gradient has an autograd graph. Keep only the
+            # values, which are all that `restore` can give to a rank on another worker.
             parameter.grad = gradient.detach()
             has_pending = True
     return has_pending

@@ -2,6 +2,10 @@
 
 Each data shard (a fixed part of the batch) appears to the script as one rank, so the world size
 stays the same however many workers the job has. One worker may run several ranks, taking turns.
+
+Every collective is built from `Gather`, `Broadcast` or `AllReduce`, whose `send` blocks until it
+can return the whole result. Each rank then takes its own part. So even a call with `async_op=True`
+is complete when it returns.
 """
 
 import functools
@@ -283,8 +287,8 @@ def warn_of_global_ranks(modules: list[types.ModuleType]) -> None:
 
 
 def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps `function` so that calling it breaks a compiled graph. A worker's ranks share their
-    compiled graphs, so no graph may contain anything specific to one rank.
+    """Wraps `function` so that torch.compile makes a graph break at the call, and runs it eagerly.
+    A worker's ranks share their compiled graphs, so none may contain anything specific to one rank.
     """
 
     @functools.wraps(function)

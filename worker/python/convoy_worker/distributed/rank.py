@@ -55,21 +55,22 @@ class RankObserver:
 
 
 class Rank:
+    # `process_group.join_world` first sets both, before the script is imported.
     world: ClassVar[World]
     current: ClassVar["Rank"]
 
     def __init__(self, index: int, broadcasts: list[Tensor], is_replica: bool = False) -> None:
-        """`broadcasts` is the shared list of what rank 0 has broadcast outside steps. `is_replica`
-        is False for a temporary rank without a model, which only imports the script or runs its
-        sampler.
+        """`broadcasts` records what rank 0 has broadcast outside steps. Pass the same list object
+        to the ranks that must receive those values. `is_replica` is False for a temporary rank
+        without a model, which only imports the script or runs its sampler.
         """
         self.index = index
         self.broadcasts = broadcasts
         # How many of `broadcasts` this rank has received; see `Broadcast.answer_outside_step`.
         self.received_broadcasts = 0
         self.is_replica = is_replica
-        # True on a spare worker, whose rank repeats the work of rank 0 and receives the results of
-        # all collectives, but contributes nothing to them.
+        # True during a step on a spare (a worker without data shards). Its rank repeats the work of
+        # rank 0 and receives the results of all collectives, but contributes nothing to them.
         self.is_shadow = False
         # One for each DDP module of this rank. A `GradientAverage` adds itself when it is created.
         self.averages: list[GradientAverage] = []
@@ -80,7 +81,7 @@ class Rank:
         self.lockstep: Lockstep | None = None
         # The number of backward passes in progress, which may be nested.
         self.backward_depth = 0
-        # The optimizers that have made an update.
+        # The optimizers that have made an update, whose gradients `pending_gradients` has marked.
         self.updated: list[Any] = []
         # The learning rate of the first optimizer that has made an update.
         self.learning_rate: float | None = None
@@ -121,7 +122,7 @@ class Call:
 
     # If False, the rank continues immediately and gets no result.
     is_blocking = True
-    # False for calls that Convoy makes itself.
+    # False for calls that Convoy makes itself, about which an evaluation need not warn.
     is_from_script = True
 
     def __init__(self, signature: str) -> None:
@@ -150,7 +151,9 @@ class Call:
         return ""
 
     def measure(self, calls: list[Any]) -> list[float]:
-        """Returns magnitudes for scaling to fixed point. `perform` gets their global maximum."""
+        """Returns the *magnitudes* (largest absolute values) of the tensors to be summed in fixed
+        point. `perform` gets the maximum of each over all workers.
+        """
         return []
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Any:

@@ -3,6 +3,9 @@
 
 The ranks on one worker share all Python modules. Whenever the worker switches ranks, each such
 global is therefore rebound to the running rank's copy.
+
+`find` runs once, after the first `setup()`. Each later `Rank` takes `new_copies`, calls `bind`
+whenever it is activated, and replaces its copies by `after_setup` once its `setup()` has returned.
 """
 
 import contextlib
@@ -39,7 +42,8 @@ class RankGlobals:
 
     def find(self, entries: Values) -> None:
         """Finds the globals among `entries`, the mutable entries of the first state that `setup()`
-        returned. That state must not be used afterwards.
+        returned. If it finds any, that state must not be used afterwards, because its objects
+        become the `outside` values.
         """
         keys = {id(value): key for key, value in entries.items()}
         modules = [

@@ -2,6 +2,9 @@
 
 After each step, buffers are averaged over the shards. That is correct for a running average, but
 corrupts a buffer such as a queue of embeddings.
+
+There are two checks. At startup, `LossChecks` compares the `digests` after two different batches.
+During training, `compare_with_mean` catches buffers that only begin to differ later.
 """
 
 from collections.abc import Callable, Iterable

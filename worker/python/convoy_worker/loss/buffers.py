@@ -32,7 +32,11 @@ def views_like(vector: Tensor, buffers: list[Tensor]) -> list[Tensor]:
 
 
 class BufferGroup:
-    """The buffers of one dtype, handled as one flat vector."""
+    """The buffers of one dtype, handled as one flat vector.
+
+    A step calls `begin`, then `add` and `restore` after each shard, and `apply` once `sum` has been
+    all-reduced. The shards' weights add up to 1, so `sum` is then the mean change.
+    """
 
     def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
         # Maps each buffer's full name to its module and its key in that module.
@@ -66,6 +70,7 @@ class BufferGroup:
 
     def begin(self) -> None:
         """Saves the current values in `start`, and chooses each element's precision from them."""
+        # The tensor objects, which `restore` puts back if `forward` assigns others.
         self.originals = self.live()
         torch._foreach_copy_(self.start_views, self.originals)
         # The values from which changes are measured.

@@ -1,5 +1,8 @@
 """Implements the reproducibility checks (`Checks`) and the diagnostic recomputation of a data shard
 (`Inspection`) for a script without `python.ranks`, which has a single model and a `loss()`.
+
+The base classes, in `diagnostics`, decide what to compute and compare. The classes here run the
+passes. `replica.keeping_state()` undoes a pass's effects on the buffers and gradients.
 """
 
 import contextlib
@@ -31,6 +34,7 @@ class ProbedPass(NamedTuple):
 
 
 class LossChecks(Checks):
+    # Phrases for the base class's error messages. A *cure* is the advice that ends a message.
     function = "loss()"
     result = "the gradients of loss()"
     model_cure = (
@@ -69,6 +73,7 @@ class LossChecks(Checks):
             return replica.digest([*gradients, *replica.model.buffers()])
 
     def review_first_batches(self) -> None:
+        """Compares the latest two passes, which computed different batches."""
         first, other = self.latest_passes
         differing_buffers = differences(first.buffer_digests, other.buffer_digests)
         self.loss_replica.buffer_check.report(differing_buffers)

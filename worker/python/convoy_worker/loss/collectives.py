@@ -103,6 +103,7 @@ class CollectiveCheck:
             caller = package_of(callers[0])
         warning = self.describe(name, caller)
         if warning not in self.warned:
+            # Makes `convoy new` write this setting into the job spec that it generates.
             need("python.ranks", True)
             self.warned.add(warning)
             self.warn(warning)

@@ -29,6 +29,9 @@ from convoy_worker.tensors.packing import Tensors
 class GradientSums(BucketSums):
     """The sums of one run. Call `begin`, then `backward` for each shard, and `assign` once the
     buckets have been all-reduced.
+
+    During `backward`, the buckets are processed in index order. `next_bucket` is the first one that
+    this shard has not been added to, and it is ready once its set in `awaited` is empty.
     """
 
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
@@ -68,6 +71,8 @@ class GradientSums(BucketSums):
         """
         self.scales, self.limit = scales, limit
         self.idle_buckets = idle_buckets
+        # Each parameter's largest magnitude in this run; `ABSENT` until it has a gradient. A GPU
+        # collects (parameter index, magnitude) in `gpu_magnitudes` until `complete_magnitudes`.
         self.magnitudes = [ABSENT] * len(self.parameters)
         self.gpu_magnitudes: list[tuple[int, Tensor]] = []
         # A GPU only ever adds to the sums, so they must start at zero. The CPU's kernel can

@@ -55,6 +55,7 @@ class LossReplica(Replica):
         self.collectives = CollectiveCheck(script, self.data_shards, self.warning_log.warn)
 
     def adapt_script(self) -> None:
+        """Lets a framework's adapter warn about the collectives that it replaces."""
         self.script.note_collective = self.collectives.note_call
 
     def build_model(self) -> dict[str, Any]:
@@ -160,6 +161,7 @@ class LossReplica(Replica):
                 self.sample_results.append(self.latest_results)
             self.logged.append(self.latest_values)
         self.buffers_are_finite += self.buffers.add(share)
+        # Every shard starts from the same buffers. `apply` gives them the mean of the changes.
         self.buffers.restore()
         if is_last:
             # The buffers' sums are numbered after the gradient buckets; see `build_state`.
@@ -173,6 +175,7 @@ class LossReplica(Replica):
             # it to the step, so discard these sums.
             self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
         self.clear_gradients()
+        # Lets a framework's adapter advance the counters that `loss` advances on other workers.
         self.script.skip_loss(self.progress(step))
         zero_loss = torch.zeros((), dtype=torch.float32, device=self.device)
         self.backward(zero_loss, share=0.0, loss_scale=1.0, link=link, is_last=True)
@@ -228,6 +231,7 @@ class LossReplica(Replica):
             parameter.grad = None
 
     def roll_back(self) -> None:
+        """Undoes a run. Only `apply` changes the weights and optimizer, so they need no undoing."""
         self.clear_gradients()
         self.buffers.restore()
         self.state.flags.restore()

@@ -39,11 +39,14 @@ class State:
         self.flags = Flags(model)
         # The completed steps and epochs, which `LossReplica` advances.
         self.steps = self.epochs = 0
-        # `recipe` is a digest that shows whether a fork (a job started from another's checkpoint)
-        # has a different schedule than its parent, in which case its schedule is replayed. A lambda
-        # scheduler may depend on any of `settings`. A scheduler that follows a metric can't be
-        # replayed, so `settings` are then left out, and it restarts only if its own configuration
-        # has changed.
+        # `recipe` is a digest of the initial optimizer and schedulers. A *fork* is a job started
+        # from another's checkpoint. If its recipe differs from the stored one, `load` keeps the
+        # fork's own hyperparameters, and *replays* its schedulers: steps them up to the checkpoint.
+        #
+        # The digest includes `settings` (the script's parameters and arguments, and the number of
+        # steps), because a lambda scheduler may depend on them. But a scheduler that follows a
+        # metric can't be replayed, and would restart. With one of those, `settings` are left out,
+        # so that only a change to the optimizer or the schedulers restarts it.
         follows_metric = bool(optimization.monitors())
         recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
         self.recipe = digest([recipe.tensors[JSON_NAME]])
@@ -67,6 +70,7 @@ class State:
             "changed_flags": self.flags.changes(),
             "recipe": self.recipe,
             "order": [type(self.optimization.optimizer).__name__, *self.optimization.order],
+            # What modules return from `get_extra_state()`, unless that is a tensor.
             "extra": {
                 name: value for name, value in entries.items() if not isinstance(value, Tensor)
             },

@@ -31,7 +31,12 @@ class Rounding(NamedTuple):
 
 
 class BucketSums:
-    """The sums for a list of parameters. It refers to them by index, and keeps no references."""
+    """The sums for a list of parameters. It refers to them by index, and keeps no references.
+
+    There are two flat tensors with the same layout. `sums` is added to and all-reduced; `buckets`
+    and `parts` are views of it. `floats` holds the result after `to_floats`; `float_buckets` and
+    `views` are views of it. The caller chooses the scales, and runs the all-reduces.
+    """
 
     def __init__(
         self, parameters: list[Tensor], groups: list[int], device: torch.device, is_bitwise: bool

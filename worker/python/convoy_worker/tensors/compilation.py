@@ -3,7 +3,7 @@
 There are two hazards.
 
 First, a second batch size makes Dynamo compile a dynamic graph, which from then on also serves the
-first size. Workers therefore compute both sizes at startup; that is not done in this module.
+first size. Workers therefore compute both sizes at startup, in `src/compilation.rs`.
 
 Second, a function that exceeds the recompile limit would silently run uncompiled on some workers.
 `never_run_uncompiled` makes that an error.
@@ -61,6 +61,9 @@ def prefer_native_roi_align() -> None:
 
 
 def native_without_gradient(deterministic: Callable[..., Tensor]) -> Callable[..., Tensor]:
+    """Wraps torchvision's `_roi_align`. Returns it unchanged if this version lacks the uncompiled
+    function inside it, or the native kernel.
+    """
     in_python = getattr(deterministic, "__wrapped__", None)
     if in_python is None or not hasattr(torch.ops.torchvision, "roi_align"):
         return deterministic

@@ -1,5 +1,10 @@
 """Sets PyTorch's global options according to a job's `training.precision` and
 `training.reproducibility`.
+
+In "bitwise" mode, deterministic algorithms are on, but an operator that has none only warns. In
+*strict mode* it raises an error, and only then does PyTorch make fused attention deterministic. A
+GPU worker therefore starts with strict training passes. `Checks.choose_attention` tries one batch,
+and calls `unfuse_attention` if the model fails in strict mode or has no fused attention.
 """
 
 import contextlib
@@ -26,8 +31,7 @@ class KernelSettings:
         self.precision: str = training["precision"]
         self.is_bitwise: bool = training["reproducibility"] == "bitwise"
         self.on_gpu: bool = device.type != "cpu"
-        # In strict mode, a nondeterministic operator raises an error instead of a warning. PyTorch
-        # makes fused attention deterministic only in that mode.
+        # Whether `strict_determinism` turns on strict mode.
         self.is_strict = self.is_bitwise and self.on_gpu
 
     def apply(self) -> None:
@@ -40,9 +44,12 @@ class KernelSettings:
         # Only warn here: an operator without a deterministic kernel may still give equal results,
         # which Convoy's reproducibility checks will verify.
         torch.use_deterministic_algorithms(True, warn_only=True)
+        # Deterministic mode would otherwise fill every `torch.empty` tensor, which takes time.
         torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
+        # Benchmarking chooses kernels by their timing, which differs between workers.
         torch.backends.cudnn.benchmark = False
         if self.on_gpu:
+            # cuBLAS is deterministic only with a fixed workspace.
             os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
             torch.backends.cuda.enable_cudnn_sdp(False)
 
@@ -80,6 +87,7 @@ def needs_unfused_attention(error: Exception) -> bool:
 
 
 def may_have_fused_attention(loss: Tensor) -> bool:
+    """An opaque node, such as a compiled graph, counts because its operators can't be seen."""
     return any(is_opaque(node) or "ScaledDotProduct" in node.name() for node in graph_nodes(loss))
 
 
