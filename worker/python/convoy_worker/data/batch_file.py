@@ -21,6 +21,10 @@ LENGTH_BYTES = 8
 
 
 class Writer(pickle.Pickler):
+    """`pickle` calls the two methods below for the objects of a batch. `Reader.persistent_load`
+    receives what `persistent_id` returns; None means that the object is pickled as usual.
+    """
+
     def __init__(self, file: BinaryIO) -> None:
         self.file = file
         # The pickle of everything but the tensors' elements. `write_batch` appends it to the file.
@@ -88,6 +92,7 @@ def read_at(file: int, offset: int, buffer: Any) -> Any:
 
 
 def identity(tensor: Tensor) -> Tensor:
+    """Takes the place of `_rebuild_tensor_v2` in a pickle; see `Writer.reducer_override`."""
     return tensor
 
 

@@ -1,7 +1,8 @@
 """Fingerprints the full contents of a batch or a dataset, so that changes to them can be detected.
 
 Unlike `Attributes.snapshot`, this also covers the rest of long lists and large arrays, images, and
-the values cached by `functools.cache`.
+the values cached by `functools.cache`. A `Snapshot` maps the *path* of each value, such as
+`batch[0]['image']`, to a string that changes when the value does.
 """
 
 import contextlib
@@ -28,8 +29,10 @@ CACHED_FUNCTION = type(functools.cache(len))
 
 
 class Contents(Attributes):
-    """Like `Attributes`, but also visits the entries at `indexes` in long containers and in arrays
-    with at least `samples` rows. These entries probably hold the samples with those indexes.
+    """Walks objects like `Attributes`, which visits only the first MAX_ENTRIES entries of a
+    container and no rows of an array. This class also visits the entries at `indexes` in longer
+    containers, and in arrays with at least `samples` rows, which is enough for one row per sample.
+    These entries probably hold the samples with those indexes.
     """
 
     def __init__(
@@ -107,6 +110,7 @@ def changed_paths(before: Snapshot, after: Snapshot) -> list[str]:
 
 
 def needs_checksum(value: Any) -> bool:
+    """Whether `value` holds data that a walk does not reach, or reaches only in part."""
     return is_long(value) or is_array(value) or is_opaque(value)
 
 
@@ -133,6 +137,7 @@ def is_array(value: Any) -> bool:
 
 
 def is_opaque(value: Any) -> bool:
+    """Whether `value` keeps its data outside Python attributes and container entries."""
     kind = type(value)
     return (
         kind.__name__ in ("bytearray", "ndarray")

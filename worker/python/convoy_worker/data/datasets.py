@@ -24,6 +24,12 @@ BatchSource = Callable[[], Any]
 
 
 class Datasets:
+    """The script's training and validation datasets. Each loader process inherits its own copy.
+
+    Both are None if the spec has a [data] table (`script.has_data`), since Convoy's readers then
+    supply the batches. `validation` is also None if the script defines no such dataset.
+    """
+
     def __init__(self, script: Script, seeder: Seeder) -> None:
         self.script, self.seeder = script, seeder
         self.training: Any = None if script.has_data else self.open("dataset")
@@ -34,7 +40,7 @@ class Datasets:
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
         # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
-        # batch). It is None if their sizes are equal and even.
+        # batch). `Replica.build` sets it. It is None if their sizes are equal and even.
         self.size_hint: str | None = None
 
     def open(self, name: str) -> Any:
@@ -78,6 +84,9 @@ class Datasets:
         self.seeder.find_again()
 
     def load(self, request: Request) -> Any:
+        """Reads and collates a batch. Its seed depends only on the request and the job's seed, so
+        every process on every worker gets the same batch.
+        """
         is_training, epoch, indexes, rows, variant, position, keys = request
         dataset = self.training if is_training else self.validation
         # Set the epoch for validation too, since its samples may come from the same dataset object.

@@ -2,6 +2,10 @@
 
 Unlike a DataLoader's workers, these processes accept any request at any time. They therefore keep
 running when the job's workers change and this worker is given different samples.
+
+`Loader.submit` sends a `Request` to one process, and returns a `Batch` without waiting. The process
+writes the batch, or the error that loading raised, to an in-memory file, and sends back the file's
+descriptor. Calling the `Batch` reads that file.
 """
 
 import contextlib
@@ -41,7 +45,7 @@ class Request(NamedTuple):
     is_training: bool
     epoch: int
     indexes: list[int]
-    # The positions in `indexes` that the batch keeps; by default all.
+    # The positions in `indexes` that the batch keeps; by default all. Only diagnostics set this.
     rows: list[int] | None = None
     # A nonzero value gives the batch different random numbers than it gets in training.
     variant: int = 0
@@ -58,12 +62,14 @@ class Batch:
     """
 
     def __init__(self, request: Request, wait: Callable[["Batch"], None]) -> None:
+        """`wait` may receive an earlier batch instead, so it is called until `file` is set."""
         self.request, self.wait = request, wait
         # The descriptor of the batch's file (see `batch_file`). It is set from outside, by
         # `LoaderProcess.receive` or `load_here`, once the batch is loaded.
         self.file: int | None = None
-        # The function that closes the file. `Replica` replaces it, because closing frees the file's
-        # memory, which takes tens of milliseconds.
+        # The function with which `__del__` closes the file. Closing frees the file's memory, which
+        # takes tens of milliseconds. So that a step does not wait for that, `Replica.submit` sets
+        # this attribute to `ReadAhead.close_later`, which closes the file on a background thread.
         self.close: Callable[[int], None] = os.close
 
     def __call__(self) -> Any:
@@ -90,10 +96,14 @@ class Loader:
         self.turns = itertools.cycle(self.processes)
 
     def nanoseconds_per_batch(self) -> int:
-        """The time that the processes together need per training batch; 0 without processes."""
+        """The time that the processes together need per training batch; 0 without processes. It is
+        used to find slow workers.
+        """
         if not self.processes:
             return 0
         mean = sum(process.training_batch_ns for process in self.processes) // len(self.processes)
+        # One process needs `mean` for a batch. They work in parallel, so n of them deliver n
+        # batches in that time.
         return mean // len(self.processes)
 
     def submit(self, request: Request) -> Batch:
@@ -115,6 +125,8 @@ def load_noting_samples(load: Callable[[Request], Any], request: Request) -> Any
 
 
 class LoaderProcess:
+    """Forks one loader process, which runs `serve`, and is the worker's end of its socket."""
+
     # Limits the requests in flight, because the process blocks once a few hundred unread replies
     # fill its socket.
     MAX_PENDING = 128
@@ -123,8 +135,11 @@ class LoaderProcess:
         self.replies, child_socket = socket.socketpair()
         self.replies.setblocking(True)
         parent = os.getpid()
+        # The child reopens the inherited files at these offsets; see `open_files`.
         offsets = read_offsets()
+        # Lets `convoy stack` show the child's stack.
         stacks = convoy_native.StackChannel()
+        # If the child crashes, `faulthandler` writes its stack here, for `report_exit` to quote.
         self.crash_log = memfd_create("convoy-crash-log")
         self.pid = os.fork()
         if self.pid == 0:
@@ -132,6 +147,7 @@ class LoaderProcess:
             serve(load, child_socket, parent, offsets, stacks)
         stacks.register()
         child_socket.close()
+        # The same socket as `replies`, wrapped so that it sends pickled objects.
         self.requests = Connection(os.dup(self.replies.fileno()))
         # The batches that were requested but not yet received. Replies arrive in this order.
         self.pending: deque[Batch] = deque()
@@ -220,6 +236,9 @@ def serve(
                 try:
                     file = write_batch(load(request))
                 finally:
+                    # Fails if a file offset that is still shared with other processes has moved.
+                    # That can cause wrong data or an exception, so check after both outcomes. This
+                    # error then replaces the batch or the exception, since it names the cause.
                     inherited.require_unshared()
             except BaseException as error:  # noqa: BLE001 - the worker raises it
                 file = write_batch(classify(error))

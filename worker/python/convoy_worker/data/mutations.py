@@ -2,6 +2,9 @@
 
 A dataset that modifies its stored samples in place, for example by augmenting them, gives different
 data on different workers. This module distinguishes that from harmless changes to caches and logs.
+
+`SampleCheck` calls `Search.find` once a batch has differed or failed on a second read. A *path* is
+the expression that leads to a value, such as `dataset.images[7]`.
 """
 
 import contextlib
@@ -36,11 +39,14 @@ class Mutations(NamedTuple):
     """The attributes that reading changes."""
 
     paths: list[str]
-    # Whether these attributes hold samples, so that the changes accumulate with every read.
+    # Whether these attributes hold samples, so that the changes accumulate with every read. That is
+    # an error even in "fast" mode. Otherwise `paths` only serves as a hint in a message.
     accumulate: bool
 
 
 class Observation(NamedTuple):
+    """The state of one object at one time. `length` is None unless it is a container."""
+
     length: int | None
     # Fingerprints of the whole value (under the key "") and of its plain entries or attributes.
     parts: Snapshot
@@ -130,11 +136,18 @@ class Search:
         return Mutations([], accumulate=False)
 
     def read_and_watch(self, request: Request) -> Mutations:
-        """Reads different samples in turn, and classifies the objects that each turn changes."""
+        """Reads different samples in turn, and classifies the objects that each turn changes.
+
+        Two tests look for stored samples among those objects. Both ignore containers whose length
+        changed, as that of a log or cache does. If neither finds any, all changed paths are
+        returned as hints.
+        """
         dataset = self.datasets.training if request.is_training else self.datasets.validation
         watch = self.watch(dataset, request.indexes)
         before = self.read_steadily(request)
         # Read some new samples, because some changes happen only on the first read of a sample.
+        # Filling a cache is such a change, so `early` is only a hint and takes no part in the
+        # tests. Collecting it now also keeps these changes out of `even`.
         new_indexes = [(index + len(request.indexes)) % len(dataset) for index in request.indexes]
         self.read_variant(request._replace(indexes=new_indexes))
         early = watch.changes()
@@ -147,16 +160,19 @@ class Search:
         odd = watch.changes()
         after = self.read_steadily(request)
         resized = even.resized | odd.resized
-        # A log, counter or cache changes whichever samples are read. An object that only one half
-        # changes probably holds a sample.
+        # First test: a log, counter or cache changes whichever samples are read. A container entry
+        # that only one half changes (hence `^`) probably holds a sample.
         sample_paths = [
             path
             for path in (even.objects ^ odd.objects) - resized
             if is_entry(path, watch.objects[path])
         ]
         if not sample_paths and before and after and changed_paths(before, after):
-            # The batch is deterministic but differs now, so the reads in between have modified its
-            # data.
+            # Second test: the batch is deterministic but differs now, so the reads in between have
+            # modified its data. The first test misses this if the samples' entries are not watched,
+            # as when sample `i` is row `n - 1 - i` of a tensor. Then only the whole tensor is seen
+            # to change. Both halves may change it (hence `|`), and it need not be an entry. So
+            # accept any array, image or long container, which still excludes plain counters.
             sample_paths = [
                 path
                 for path in (even.objects | odd.objects) - resized
@@ -167,10 +183,13 @@ class Search:
         return Mutations(even.paths + odd.paths + early.paths, accumulate=False)
 
     def watch(self, dataset: Any, indexes: list[int]) -> Watch:
+        """Starts watching both datasets, including the entries that may hold these samples."""
         # For each index: the dataset inside any wrappers that holds the sample, and its index
         # there.
         places = [innermost(dataset, index) for index in indexes]
         inner_indexes = [int(index) for _, index in places]
+        # `Contents` watches single rows only in arrays with at least this many rows. Each part of a
+        # ConcatDataset may have an array of its own length, so the shortest part sets the limit.
         samples = min(
             (len(part) for part, _ in places if hasattr(part, "__len__")), default=len(dataset)
         )

@@ -54,7 +54,9 @@ class InheritedFiles:
                 self.shared[descriptor] = offset, error.strerror
 
     def require_unshared(self) -> None:
-        """Fails if the offset of a still shared file has moved. Until then, sharing is harmless."""
+        """Fails if the offset has moved in a file that could not be reopened. Sharing an offset is
+        harmless until some process moves it, so a loader calls this after each batch.
+        """
         for descriptor, (offset, reason) in self.shared.items():
             with contextlib.suppress(OSError):
                 if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:

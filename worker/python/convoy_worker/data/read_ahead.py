@@ -34,6 +34,10 @@ class PreparedBatch:
 
 
 class ReadAhead:
+    """`start` prepares a batch in the background, and a later `fetch` of the same source takes it.
+    `start` is optional, and a prepared batch is used only once: any other `fetch` reads it anew.
+    """
+
     def __init__(self, device: torch.device) -> None:
         """This starts a thread, so create it only after the loader processes are forked."""
         self.device = device

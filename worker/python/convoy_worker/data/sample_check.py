@@ -7,6 +7,8 @@ random numbers and then with the original ones, and checks that it gets the same
 
 **Invariant:** the clock decides when batches are compared, but never what they contain. A
 comparison therefore calls `set_epoch` only with the epoch of the batch being loaded.
+
+A *split* is the training or the validation dataset. Each loader process has its own `SampleCheck`.
 """
 
 import dataclasses
@@ -53,7 +55,8 @@ class Reference(NamedTuple):
 
 
 class Rules(NamedTuple):
-    # Whether `training.reproducibility` is "bitwise" rather than "fast".
+    # Whether `training.reproducibility` is "bitwise", which requires equal results on all workers,
+    # rather than "fast".
     is_bitwise: bool
     # If False, only the first batch of each split is compared, and a difference causes only a
     # warning.
@@ -108,6 +111,9 @@ class SampleCheck:
         return batch
 
     def enter_epoch(self, epoch: int) -> None:
+        """If the dataset has `set_epoch`, drops the references of other epochs, because rereading
+        them would break the module's invariant.
+        """
         if self.datasets.epoch_aware and self.datasets.epoch != epoch:
             self.training.references.clear()
             self.validation.references.clear()
@@ -141,6 +147,10 @@ class SampleCheck:
         return batch
 
     def compare(self, split: Split, reference: Reference) -> None:
+        """Rereads the reference's batch, and calls `judge` if its contents have changed."""
+        # First read it with other random numbers, as a later epoch would. The same numbers could
+        # hide an in-place change, such as erasing the same pixels again. Validation batches have
+        # the same seeds in every epoch.
         if reference.request.is_training:
             self.search.read_variant(reference.request)
         # Confirm a difference with a second read, because a dataset may substitute another sample
@@ -155,8 +165,12 @@ class SampleCheck:
         return contents is not None and bool(changed_paths(reference.contents, contents))
 
     def judge(self, split: Split, request: Request) -> None:
-        """Fails or warns after a batch differed. A single difference may come from a read error in
-        the reference. Unseeded randomness is tolerated in "fast" mode and in validation.
+        """Fails or warns after a batch differed. It only warns unless `keeps_comparing` is set.
+
+        Modified samples (`mutations.accumulate`) are an error at once. Any other difference may
+        come from a read error in the reference, so it counts only if the next comparison differs
+        too. It is then an error for training in "bitwise" mode. In "fast" mode and in validation,
+        it is tolerated as unseeded randomness, and the split is no longer compared.
         """
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)

@@ -3,6 +3,11 @@
 Every worker lists the whole pass, using a new sampler and that pass's seed, and cuts it into *data
 shards*, the micro-batches of a step. Any worker can therefore load any shard, and passes can be
 listed in any order. A *draw* is one item that the sampler yields.
+
+In this file, a *batch* is one data shard, and to *list* a pass is to compute all its batches. In a
+script with ranks, data shard `i` of each step belongs to `torch.distributed` rank `i`. A worker
+runs `sampler()` as any rank by activating a temporary `Rank`, whose index `get_rank()` returns.
+`need` records a value that `convoy new` writes into the job spec.
 """
 
 import array
@@ -39,6 +44,10 @@ Keys = Sequence[Any]
 
 
 class Sampler:
+    """**Invariant:** every pass has `batch_count` batches, which make whole steps. They depend only
+    on the job's seed and the epoch. The constructor lists two passes to check the sampler.
+    """
+
     def __init__(
         self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int
     ) -> None:
@@ -66,6 +75,7 @@ class Sampler:
             )
         # The data shards in each pass, rounded down to whole steps.
         self.batch_count = len(first) - len(first) % data_shards
+        # The samples in each pass, counting `shard_size` for every batch.
         self.draws = self.batch_count * self.shard_size
         # `self.batches(epoch)` gives the keys of each data shard in that pass.
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
@@ -86,9 +96,12 @@ class Sampler:
 
         For each such generator, the result has a list that gives, for each rank, the first rank
         with the same seed. With four ranks, `torch.manual_seed(rank // 2)` gives "torch" the list
-        [0, 0, 2, 2]. `list_batches` mixes these numbers into the seeds that Convoy sets. Other
-        generators get one seed on all ranks, since the ranks may each take their part of a common
-        permutation.
+        [0, 0, 2, 2].
+
+        This is needed because `list_batches` reseeds all generators after `sampler()` returns,
+        which would erase the differences between ranks. It mixes these numbers into the new seeds.
+        Other generators get one seed on all ranks, since the ranks may each take their part of a
+        common permutation.
         """
         # The temporary ranks share this list. Rank 0 records in it what `sampler()` broadcasts, and
         # the other ranks receive those values from it.
@@ -141,6 +154,7 @@ class Sampler:
         return rank_dependent
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
+        """Warns that all epochs are equal, or fails if that and the cut-off leave samples out."""
         problem = (
             f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy "
             "recreates it each time"
@@ -230,7 +244,9 @@ class Sampler:
         return sampler
 
     def list_batches(self, epoch: int, parts: int) -> list[Keys]:
-        """Runs the sampler once. If it has no length, takes `len(dataset) / parts` samples."""
+        """Runs the sampler once, as the current rank. `parts` is the number of such runs that make
+        up the pass. If the sampler has no length, takes `len(dataset) / parts` samples.
+        """
         seeder = Seeder(self.seed)
         sampler = self.create(seeder, epoch)
         seeder.rank_by_generator = {

@@ -161,6 +161,7 @@ def shrunken_mask(target: Mapping[str, Any], size: torch.Size, factor: int) -> l
     instances = target.get("masks")
     if isinstance(classes, Tensor) and classes.shape == size:
         mask = classes[::factor, ::factor].cpu().float()
+        # Class 0 is taken to be the background.
         return mask.masked_fill((mask == 0) | (mask == IGNORED_PIXEL), -1).flatten().tolist()
     if (
         isinstance(instances, Tensor)

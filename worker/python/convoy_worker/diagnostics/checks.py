@@ -41,6 +41,11 @@ GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reprodu
 
 
 class Checks(ABC):
+    """`src/checks.rs` and `src/spares.rs` decide when to check, and gather the workers' results.
+    The `blame_*` methods interpret those, and take lists with one item per worker, apart from
+    `blame_restore`. The subclasses `LossChecks` and `RankChecks` compute the probes.
+    """
+
     # Set by subclasses, for messages: the name of the script's function that computes a data shard,
     # a description of what a probe digests, and the advice for a model that is not reproducible.
     function: str
@@ -63,7 +68,8 @@ class Checks(ABC):
         self.attributes = replica.attributes
         # The attributes that a warning has already named.
         self.named: set[str] = set()
-        # Set by each probe.
+        # Set by each probe, for `choose_attention`: whether its autograd graph may contain a fused
+        # attention kernel.
         self.may_have_fused_attention = False
 
     @abstractmethod
@@ -83,6 +89,7 @@ class Checks(ABC):
         """Called at startup, after two different batches have been probed."""
 
     def part_digests(self) -> list[tuple[str, int]]:
+        """The first 64 bits of each of `state_digests`, for Rust."""
         return [(name, int(digest[:16], 16)) for name, digest in self.state_digests().items()]
 
     def attribute_snapshot(self) -> Snapshot:
@@ -100,6 +107,7 @@ class Checks(ABC):
     ) -> tuple[str, str]:
         """Runs the startup check: probes a shard, then another batch, then the first shard again.
         Returns the package versions in use, and a digest of those versions and the results.
+        `again` is a second load of the same samples as `first`, so the dataset is checked too.
         """
         state = self.state_digests()
         self.choose_attention(first)
@@ -137,6 +145,9 @@ class Checks(ABC):
     def choose_attention(self, source: BatchSource) -> None:
         """On a GPU in "bitwise" mode, keeps fused attention only if the model may use it and every
         operator has a deterministic kernel. Otherwise switches to unfused attention.
+
+        PyTorch makes fused attention deterministic only in *strict* mode, in which any operator
+        without a deterministic kernel raises an error. Unfused attention does not need that mode.
         """
         kernels = self.replica.kernels
         if not kernels.is_strict:
@@ -210,7 +221,9 @@ class Checks(ABC):
             warnings.append(str(self.fault(when, probes, suspects)))
 
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
-        """Builds the error for differing probes, blaming either the dataset or the model."""
+        """Builds the error for differing probes, blaming either the dataset or the model. Probes
+        with neither "batch" nor "result" stand for a difference in the saved state.
+        """
         is_data = not all_equal(probe.get("batch") for probe in probes)
         if is_data:
             subject = "the samples of dataset()"
@@ -289,11 +302,14 @@ class Checks(ABC):
         is_data = not all_equal(probe["batch"] for probe in probes + repeated)
         # After a handover (a state transfer to a new worker), hardware is not suspected: the new
         # worker has just shown at startup that it computes the same results as the others.
+        # Otherwise, stable but different results are the script's fault only if drift explains
+        # them. It is also at fault if the batches differ, or if no worker can repeat its result.
         is_systematic = all(is_stable) and (is_handover or explaining(drifts, probes))
         if is_systematic or is_data or not any(is_stable):
             raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
 
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
+        """Always raises. `probes` holds the stored probe, and the differing one after loading."""
         fault = self.fault(f"before and after restoring the checkpoint of step {step}", probes, [])
         raise ScriptError(
             f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can "

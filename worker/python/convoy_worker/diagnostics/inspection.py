@@ -42,6 +42,11 @@ class ShardInStep(NamedTuple):
 
 
 class Inspection(ABC):
+    """`src/inspection.rs` calls these methods. `source` returns the shard's batch, and a *row* is
+    the position of a sample in it. `source` is a `Batch` if it comes from the script's dataset, and
+    otherwise a function that returns tensors from Convoy's readers.
+    """
+
     def __init__(self, replica: Replica, model: Any, source: BatchSource, samples: int) -> None:
         """`model` need only have the methods `named_modules` and `named_parameters`."""
         self.replica = replica
@@ -66,8 +71,9 @@ class Inspection(ABC):
 
     def fails(self, start: int, end: int) -> bool:
         """Whether these rows give non-finite results when computed as a batch of their own."""
-        # Without `set_stance`, a new batch size would trigger a recompilation that could affect
-        # training.
+        # `compute` runs compiled code eagerly through `set_stance`, which older versions of torch
+        # lack. There, a new batch size would trigger a recompilation that could affect training, so
+        # report no failure.
         if has_compiled() and not hasattr(torch.compiler, "set_stance"):
             return False
         # Repeat a single row, because BatchNorm needs two samples.

@@ -1,6 +1,7 @@
 """The *trial* with which `convoy new` and `convoy validate` check a script: one process trains a
 step and saves its state, and then a fresh process must continue from that state with bit-identical
-results. See `checks` for the terms *probe* and *drift*.
+results. A *probe* holds digests of one data shard's batch and of what the model computes from it.
+*Drift* is a change to Python attributes that are not part of the saved state; see `checks`.
 """
 
 import contextlib
@@ -25,8 +26,11 @@ WHEN = "between the original process and a fresh process that continues from the
 # How many epochs at each end of the job are tried, since training recipes tend to change their
 # augmentation in the first or last epochs.
 CHECKED_EPOCHS = 25
+# The size of the batches that this module loads itself.
 CHECKED_SAMPLES = 8
+# How many job seeds `is_validation_random` tries.
 CHECKED_SEEDS = 4
+# How many samples `check_set_epoch` reads in each epoch that it tries.
 SAMPLES_IN_EACH_EPOCH = 2
 
 
@@ -48,7 +52,9 @@ class Trial:
         self.saved = self.checks.state_digests()
 
     def observe(self, probe: Probe) -> dict[str, Any]:
-        """Collects what `compare` needs from each of the two processes."""
+        """Collects what `compare` needs from each of the two processes. Each calls this after
+        training the same step from the saved state. `probe` was taken before that step.
+        """
         checks = self.checks
         return {
             "start": checks.start,
@@ -60,6 +66,7 @@ class Trial:
 
     def start_fresh_process(self, probe: Probe) -> NoReturn:
         """Re-executes this process, which also frees its memory, and passes the results on."""
+        # `write_batch` stores any picklable value in an in-memory file, which survives the `exec`.
         file = write_batch((self.packed, self.saved, self.observe(probe)))
         os.set_inheritable(file, True)
         os.chdir(START_FOLDER)

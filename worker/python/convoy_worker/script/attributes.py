@@ -1,5 +1,8 @@
 """Walks the Python objects of a user's script, to find their random generators and to detect
 attributes that change or differ between workers.
+
+A *path* is the expression that leads to a value from a named root, such as `model.layers[0].scale`.
+*The job's modules* are the user's own Python modules, as opposed to libraries.
 """
 
 import functools
@@ -23,6 +26,7 @@ from convoy_worker.tensors.packing import digest
 # container and the first elements of an array are inspected.
 MAX_ENTRIES = 256
 MAX_ELEMENTS = 1 << 20
+# Limits the values visited from each root and from each global.
 MAX_OBJECTS = 200_000
 
 # *Plain* values are compared directly, and the walk does not look inside them.
@@ -53,6 +57,7 @@ class Attributes:
             for name, module in self.modules.items()
             for key, value in public_items(module)
         ]
+        # If torchmetrics is not imported, this adds an empty tuple, which matches no type.
         ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
         # Storing the objects keeps them alive, so that their ids are not reused during the walk.
         seen: dict[int, Any] = dict.fromkeys(self.skipped_ids)

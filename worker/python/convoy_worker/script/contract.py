@@ -1,7 +1,8 @@
 """The *contract* of a script: the functions that it may define, and their arguments.
 
 A script has one of two *forms*. In the "loss" form it defines `model()`, `loss()` and
-`optimizer()`; in the "step" form, `setup()` and `step()`.
+`optimizer()`; in the "step" form, `setup()` and `step()`. Convoy updates the weights in the first
+form, and the script does in the second. The *spec* is the job's TOML configuration.
 """
 
 import inspect
@@ -30,6 +31,7 @@ STEP_FUNCTIONS = {
     "evaluate": ("state", "batch"),
 }
 MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
+# These two are in the contract only if the spec sets `python.sampler` or `python.report`.
 SAMPLER_FUNCTION = {"sampler": ("dataset",)}
 REPORT_FUNCTION = {"report": ("model", "progress")}
 # What a script of each form must define, apart from its data.

@@ -27,6 +27,7 @@ class Debugger:
         self.script = script
         # The shard to stop in. Set to None after the first stop, since a step may be run twice.
         self.shard: int | None = shard
+        # Set by `examine`, once the user has quit or an exception has been examined.
         self.has_ended = False
         # What `close` undoes.
         self.exits = contextlib.ExitStack()
@@ -70,6 +71,7 @@ class Debugger:
             raise
 
     def stop_at_entry(self, frame: types.FrameType, _event: str, _argument: object) -> Any:
+        """A `sys.settrace` function that hands the first frame of the user's code to `pdb`."""
         code = frame.f_code
         if not is_job_code(code.co_filename, self.script) and code.co_name not in LIBRARY_ENTRIES:
             return None
@@ -77,6 +79,7 @@ class Debugger:
         return self.session.trace_dispatch
 
     def examine(self, error: BaseException, subject: str) -> None:
+        """Opens `pdb` at the exception, unless the user's `quit` command has caused it."""
         # An exception passes through several nested contexts; examine it only once.
         if self.has_ended or isinstance(error, ConvoyError):
             return

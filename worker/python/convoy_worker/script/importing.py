@@ -2,6 +2,8 @@
 only if the spec sets `python.main`. Also tells the job's own code apart from libraries.
 
 Workers import from the *pinned copy*: the snapshot of the code taken when the job was submitted.
+`COPY` is its folder, and is empty if the code is not pinned. `START_FOLDER` is the working
+directory in which the worker started.
 """
 
 import functools
@@ -64,7 +66,8 @@ def import_script(
     path: Path, argv: list[str], is_main: bool, on_gpu: bool
 ) -> tuple[types.ModuleType, TrainerCall | None]:
     """Returns the module, and the script's call to start a Trainer if it made one. Such a call is
-    intercepted, and ends the import.
+    intercepted, and ends the import. `is_main` is the spec's `python.main`, which runs an
+    unmodified Hugging Face or Lightning script up to that call.
     """
 
     def find_in(folder: str) -> machinery.FileFinder:
@@ -96,6 +99,7 @@ def import_script(
     elif path.stem.isidentifier() and path.stem not in sys.modules:
         name = path.stem
     else:
+        # The file's name is no valid module name, or would replace an imported module.
         name = "convoy_script"
     loader = UncachedLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)

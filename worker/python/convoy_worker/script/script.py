@@ -4,7 +4,9 @@ functions with their parameters filled in.
 A function's extra arguments are either *provided* by Convoy, such as `device`, or are *parameters*,
 which the spec sets in `python.parameters`. `need` records a spec key for `convoy new` to write.
 
-For Lightning and Hugging Face scripts, an *adapter* supplies the functions instead.
+For Lightning and Hugging Face scripts, an *adapter* supplies the functions instead. It adds them to
+`Script.functions` in `adapt`, and may set the hooks that `Script.__init__` lists. With
+`python.main` (`is_main`), such a script runs as `__main__` until it starts its Trainer.
 """
 
 import copy
@@ -59,24 +61,30 @@ class Script:
         self.python = python
         self.training: dict[str, Any] = spec["training"]
         self.parameters: dict[str, Any] = python.get("parameters", {})
-        # `steps_per_epoch`, `progress` and `metrics` are added by `training` once they are known.
+        # `steps_per_epoch`, `progress` and `metrics` are added once they are known, by the package
+        # `training`.
         self.provided = provided
         # "loss" or "step": which set of functions the script defines. See `contract`.
         self.form: str = python.get("form", "loss")
+        # Whether each data shard (a fixed part of the batch) is one `torch.distributed` rank. A
+        # rank's *state* is a dict of its model, its optimizer and the like.
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
         self.has_sampler: bool = python.get("sampler", False)
         self.contract = contract_for(python)
-        # The number of classes is provided only if the spec has a [data] table.
+        # Whether the spec has a [data] table, so that Convoy's readers supply the batches. Only
+        # then is the number of classes provided.
         self.has_data = "classes" in provided
         # The default of each parameter, or None if it has none that the spec could hold.
         self.defaults: dict[str, Any] = {}
+        # Remarks for the report of `convoy new` and `convoy validate`. Workers log only warnings.
         self.notes: list[str] = []
         self.warnings = warning_log.warnings
         self.warn_once = warning_log.warn_once
-        # A spare worker, which has no samples in a step, calls this instead of `loss`.
+        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
+        # Lightning adapter sets it, to advance its Trainer's step count.
         self.skip_loss: Callable[[Any], None] = lambda _progress: None
-        # An adapter calls this with the name of a collective that it has replaced, to warn about
-        # it.
+        # Set for a script without ranks. An adapter calls this with the name of a collective that
+        # it has replaced, to warn about it.
         self.note_collective: Callable[[str], None] = lambda _name: None
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
@@ -103,6 +111,7 @@ class Script:
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
+        # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
         self.module, self.trainer_call = import_script(
             path, self.command_line, self.is_main, provided["device"].type != "cpu"
         )
@@ -125,6 +134,7 @@ class Script:
         self.check_parameters()
 
     def check_trainer(self) -> None:
+        """Requires that the import has started a Trainer if and only if `python.main` is set."""
         if self.trainer_call and not self.is_main:
             need("python.main", True)
             raise ScriptError(f"{trains_at_import(self.path)}, or set python.main = true")

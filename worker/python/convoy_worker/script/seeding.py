@@ -24,6 +24,10 @@ NUMPY_GENERATORS = (numpy_random.Generator, numpy_random.RandomState) if numpy_r
 
 
 class Seeder:
+    """Seeds the global generators of torch, `random`, NumPy and OpenCV, and those in `found`. No
+    random state carries over: each call of `seed` derives all seeds anew from its arguments.
+    """
+
     def __init__(self, job_seed: int) -> None:
         self.job_seed = job_seed
         # The script's own generators, by the path at which they were found.
@@ -71,6 +75,7 @@ class Seeder:
                 if has_gpu or generator.device.type == "cpu":
                     generator.manual_seed(derive(path))
             elif hasattr(generator, "bit_generator"):
+                # A NumPy `Generator` has no `seed` method, so copy the state of a new one.
                 generator.bit_generator.state = type(generator.bit_generator)(derive(path)).state
             else:
                 generator.seed(derive(path) % 2**32)
@@ -94,7 +99,9 @@ class Seeder:
 
     @contextlib.contextmanager
     def keeping_generators(self) -> Iterator[None]:
-        """Restores the generators' states on exit, except OpenCV's, which can't be read."""
+        """Restores the generators' states unless the block raises. OpenCV's can't be read, and is
+        left out. A rank uses this while it waits, since other ranks then use the global generators.
+        """
         generators = [torch.default_generator, random, *self.found.values()]
         if numpy_random:
             generators.append(numpy_random)

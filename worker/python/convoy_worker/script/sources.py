@@ -3,6 +3,10 @@ run the same code.
 
 This covers the *pinned* files (the snapshot of the code folder taken when the job was submitted),
 and modules imported from elsewhere. Installed packages are compared by version instead.
+
+`Pins` already has the digests of the pinned files. For the other, *outside* modules, `Sources`
+takes digests as they are imported, until `complete` ends the startup. From then on it compares each
+import with those digests.
 """
 
 import ast
@@ -52,6 +56,7 @@ class Module(NamedTuple):
 
 class Entry(NamedTuple):
     digest: str
+    # Whether the worker has accessed the file. An outside module always counts as used.
     is_used: bool
 
 
@@ -60,13 +65,15 @@ class Sources:
         """Watches all imports from now on."""
         self.pins = Pins()
         self.warn = warn
+        # The modules imported during startup, apart from installed ones.
         self.imported: list[Module] = []
         # The digests and names of the modules from outside the pinned files, by path.
         self.digests: dict[str, str] = {}
         self.names: dict[str, str] = {}
-        # Set by `complete`, at the end of startup. Later imports are checked instead of added.
-        # Such as `fast.so (build DIGEST)`; see `BUILD_MARKER` in Rust.
+        # A name such as `fast.so (build DIGEST)` for each compiled outside module. The coordinator
+        # recognizes these names by its `BUILD_MARKER`.
         self.builds: list[str] = []
+        # Set by `complete`, at the end of startup. Later imports are checked instead of added.
         self.is_complete = False
         # The packages that a warning has already named for being imported after startup.
         self.late_packages: set[str] = set()
@@ -159,7 +166,9 @@ class Sources:
         return sorted(self.names.values())
 
     def describe(self) -> dict[str, dict[str, int | bool]]:
-        """Returns the `files` field of Rust's `ScriptFingerprint`."""
+        """Returns the `files` field of Rust's `ScriptFingerprint`: an `Entry`, as a dict, for each
+        name. Above MAX_FILES, several files share one entry, whose name is a glob pattern.
+        """
         entries = [
             (file.name, Entry(file.digest, bool(state & USED)))
             for file, state in self.pins.states()

@@ -22,7 +22,8 @@ PATCHED_MODULES = (
     *patches.HUGGING_FACE_DEVICE.modules,
     *patches.LIGHTNING_TRAINING.modules,
 )
-# These override the arguments of Lightning's Trainer.
+# These override the arguments of Lightning's Trainer, which would otherwise reject hardware that
+# this worker lacks, or start processes of its own. `TrainerCall.options` keeps the script's values.
 LIGHTNING_HARDWARE = {
     "accelerator": "cpu",
     "devices": 1,
@@ -56,6 +57,12 @@ class TakenOver(BaseException):
 
 
 class Takeover:
+    """Patches the Trainers while the script is imported. It is also a finder in `sys.meta_path`.
+
+    The call that starts training is always intercepted, so that a script without `python.main`
+    (`is_main`) gets an error instead of training. The hardware is overridden only with `is_main`.
+    """
+
     def __init__(self, is_main: bool, on_gpu: bool, calling_line: Callable[[], str]) -> None:
         self.is_main = is_main
         self.on_gpu = on_gpu
@@ -103,7 +110,8 @@ class Takeover:
         """Applies those patches that concern `module`."""
         stop_hugging_face = functools.partial(self.stop_at, is_lightning=False)
         stop_lightning = functools.partial(self.stop_at, is_lightning=True)
-        # Prefer the private training loop. Patch `Trainer.train` if that method does not exist.
+        # Prefer the private training loop, which starts after `train` has prepared the model. Patch
+        # `Trainer.train` if that private method does not exist.
         if patches.HUGGING_FACE_TRAINING.values():
             self.apply(patches.HUGGING_FACE_TRAINING, stop_hugging_face, module)
         else:
@@ -137,6 +145,7 @@ class Takeover:
                 trainer_options = vars(trainer).get("convoy_options", {})
                 line = self.calling_line()
                 self.call = TrainerCall(is_lightning, trainer, named, trainer_options, line)
+                # The script must not save its untrained model in a `finally` block as it unwinds.
                 saving = patches.LIGHTNING_SAVING if is_lightning else patches.HUGGING_FACE_SAVING
                 self.apply(saving, lambda _original: stop)
             raise TakenOver
