@@ -13,7 +13,7 @@ from torch.utils import data
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
-# Must match `common/src/partition.rs`.
+# BatchNorm needs two samples. Must match `common/src/partition.rs`.
 MIN_SHARD_SAMPLES = 2
 # The values that these keys have if the spec does not set them.
 DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
@@ -24,6 +24,11 @@ STANDARD_METRICS = ("loss", "accuracy")
 
 
 class Recipe:
+    """The `state*` methods declare settings ("state" is a verb here). They never change the running
+    job, which follows its spec: they only record a key with `need`, for `convoy new` to write into
+    the spec that it generates, and add warnings.
+    """
+
     def __init__(self, script: Script) -> None:
         self.script = script
         self.tables = {"python": script.python, "training": script.training}
@@ -56,7 +61,9 @@ class Recipe:
             )
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
-        """A batch size of 1 also needs `drop_last`, since only then may a shard have one sample."""
+        """A batch `size` of 1 also needs `drop_last`. Without it, Convoy spreads an epoch's samples
+        evenly over all shards, and requires MIN_SHARD_SAMPLES in each.
+        """
         self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
 
     def state_batch(
@@ -66,9 +73,11 @@ class Recipe:
         shard, or is split into several if the job needs more shards for its workers.
 
         `size` is the batch size on each of the Trainer's `devices`, and `accumulation` the number
-        of batches that each device processes per optimizer step.
+        of batches that each device processes per optimizer step. `may_split` is False for a custom
+        batch sampler, whose batches must stay whole.
         """
         batches_per_step = accumulation * devices
+        # The requested number of shards. If the spec has none, it is `elastic.max_workers`.
         shards = self.script.training["data_shards"]
         divisors = [1]
         if may_split:
@@ -78,6 +87,7 @@ class Recipe:
         # or else as many as possible.
         sufficient = [parts for parts in divisors if parts * batches_per_step >= shards]
         parts = sufficient[0] if sufficient else divisors[-1]
+        # Not `state`: a different number needs a warning only if it changes the shard size (below).
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
         shard_size = self.shard_size()
@@ -114,7 +124,8 @@ class Recipe:
         self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None
     ) -> None:
         """Declares the length in epochs if possible, or else in steps. A *pass* is one of the
-        Trainer's epochs, that is, one pass over the training data.
+        Trainer's epochs, that is, one pass over the training data. Convoy evaluates exactly once
+        per epoch, so any other interval needs `training.steps`.
         """
         evaluates_once_per_pass = evaluate_every_steps in (None, steps_per_pass)
         has_whole_epochs = steps % steps_per_pass == 0 and evaluates_once_per_pass

@@ -15,7 +15,8 @@ LIGHTNING_PACKAGES = ("lightning", "pytorch_lightning")
 
 def adapt(script: Script) -> None:
     """Adds the functions that an adapter supplies for Hugging Face or Lightning, if any."""
-    # The script's intercepted call of `Trainer.train()` or `Trainer.fit()`, if it made one.
+    # The script's call of `Trainer.train()` or `Trainer.fit()`, if it made one. `script.takeover`
+    # has stopped the script there, before the Trainer's loop began.
     call = script.trainer_call
     # The form is "loss" or "step", after the function that trains. A script that defines that
     # function itself needs no adapter, even if it imports Lightning.

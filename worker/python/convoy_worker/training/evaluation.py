@@ -1,6 +1,11 @@
 """Computes the validation metrics of a user's script separately for each data shard (a fixed part
 of the data), and merges the results in shard order. The final metrics therefore do not depend on
 which worker evaluated which shard.
+
+A shard's results are of three kinds:
+- *sums*: the numbers that the script's `evaluate` returns, weighted by their sample counts;
+- *metric states*: the state of the torchmetrics objects from `metrics()`, which `evaluate` updates;
+- *outputs*: raw predictions, for Hugging Face's `compute_metrics`; see `BatchOutputs`.
 """
 
 import sys
@@ -25,6 +30,14 @@ class BatchOutputs(dict[str, Any]):
 
 
 class Evaluation:
+    """Call `begin`, then `enter_shard` and `add` for each batch, then `export`. Every worker then
+    passes the exports of all workers to `merge`.
+
+    **Invariant:** until `merge`, `sums`, `outputs` and the metric objects hold the results of the
+    current `shard` only, and `shards` those of the finished ones. A shard's batches must therefore
+    be consecutive.
+    """
+
     def __init__(self, script: Script, device: torch.device) -> None:
         self.script, self.device = script, device
         self.metrics = script.call("metrics")
@@ -42,6 +55,7 @@ class Evaluation:
         elif self.metrics is not None:
             self.named = {"": self.metrics}
         for metric in self.named.values():
+            # torchmetrics is optional, so rely on the script to have imported it.
             if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
                 raise ScriptError(
                     "metrics() must return a torchmetrics Metric or MetricCollection, or a dict of "
@@ -79,7 +93,7 @@ class Evaluation:
         ]
 
     def add(self, results: Any, first_sample: int, samples: int) -> None:
-        """Adds what `evaluate` returned for a batch."""
+        """Adds what `evaluate` returned for a batch. It has updated the metric objects itself."""
         if not isinstance(results, Mapping | None):
             raise ScriptError(
                 f"evaluate() must return a dict of metrics or None, not {type(results).__name__}"
@@ -96,7 +110,9 @@ class Evaluation:
             self.sums.append((name, total, count))
 
     def enter_shard(self, shard: int | None) -> None:
-        """Sets aside the results of the current shard if the next batch belongs to another."""
+        """Moves the results of the current shard to `shards` if the next batch belongs to another.
+        None means that no batch follows.
+        """
         if self.shard is not None and self.shard != shard:
             states = [copy_states(metric) for metric in self.all_metrics()]
             # Outputs are appended one by one, so that without any this is still the (sums, states)
@@ -106,7 +122,7 @@ class Evaluation:
         self.shard = shard
 
     def digests(self) -> dict[str, str]:
-        """Describes each result of the current shard, for comparisons."""
+        """Describes the current shard's sums and metric states, for the checks to compare."""
         digests = {name: repr((total, count)) for name, total, count in add_up(self.sums)}
         for index, metric in enumerate(self.all_metrics()):
             tensors = Encoder(copy_states(metric)).tensors
@@ -119,7 +135,7 @@ class Evaluation:
         return pack(Encoder(self.shards).tensors)
 
     def merge(self, exports: list[Tensor]) -> dict[str, float]:
-        """The metrics over the shards of all workers."""
+        """Returns the metrics over the shards of all workers, and resets this object."""
         shards: dict[int, Any] = {}
         for packed in exports:
             shards.update(Decoder(unpack(packed), self.device, {}).value)
@@ -131,12 +147,15 @@ class Evaluation:
         results = {}
         for name, total, count in add_up(all_rows):
             results[name] = total / count if count else float("nan")
+        # Load each metric object with its merged state, so that `compute()` covers all shards.
         for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
             merge_states(metric, metric_states)
         if "summarize" in self.script.functions:
             summary = self.script.call("summarize", self.metrics)
         else:
             summary = self.scalars()
+        # Only the Hugging Face adapter has outputs, and it has no metric objects, so replacing the
+        # summary loses nothing.
         if outputs and self.script.summarize_outputs:
             ordered_outputs = [outputs[first_sample] for first_sample in sorted(outputs)]
             summary = self.script.summarize_outputs(ordered_outputs)
@@ -164,7 +183,9 @@ class Evaluation:
 
 
 def standard_name(name: str) -> str:
-    """Recognizes "Loss" and "Accuracy" in any case, and keeps other names as they are."""
+    """Lowercases "Loss" and "Accuracy", because Rust recognizes its two standard metrics by their
+    lowercase names. Other names stay as they are.
+    """
     return name.lower() if name.lower() in ("loss", "accuracy") else name
 
 

@@ -74,7 +74,7 @@ def as_batch(name: str, image: Any) -> Tensor:
         # Add leading dimensions of size 1, up to four dimensions.
         batch = batch[(None,) * (4 - batch.ndim)]
     if batch.ndim == 4 and batch.shape[1] not in CHANNELS:
-        # The channels are last.
+        # The channels are last. A shape that fits both layouts is read as channels first.
         batch = batch.permute(0, 3, 1, 2)
     if batch.ndim != 4 or batch.shape[1] not in CHANNELS or not batch.numel():
         raise ScriptError(

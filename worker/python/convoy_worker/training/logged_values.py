@@ -16,7 +16,7 @@ from convoy_worker.tensors.gpu import read_vectors
 MAX_NAME_BYTES = 64
 # Convoy already records curves with these names.
 RESERVED_NAMES = ("loss", "learning_rate")
-# The name prefix of all training curves.
+# Convoy adds this prefix to the names of all training curves, so it is removed from a script's.
 PREFIX = "train/"
 NAME_WARNING = (
     f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} "
@@ -26,7 +26,8 @@ NAME_WARNING = (
 
 class ShardValues:
     """The values logged for one data shard (a part of the batch). Values on a GPU stay in `unread`
-    until they are read together with the step's other results.
+    until `read_with_values` reads them together with the step's other results, because each
+    separate read would wait for the GPU.
     """
 
     def __init__(self, entries: Mapping[Any, Any], warn: Callable[[str], None]) -> None:

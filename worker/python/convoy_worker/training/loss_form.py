@@ -1,5 +1,7 @@
 """Builds the model and validates the loss of a script in the "loss" form, in which the script
 defines `model()` and `loss()`, and Convoy runs the backward pass and the optimizer.
+
+`LossReplica` uses these functions without ranks, and `Shorthand` with ranks.
 """
 
 from collections.abc import Mapping
@@ -15,6 +17,7 @@ from convoy_worker.script.script import Script
 
 def build_model(script: Script) -> nn.Module:
     model = script.call("model")
+    # Convoy averages the gradients itself, so remove a wrapper that would do so too.
     if isinstance(model, nn.parallel.DistributedDataParallel | nn.DataParallel):
         model = model.module
     if not isinstance(model, nn.Module):
@@ -38,7 +41,9 @@ def build_model(script: Script) -> nn.Module:
 
 
 def enter_training_mode(script: Script, model: nn.Module) -> None:
-    """Calls `train()`, unless only some parts of the model, such as a teacher, are in eval mode."""
+    """Calls `train()`, unless only some parts of the model, such as a teacher, are in eval mode,
+    which may be intended. A whole model in eval mode, as from `from_pretrained`, is switched.
+    """
     in_eval_mode = [
         f"model.{name}" for name, module in model.named_modules() if not module.training
     ]

@@ -2,8 +2,13 @@
 drives training through this class.
 
 The base class handles what all scripts share: importing, loading data and evaluating. `LossReplica`
-implements training with one model per worker, and `RankReplica` with one per data shard (a fixed
-part of the batch), for `python.ranks`.
+implements training with one model per worker. `RankReplica`, for `python.ranks`, has one per data
+shard (a fixed part of the batch), which acts as a `torch.distributed` *rank*.
+
+Construction has two stages, because the job's length depends on the size of the dataset. Rust calls
+`__init__`, plans the job from `sample_counts`, and then calls `build`, which sets the remaining
+attributes. Many methods only forward a call, since Rust reaches the data and the evaluation through
+this class.
 """
 
 import contextlib
@@ -60,8 +65,9 @@ class Replica(ABC):
         data_shards: int,
         adapt: Adapt,
     ) -> None:
-        """Imports the script and opens its datasets. `classes` is given only if the data comes from
-        Convoy's own readers instead.
+        """Imports the script and opens its datasets. `classes` (the number of classes) is given
+        only if the data comes from Convoy's own readers instead. `adapt` adds the functions that
+        Lightning or Hugging Face supplies; see `frameworks.selection`.
         """
         self.python = spec["python"]
         self.training = spec["training"]
@@ -89,6 +95,7 @@ class Replica(ABC):
         self.warning_log = WarningLog()
         self.join_world(path)
         self.seeder.seed("import")
+        # Fingerprints all code that is imported from here until `complete`, in `build`.
         self.sources = Sources(self.warning_log.warn)
         self.script = Script(path, spec, provided, self.warning_log, adapt)
         self.script.notes += versions.PYTHON.notes(platform.python_version())
@@ -101,8 +108,8 @@ class Replica(ABC):
         if (self.script.has_ranks or self.sampler) and not self.script.is_main:
             stated = stated_batch(self.script, data_shards)
             if stated:
-                # Such scripts tend to rely on their batch size, so even a trial run needs it. Round
-                # it up to a multiple of the number of data shards.
+                # Such scripts tend to rely on the batch size in their code, so have `convoy new`
+                # write it into the spec, rounded up to a multiple of the number of data shards.
                 padding = -stated % data_shards
                 need("training.global_batch", stated + padding)
 
@@ -112,11 +119,11 @@ class Replica(ABC):
 
     @abstractmethod
     def adapt_script(self) -> None:
-        """Runs after the import, before any function of the script."""
+        """The subclass's own setup. Runs after the import, before any function of the script."""
 
     @abstractmethod
     def build_model(self) -> dict[str, Any]:
-        """Builds the model. Returns named objects to search for random generators to seed."""
+        """Builds the model and optimizer. Returns named objects to add to `self.attributes`."""
 
     @abstractmethod
     def build_state(self) -> list[Tensor]:
@@ -132,7 +139,7 @@ class Replica(ABC):
 
     @abstractmethod
     def monitors(self) -> list[str]:
-        """The metrics that schedulers follow."""
+        """The validation metrics that schedulers such as `ReduceLROnPlateau` follow."""
 
     @abstractmethod
     def state_tensors(self, engine: str) -> Tensors:
@@ -140,7 +147,10 @@ class Replica(ABC):
 
     @abstractmethod
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
-        """The inverse of `state_tensors`. After a `StateMismatch`, nothing has changed."""
+        """The inverse of `state_tensors`; returns `engine`. After a `StateMismatch`, nothing has
+        changed. A *fork* is a new job that starts from another job's checkpoint, but keeps its own
+        optimizer settings and schedules.
+        """
 
     @abstractmethod
     def extra_state_names(self) -> list[str]:
@@ -152,7 +162,9 @@ class Replica(ABC):
 
     @abstractmethod
     def train_without_peers(self) -> None:
-        """Makes later steps compute only the first data shard, as a single-process trial does."""
+        """Prepares for the single-process trial of `convoy new` and `convoy validate`, in which
+        Rust runs only the first data shard and there are no other workers.
+        """
 
     @abstractmethod
     def run_in_eval_mode(
@@ -160,6 +172,7 @@ class Replica(ABC):
     ) -> Any:
         """Calls `function` with the first argument of the script's `evaluate`. Leaves the buffers
         and *flags* (each module's `training` and each parameter's `requires_grad`) unchanged.
+        With ranks, `shard` selects the rank to run on. `seed` holds the arguments of `Seeder.seed`.
         """
 
     @abstractmethod
@@ -176,7 +189,9 @@ class Replica(ABC):
     def build(
         self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None
     ) -> list[Tensor]:
-        """Builds everything else. Returns the tensors that every step all-reduces."""
+        """Builds the model, the evaluation and the loaders. Returns the tensors that every step
+        all-reduces. `size_hint` is text about the shards' sizes, to add to a script's shape errors.
+        """
         script = self.script
         datasets = self.datasets
         datasets.size_hint = size_hint
@@ -193,6 +208,8 @@ class Replica(ABC):
         if self.is_bitwise and self.device.type != "cpu":
             prefer_native_roi_align()
         modules = script.modules()
+        # The script's Python objects. They are searched for random generators to seed, and the
+        # reproducibility checks watch them for changes.
         self.attributes = Attributes(
             {**roots, "dataset": datasets.training, "validation_dataset": datasets.validation},
             modules,
@@ -204,11 +221,14 @@ class Replica(ABC):
         dataset_roots = {"dataset": datasets.training, "validation_dataset": datasets.validation}
         script.warnings.extend(fork_warnings(Attributes(dataset_roots, modules)))
         sample_check = SampleCheck(datasets, modules, rules, self.warning_log.warn)
+        # This forks the loader processes, which inherit the datasets and the seeder as they are
+        # now. `ReadAhead` starts a thread, so it must come afterwards.
         self.loader = Loader(sample_check.load, loader_processes)
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
 
     def request_batch(self, is_training: bool, epoch: int, indexes: list[int]) -> Batch:
+        """Starts loading these samples, without waiting. Pass the result to `fetch`."""
         return self.submit(Request(is_training, epoch, indexes))
 
     def request_draws(self, epoch: int, position: int) -> tuple[Batch, list[int]]:
@@ -219,6 +239,7 @@ class Replica(ABC):
 
     def submit(self, request: Request) -> Batch:
         batch = self.loader.submit(request)
+        # When the batch is freed, its file is closed on the background thread.
         batch.close = self.read_ahead.close_later
         return batch
 
@@ -243,6 +264,7 @@ class Replica(ABC):
         self.warning_log.warn(warning)
 
     def fetch(self, source: BatchSource) -> Any:
+        """Waits for the batch, and returns a new copy of it on the device."""
         try:
             return self.read_ahead.fetch(source)
         except ConvoyError:
@@ -281,6 +303,7 @@ class Replica(ABC):
         return self.digest(tensors.values())
 
     def progress(self, step: int) -> Progress:
+        """The script's `progress` argument during `step`. The last epoch may be shorter."""
         length = self.steps_per_epoch
         ends_epoch = (step + 1) % length == 0 or step + 1 == self.steps
         return Progress(
@@ -292,12 +315,17 @@ class Replica(ABC):
         return torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
 
     def begin_evaluation(self, steps: int) -> None:
+        """Starts the evaluation after `steps` steps. Rust then calls `evaluate` for each batch and
+        `export_evaluation`, gathers all workers' exports, and calls `merge_evaluations` on each.
+        """
         # The evaluation gets the progress of the last step that was completed.
         self.script.provided["progress"] = self.progress(max(steps - 1, 0))
         self.evaluation.begin()
 
     def evaluate(self, source: BatchSource, shard: int, first_sample: int, samples: int) -> None:
-        """Adds a validation batch to the evaluation."""
+        """Adds a validation batch to the evaluation. `first_sample`, its position in the validation
+        set, determines its seed, which is thus the same on any worker and in every epoch.
+        """
         batch = self.fetch(source)
         self.evaluation.enter_shard(shard)
         results = self.run_in_eval_mode(
@@ -316,6 +344,7 @@ class Replica(ABC):
         save_images(images, steps, self.warning_log.warn_once)
 
     def call_evaluate(self, model: Any, batch: Any) -> Any:
+        """A script without `evaluate` gets its mean loss as the only metric."""
         script = self.script
         with torch.no_grad(), self.autocast():
             if "evaluate" in script.functions:

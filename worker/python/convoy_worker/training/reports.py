@@ -52,8 +52,9 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
 
 
 def save_model_files(script: Script) -> None:
-    """Saves the files that are needed besides the weights to load a Hugging Face model. Each worker
-    that reports saves them once, since earlier copies may be on a lost node.
+    """Saves the files that are needed besides the weights to load a Hugging Face model. The worker
+    that owns data shard 0 calls this in each evaluation. Every such worker saves them once, since
+    earlier copies may be on a lost node.
     """
     # Only the Hugging Face adapter sets this callback.
     if script.save_model_files:

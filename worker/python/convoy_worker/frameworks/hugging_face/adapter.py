@@ -2,6 +2,11 @@
 
 The Trainer's own training loop never runs. Instead, this module builds the functions that Convoy
 expects from a script, such as `model()`, `dataset()` and `loss()`, out of the Trainer's methods.
+`script.contract` lists those functions, and `script.takeover` has stopped the script at `train()`.
+
+Convoy calls `loss` once for each *data shard* (micro-batch) of a step, and runs the backward pass
+and the optimizer itself. It also forms the batches, so the Trainer's loaders are never iterated:
+they supply only their datasets, collate functions and settings, and optionally the sampler.
 """
 
 import copy
@@ -61,7 +66,8 @@ class Adapter:
         self.script = script
         self.trainer = call.trainer
         self.ignored_keys = call.arguments.get("ignore_keys_for_eval")
-        # A worker has one GPU, however many the machine has.
+        # A worker has one GPU, however many the machine has. The Trainer has multiplied its batch
+        # size by the number of GPUs, so undo that too.
         self.trainer.args._n_gpu = min(self.trainer.args.n_gpu, 1)
         self.trainer._train_batch_size = self.trainer.args.per_device_train_batch_size
         self.device_type: str = script.provided["device"].type
@@ -71,6 +77,7 @@ class Adapter:
         # Expose the collator as a global of the script, because Convoy searches the globals for
         # random generators to seed.
         vars(script.module)["data_collator()"] = self.train_loader.collate_fn
+        # `set_position` changes this in every step, which the reproducibility checks must ignore.
         script.ignored_objects.append(self.trainer.state)
         # What the script passes to `Trainer.log` during `loss`. The patch below fills it.
         self.logged: dict[str, Any] = {}
@@ -83,6 +90,7 @@ class Adapter:
                 "it without streaming=True"
             )
         sampler = sampler_of(self.train_loader)
+        # Convoy's own shuffling replaces a plain shuffle. Any other order needs `python.sampler`.
         is_plain_shuffle = (
             isinstance(sampler, data.RandomSampler)
             and len(sampler) == len(self.train_loader.dataset)
@@ -119,7 +127,9 @@ class Adapter:
         return model.train()
 
     def in_full_precision(self) -> Any:
-        """As in the Trainer, mixed precision applies only to the model's forward pass."""
+        """Turns off the autocast that Convoy puts around `loss` and `evaluate`. As in the Trainer,
+        mixed precision applies only to the model's forward pass, which `model` has wrapped.
+        """
         return torch.autocast(self.device_type, enabled=False)
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, dict[str, Any]]:
@@ -163,7 +173,8 @@ class Adapter:
         _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
         # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
         # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
-        # the loss divides by that count.
+        # the loss divides by that count. But the count is this shard's, not the whole step's, so a
+        # per-token loss is normalised within each shard.
         scale = 1
         if sums_accumulated_losses(trainer, items):
             scale = trainer.args.gradient_accumulation_steps
@@ -179,6 +190,9 @@ class Adapter:
             return self.predict(model, batch)
 
     def predict(self, model: Any, batch: Any) -> Mapping[str, Any]:
+        """Returns the batch's loss. `BatchOutputs` also carries its predictions and labels, which
+        Convoy gathers from all workers and passes to `compute_metrics` in the order of the samples.
+        """
         trainer = self.trainer
         # The third argument is `prediction_loss_only`.
         loss, predictions, labels = trainer.prediction_step(
@@ -236,6 +250,7 @@ def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
     """Whether the Trainer sums the micro-batch losses of a step instead of averaging them. It does
     so if it expects each loss to be divided by the step's total number of `items`.
     """
+    # Newer versions let a subclass state this. Otherwise, apply the Trainer's own rule.
     stated = getattr(trainer, "loss_is_scaled_for_ga", None)
     if stated is not None:
         return stated

@@ -1,6 +1,7 @@
 """Reads the *recipe* of a Hugging Face `Trainer`: its batch size, training length, precision and
 similar settings. Each is stated as the job spec key that replaces it, and settings that Convoy
-ignores are listed in warnings.
+ignores are listed in warnings. To *state* a key is to record it for `convoy new`, and to warn if
+the job's spec differs; see `Recipe`.
 """
 
 import math
@@ -11,6 +12,7 @@ import transformers
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names, sampler_of
 from convoy_worker.process.needed_keys import need
 
+# The TrainingArguments that have no effect in Convoy. Setting one causes a warning.
 UNUSED_ARGUMENTS = (
     "auto_find_batch_size",
     "bf16_full_eval",
@@ -23,6 +25,7 @@ UNUSED_ARGUMENTS = (
     "push_to_hub",
     "torch_compile",
 )
+# The methods of the Trainer that Convoy never calls. Overriding one causes a warning.
 UNUSED_METHODS = (
     "training_step",
     "evaluate",
@@ -55,6 +58,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         may_split=sampler_of(loader) is not loader.batch_sampler,
     )
     recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
+    # If the sampler has no length, assume that it takes each sample once.
     batches = batch_count(loader) or len(loader.dataset) / size
     # A pass is one of the Trainer's epochs.
     steps_per_pass = math.ceil(batches / accumulation)
@@ -63,8 +67,8 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     else:
         steps = math.ceil(arguments.num_train_epochs * steps_per_pass)
     recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
-    # Only suggest the seed. The script has already used it, so a different seed in the spec is not
-    # a conflict.
+    # Only suggest the seed to `convoy new`, without a warning if the spec differs. The script's
+    # seed still sets the initial weights, and the spec's sets the sample order and augmentation.
     need("training.seed", arguments.seed)
     precision = None
     if arguments.bf16:
@@ -98,6 +102,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
 
 
 def evaluation_interval(arguments: Any, steps: int) -> int | None:
+    """The steps between evaluations, or None for once per epoch. `steps` is the total length."""
     if arguments.eval_strategy != "steps":
         return None
     # A value below 1 is a fraction of all steps.

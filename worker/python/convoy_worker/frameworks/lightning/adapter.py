@@ -2,10 +2,14 @@
 
 Lightning's Trainer never runs. Instead, `Adapter` builds the functions that Convoy expects from a
 script, such as `model()`, `dataset()`, `loss()` and `evaluate()`, out of the module's hooks, and
-warns about hooks and settings that have no effect.
+warns about hooks and settings that have no effect. `forms.adapt` registers those functions.
+`MainAdapter` extends this class for a script that calls `Trainer.fit()` itself.
 
 With `python.ranks`, each data shard (a fixed part of the batch) acts as one `torch.distributed`
 *rank*, with its own copy of the module.
+
+Convoy calls `evaluate` for each validation batch of this worker. It then merges the objects from
+`metrics` across workers, and calls `summarize` on every worker. `validation` has the details.
 """
 
 import fcntl
@@ -55,7 +59,9 @@ class Adapter:
         if {"dataset", "collate"} <= script.functions.keys():
             self.collate = script.bind(script.functions["collate"], 1)
         self.utilities = hooks.imported_packages()[0].utilities
+        # Whether the script has its own `evaluate`. Otherwise, `forms.adapt` adds this class's.
         self.has_evaluate = "evaluate" in script.functions
+        # The stand-in that hooks see as `self.trainer`. With ranks, each rank gets a copy of it.
         strategy = SimpleNamespace(all_gather=self.all_gather, barrier=lambda *_: None)
         self.trainer = Trainer(
             current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy
@@ -103,8 +109,8 @@ class Adapter:
         path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
         with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
             fcntl.lockf(lock, fcntl.LOCK_EX)
-            # Only the first process prepares the data, so keep this from advancing its random
-            # generators.
+            # Only the first process finds anything to prepare. Restore the random generators
+            # afterwards, so that it goes on to draw the same numbers as the others.
             with self.utilities.seed.isolate_rng(include_cuda=False):
                 owner.prepare_data()
             owner.setup("fit")
@@ -122,6 +128,7 @@ class Adapter:
 
     @cached_property
     def module(self) -> Any:
+        """The module that is trained. With ranks it never is; see `module_for_rank`."""
         module = self.builders.module()
         if not isinstance(module, hooks.module_types()):
             raise ScriptError(
@@ -173,7 +180,9 @@ class Adapter:
         return module
 
     def find_split(self, source: Any, hook: str) -> Split | None:
-        """The data of `source`, or else of the data module's or the module's `hook`."""
+        """If `source` is a Dataset or DataLoader, returns its data. Otherwise calls `hook` on the
+        data module, or on the module if the data module lacks it.
+        """
         if source is None or isinstance(source, hooks.data_module_types()):
             owner = self.source if overrides(self.source, hook) else self.module
             source = loaders.call_loader_hook(owner, hook)
@@ -216,6 +225,7 @@ class Adapter:
         return self.validation_split.collate(samples)
 
     def model(self, steps_per_epoch: int) -> Any:
+        """The script's `model()`. With ranks, it runs each time that a rank is built."""
         self.trainer.num_training_batches = steps_per_epoch
         self.trainer.max_steps = self.script.steps
         self.trainer.estimated_stepping_batches = self.script.steps
@@ -232,6 +242,7 @@ class Adapter:
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         optimizer, schedulers = parse_automatic(self.script, model.configure_optimizers())
+        # The module's `self.optimizers()` and `self.lr_schedulers()` read these attributes.
         model.trainer.optimizers = [optimizer]
         model.trainer.strategy._lightning_optimizers = model.trainer.optimizers
         model.trainer.lr_scheduler_configs = [SimpleNamespace(**options) for options in schedulers]
@@ -239,6 +250,7 @@ class Adapter:
 
     @cached_property
     def module_metrics(self) -> dict[str, Any]:
+        """The torchmetrics objects in the module, by their paths."""
         for child in self.module.modules():
             if isinstance(child, MetricCollection):
                 # Members of a compute group share one state, which can't be merged member by
@@ -258,7 +270,9 @@ class Adapter:
         return progress
 
     def enter(self, model: Any, progress: Progress, training: bool) -> None:
-        """Updates the stand-in trainer before a training or validation hook runs."""
+        """Updates the stand-in trainer before a training or validation hook runs, and discards the
+        values that earlier validation hooks have logged.
+        """
         progress = self.epoch_progress(progress)
         # Validation follows the step, so it sees the step as completed.
         global_step = progress.step if training else progress.step + 1
@@ -289,8 +303,8 @@ class Adapter:
         return after.on_after_batch_transfer(batch, loader_index)
 
     def reset_training_metrics(self) -> None:
-        """Resets the training metrics, which would otherwise keep accumulating this worker's
-        shards.
+        """Resets the metrics that a training step has updated. They would otherwise accumulate
+        whichever shards this worker has computed, and so depend on the number of workers.
         """
         for metric in self.module_metrics.values():
             if metric.update_called:
@@ -299,6 +313,7 @@ class Adapter:
     def loss(self, model: Any, batch: Any, progress: Progress) -> Any:
         self.enter(model, progress, training=True)
         step_in_epoch = progress.step % self.epoch_progress(progress).steps_per_epoch
+        # Lightning counts each accumulated batch. All shards of a step get the index of its first.
         batch_index = step_in_epoch * model.trainer.accumulate_grad_batches
         with self.logs.collecting_values() as values:
             output = call_step(model.training_step, self.transfer(model, batch), batch_index)
@@ -313,11 +328,16 @@ class Adapter:
         return values | {"loss": loss}
 
     def skip_loss(self, progress: Progress) -> None:
-        """Advances the trainer as `loss` would, on a worker that computes no loss in this step."""
+        """Advances the trainer as `loss` would, on a *spare* (a worker without data shards). It
+        computes no loss, but still runs the optimizer and schedulers, which may read the trainer.
+        """
         self.enter(self.module, progress, training=True)
         self.trainer.global_step += 1
 
     def evaluate(self, model: Any, batch: Any, progress: Progress) -> None:
+        """Runs `validation_step`. Returns nothing, since its results go into `self.records` and
+        the module's metrics.
+        """
         self.enter(model, progress, training=False)
         # `Evaluation` resets all metrics, and so the records, between data shards.
         starts_shard = not self.records.batches
@@ -327,11 +347,12 @@ class Adapter:
         def step() -> None:
             call_step(model.validation_step, self.transfer(model, batch), 0)
 
-        # The check is slow, so it covers only each shard's first batch.
+        # The check for changed attributes is slow, so it covers only each shard's first batch.
         checks_attributes = starts_shard and overrides(model, "on_validation_epoch_end")
         collected = run_validation_step(model, step, checks_attributes)
         logged = []
         for value in self.logs.validation_values:
+            # As in Lightning, infer the batch size if `self.log` was not given one.
             weight = value.weight or self.utilities.data.extract_batch_size(batch)
             logged.append(value._replace(weight=weight))
         self.records.update(logged, collected)
@@ -343,6 +364,7 @@ class Adapter:
         has_hook = overrides(self.module, "on_validation_epoch_end")
         module = self.module
         if has_hook and self.script.has_ranks:
+            # The hook needs the trained weights. The rank is restored before its next step.
             module = self.script.state_of_rank_zero()["model"]
         self.enter(module, progress, training=False)
         results = reduce_logged(self.records.logged_values(), self.module_metrics)

@@ -1,7 +1,9 @@
 """Saves the plain attributes of a LightningModule as part of the training state of its rank.
 
 With manual optimization, these attributes hold what a hand-written loop would keep in variables:
-counters, per-epoch flags, the outputs of steps, or an image pool.
+counters, per-epoch flags, the outputs of steps, or an image pool. The module's own `state_dict`
+omits them, so they would be lost when a rank (one copy of the module) moves to another worker, is
+rolled back, or resumes from a checkpoint.
 """
 
 import copy
@@ -30,9 +32,17 @@ MAX_INITIAL_LENGTH = 4096
 
 
 class ModuleAttributes:
-    """Saves the attributes that consist of numbers, strings, tensors and arrays; ignores others."""
+    """An entry of a rank's state, whose `state_dict` Convoy calls after every step.
+
+    It saves the *storable* attributes, which consist of numbers, strings, tensors and arrays, and
+    only those that differ from their values at the end of `setup()`. It merely lists `objects`,
+    which `ManualOptimization.setup` adds to the rank's state. All other attributes are ignored.
+    """
 
     def __init__(self, module: Any, global_ids: set[int]) -> None:
+        """`global_ids` identifies the objects that the script's globals refer to. A worker's ranks
+        share those, so they must not be restored in place.
+        """
         # This is the module's own `__dict__`, so changing it changes the module.
         self.attributes: dict[str, Any] = vars(module)
         # Leave out Lightning's own attributes, the hyperparameters, and long data.
@@ -43,14 +53,15 @@ class ModuleAttributes:
         }
         self.excluded.update(name for name, value in self.attributes.items() if is_long(value))
         own = self.own_attributes()
-        # `initial` holds the storable attributes as of `setup()`, and `initial_arrays` copies of
-        # the tensors and arrays among them.
+        # `initial` holds the storable attributes of `setup()`: the objects themselves, which a step
+        # may change in place. `initial_arrays` has copies of the tensors and arrays among them.
         self.initial = {name: value for name, value in own.items() if is_storable(value)}
         self.initial_arrays = {
             name: copy_of(value)
             for name, value in self.initial.items()
             if isinstance(value, Tensor) or is_array(value)
         }
+        # Computes the differences from `initial`, and restores values into the original objects.
         self.values = StateValues(StateParts(self.initial), global_ids)
         # Objects that the rank's state can save directly, such as those with their own
         # `state_dict()`.
@@ -84,6 +95,7 @@ class ModuleAttributes:
         return names
 
     def state_dict(self) -> dict[str, Any]:
+        """Returns the differences from `setup()`, in the format of `StateValues.describe`."""
         # A step may have changed an initial container in place.
         unstorable = [name for name, value in self.initial.items() if not is_storable(value)]
         if unstorable:
@@ -95,8 +107,8 @@ class ModuleAttributes:
         # The attributes that are to be saved, by name. The path "" is the top-level container.
         # Deleting from this dict changes `described`.
         changed = described["values"][""]
-        # Leave out unchanged arrays, so that a fork of the job computes such constants from its own
-        # parameters.
+        # `describe` includes every tensor and array. Leave out the unchanged ones, so that a *fork*
+        # (a new job that starts from this job's checkpoint) computes them from its own parameters.
         for name, initial in self.initial_arrays.items():
             current = changed[name]
             is_same_object = current is self.initial[name]
@@ -108,10 +120,12 @@ class ModuleAttributes:
         changed = described["values"][""]
         # An array that `state_dict` left out gets its initial content back.
         arrays = {name: copy_of(initial) for name, initial in self.initial_arrays.items()}
+        # `restore` writes the values into this dict, from which they are copied to the module.
         entries = dict(self.initial)
         self.values.restore(StateParts(entries), described | {"values": {"": arrays | changed}})
         # Remove the storable attributes, including any that a step has added, and set the restored
-        # ones. An attribute that remains is overwritten only if it was saved.
+        # ones. An attribute that remains now holds something that can't be stored, so it is
+        # overwritten only if a value was saved for it, and not merely with its initial value.
         for name in self.storable():
             del self.attributes[name]
         for name, value in entries.items():

@@ -1,5 +1,7 @@
 """Finds the module and the data of a Lightning script whose `__main__` block does not run, by
 looking at its globals and its source. Warns of what that block would have done besides.
+
+The source is only parsed, to find calls such as `Trainer(...)` whose arguments Convoy never sees.
 """
 
 import ast
@@ -41,6 +43,7 @@ class Discovery:
         self.classes = {name: value for name, value in members if isinstance(value, type)}
 
     def find_builders(self) -> Builders:
+        # If the spec's [data] table supplies the data, don't look for a data module.
         data_types = () if self.script.has_data else data_module_types()
         builders = Builders(
             module=self.find_builder("model", module_types()),
@@ -53,7 +56,8 @@ class Discovery:
 
     def find_builder(self, function: str, bases: tuple[type, ...]) -> Callable[[], Any]:
         """Returns the script's `function` if it exists, or else its only subclass of `bases`, or
-        else a function that returns None.
+        else a function that returns None. `Script.bind` fills in the arguments of the function or
+        constructor from `python.parameters` and their defaults.
         """
         builder: Any = vars(self.script.module).get(function)
         if is_function(builder):
@@ -122,7 +126,9 @@ class Discovery:
         return names
 
     def calls_of(self, name: str) -> list[ast.Call]:
-        """The calls in the script's source of the form `name(...)` or `name.method(...)`."""
+        """The calls in the script's source of the form `name(...)` or `name.method(...)`, with or
+        without a prefix such as `pl.`.
+        """
         return [call for call in self.calls if name in ast.unparse(call.func).split(".")[-2:]]
 
 

@@ -15,6 +15,7 @@ def adapt(script: Script) -> None:
     """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
     adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
     functions = script.functions
+    # With ranks, pass the module to `evaluate`, and not the whole state dict of the rank.
     script.select_evaluated = lambda state: state["model"]
     if script.form == "step":
         manual = ManualOptimization(adapter)

@@ -1,5 +1,8 @@
 """Takes the dataset, the collate function and the sampler out of a Lightning script's DataLoaders.
 Convoy forms the batches itself, so it warns of a loader's other settings.
+
+By default, Convoy takes every sample once per epoch, in its own order. It uses the training
+loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`).
 """
 
 from collections.abc import Callable
@@ -85,10 +88,13 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
 
 
 def training_sampler(split: Split, dataset: Any) -> Any:
-    """The result of `sampler()` for a job with `python.sampler`."""
+    """The result of `sampler()` for a job with `python.sampler`. Such a job needs a sampler, so a
+    loader without a special one gets a plain shuffle, as it would without that key.
+    """
     sampler = None if split.loader is None else sampler_of(split.loader)
     if sampler is None or takes_each_sample_once(sampler, dataset):
         return data.RandomSampler(dataset)
+    # A batch sampler may wrap a distributed one.
     inner_sampler = getattr(sampler, "sampler", sampler)
     if getattr(inner_sampler, "num_replicas", 1) > 1:
         raise ScriptError(
@@ -99,6 +105,9 @@ def training_sampler(split: Split, dataset: Any) -> Any:
 
 
 def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
+    """Whether Convoy's own order can replace the sampler. That includes a DistributedSampler over
+    all ranks, since Convoy divides the samples among the ranks itself.
+    """
     if type(sampler) is data.DistributedSampler:
         # `get_world_size` would warn, as if the script had called it.
         world: Any = torch.distributed.group.WORLD

@@ -14,6 +14,11 @@ from convoy_worker.process.errors import ScriptError
 
 
 class Logs:
+    """One object receives the calls of all modules on a worker. Training values are kept by rank,
+    because with `python.ranks` a worker's ranks (copies of the module) take turns within a step.
+    Validation runs one rank at a time, so one list suffices.
+    """
+
     def __init__(
         self, trainer: Trainer, has_ranks: bool, find_metrics: Callable[[], dict[str, Metric]]
     ) -> None:
@@ -21,7 +26,7 @@ class Logs:
         self.trainer = trainer
         self.has_ranks = has_ranks
         self.find_metrics = find_metrics
-        # What the current validation hook has logged.
+        # What the current validation hook has logged. `Adapter.enter` empties it.
         self.validation_values: list[LoggedValue] = []
         # What each rank has logged in its current training step.
         self.training_values: dict[int, dict[str, Any]] = {}
@@ -42,6 +47,7 @@ class Logs:
         # `reduce_fx` is a name such as "max", or a function such as `torch.max`.
         reduction = getattr(reduce_fx, "__name__", reduce_fx)
         if isinstance(value, Metric):
+            # Record only where the metric is. It is computed after all workers' states are merged.
             logged = LoggedValue(name, "metric", self.path_of(name, value), 1)
         elif reduction in ("mean", *REDUCTIONS):
             logged = LoggedValue(name, reduction, float(value), batch_size)

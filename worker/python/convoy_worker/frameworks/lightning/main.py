@@ -1,5 +1,12 @@
 """Adapts a Lightning script that calls `Trainer.fit()` itself. Convoy intercepts that call, and
 takes from it the module, the data and the training settings (the *recipe*).
+
+There are two trainers here. `call.trainer` is the script's real Trainer, which is only read.
+`self.trainer` is the stand-in that hooks see.
+
+There are also two kinds of epoch. Lightning's is a *pass* over the training data, and Convoy's is
+the interval between two evaluations. They differ only if the job uses `training.steps`. This class
+then converts between them, so that hooks and schedulers still count passes.
 """
 
 import copy
@@ -27,12 +34,13 @@ class MainAdapter(Adapter):
 
     def __init__(self, script: Script, call: TrainerCall) -> None:
         self.call = call
-        # The number of steps in one of the Trainer's epochs. It is set only if the job uses
-        # `training.steps`, because a Convoy epoch is then an evaluation interval instead.
+        # The number of steps in a pass, or None if no conversion is made. `read_training_loader`
+        # sets it when Convoy opens the dataset, which is before `model` and `optimizer` run.
         self.steps_per_pass: int | None = None
         super().__init__(script)
         if not script.has_ranks:
-            # A module may derive the length of its schedule from these.
+            # A module may derive the length of its schedule from these. With ranks, every data
+            # shard appears as a device of its own instead; see `rank_trainer`.
             self.trainer.accumulate_grad_batches = call.trainer.accumulate_grad_batches
             self.trainer.num_devices = devices_per_node(call)
             self.trainer.num_nodes = node_count(call)
@@ -48,6 +56,7 @@ class MainAdapter(Adapter):
             )
 
     def find_builders(self) -> Builders:
+        """Takes the module and the data from the arguments of `fit()`."""
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
@@ -114,6 +123,7 @@ class MainAdapter(Adapter):
         # Lightning counts batches here, and each of Convoy's steps is one accumulation of several.
         module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
         if self.steps_per_pass:
+            # `set_up` has stored the number of Convoy's epochs, but hooks expect that of passes.
             module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
         return module
 
@@ -126,6 +136,7 @@ class MainAdapter(Adapter):
             # The number of steps between two updates of the scheduler.
             period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
             if isinstance(options["scheduler"], ReduceLROnPlateau):
+                # It needs a validation metric, so it can step only at the end of a Convoy epoch.
                 evaluations_per_update = max(round(period / evaluation_steps), 1)
                 options.update(interval="epoch", frequency=evaluations_per_update)
                 if period % evaluation_steps:

@@ -34,8 +34,9 @@ class ManualOptimization:
         enter_training_mode(self.adapter.script, module)
         optimizers, schedulers = parse_manual(module.configure_optimizers())
         trainer = module.trainer
-        # Don't overlap the reduction with the backward pass, since each pass may reach only some of
-        # the networks. As in Lightning, buffers are not synchronized between ranks.
+        # This takes the place of DDP: a backward pass between `arm` and `disarm` averages the
+        # gradients over all ranks. Don't overlap that with the pass, since each pass may reach only
+        # some of the networks. As in Lightning, buffers are not synchronized between ranks.
         average = GradientAverage(module, overlaps=False)
 
         def backward(loss: Tensor, _optimizer: Any, *arguments: Any, **options: Any) -> None:
@@ -61,12 +62,14 @@ class ManualOptimization:
             "model": module,
             "optimizers": optimizers,
             "schedulers": schedulers,
+            # Saves the module's plain attributes, such as counters, through its `state_dict`.
             "attributes": attributes,
             # The module's attributes that are objects, such as an image pool. No code looks up this
             # key: `StateParts` walks the whole dict, and saves them under paths like `self.pool`.
             "self": dict(attributes.objects),
             # As in Lightning, this counts the updates of all optimizers together.
             "global_step": 0,
+            # The number of epochs for which `on_train_epoch_start` has run.
             "started_epochs": 0,
         }
 
@@ -105,7 +108,9 @@ class ManualOptimization:
 
 
 def logged_loss(values: dict[str, Any]) -> Any:
-    """The logged value named "loss", or else the first whose name contains that word."""
+    """The loss to report if `training_step` returns none: the logged value named "loss", or else
+    the first whose name contains that word. No gradient is computed from it.
+    """
     losses = {
         name: value
         for name, value in values.items()
@@ -118,7 +123,7 @@ def logged_loss(values: dict[str, Any]) -> Any:
 
 def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:
     """Runs the epoch hooks. `on_train_epoch_end` is delayed until here, because it must follow the
-    evaluation, which runs between steps.
+    evaluation, which runs between steps. It therefore never runs for the last epoch.
     """
     trainer = module.trainer
     if ends_previous:

@@ -33,7 +33,9 @@ def parse_automatic(script: Script, configured: Any) -> tuple[Any, list[dict[str
 
 
 def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str, Any]:
-    """`given` is a scheduler, or a dict with a scheduler and its options."""
+    """`given` is a scheduler, or a dict with a scheduler and its options. The default interval and
+    frequency are Lightning's.
+    """
     options = {"scheduler": given, "interval": "epoch", "frequency": 1, "monitor": monitor}
     if isinstance(given, dict):
         unknown_keys = sorted(given.keys() - options.keys())
@@ -44,7 +46,9 @@ def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str
 
 
 def parse_manual(configured: Any) -> tuple[list[Any], list[Any]]:
-    """Returns all optimizers, and all schedulers without their options."""
+    """Returns all optimizers and all schedulers. Options such as "interval" are dropped, because
+    with manual optimization the module steps its schedulers itself.
+    """
     entries = as_list(configured)
     optimizers = []
     schedulers = []

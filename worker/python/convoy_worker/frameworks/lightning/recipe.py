@@ -1,6 +1,7 @@
 """Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
 similar settings. The `state*` methods declare each one as the job spec key that replaces it, and
-warn about settings that Convoy ignores.
+warn about settings that Convoy ignores. Declaring a key does not change the running job: it records
+the key for `convoy new`, and warns if the job's spec differs; see `Recipe`.
 
 A *pass* is one of the Trainer's epochs, that is, one pass over the training data.
 """
@@ -53,7 +54,8 @@ class LightningRecipe:
         self.recipe = recipe
         self.call = call
         self.module = module
-        # Options are removed as they are handled. Any that remain are reported as having no effect.
+        # `call.options` has only those arguments of the Trainer that differ from their defaults.
+        # Each is removed from this copy as it is handled. `state` warns of any that remain.
         self.options = {
             name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS
         }
@@ -113,6 +115,8 @@ class LightningRecipe:
                 "the Trainer sets no usable max_epochs or max_steps, so training defaults to "
                 f"{DEFAULT_EPOCHS} epochs"
             )
+        # `steps_per_pass` is None if the sampler has no length. Epochs can't be converted to steps
+        # then, so max_steps applies if it is set, and max_epochs otherwise.
         if steps_per_pass is None and not limits:
             self.recipe.state("training.epochs", epochs)
             return
@@ -142,7 +146,10 @@ class LightningRecipe:
         return max(steps, 1)
 
     def state_update(self) -> None:
-        """States the precision and the gradient clipping."""
+        """States the precision and the gradient clipping. Unsupported values stay in `options`, and
+        so cause a warning. That includes f16 with manual optimization, for which Convoy would have
+        to scale the loss in an update that it does not run.
+        """
         precision = str(self.options.get("precision", "32"))
         if precision in ("32", "32-true"):
             self.recipe.state_optional("training.precision", None)
@@ -180,7 +187,7 @@ class LightningRecipe:
             callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)
         ]
         # A job ranks its epochs by a single metric, both for early stopping and for the best
-        # checkpoint.
+        # checkpoint. The stoppers come first, so that their metric is the one that is used.
         monitored = [(callback.monitor, callback.mode) for callback in stoppers + of_validation]
         rankings = list(dict.fromkeys(monitored))  # Removes duplicates, and keeps the order.
         if rankings:
@@ -207,6 +214,8 @@ class LightningRecipe:
             self.recipe.script.warn_of(
                 "these arguments of EarlyStopping have no effect", thresholds
             )
+        # Convoy's own features replace these callbacks, so they cause no warning. Nor does
+        # SaveConfigCallback, which LightningCLI adds by itself.
         replaced = (
             kinds.EarlyStopping,
             kinds.ModelCheckpoint,

@@ -1,4 +1,10 @@
-"""The stand-ins for Lightning's Trainer and Strategy, which a module sees as `self.trainer`."""
+"""The stand-ins for Lightning's Trainer and Strategy, which a module sees as `self.trainer`.
+
+`Adapter` creates one `Trainer`, and updates its counters before hooks run. With `python.ranks`,
+each data shard (a fixed part of the batch) acts as a `torch.distributed` *rank* with its own
+module, and `rank_trainer` gives that module its own `Trainer` and a `Strategy`. `Rank.current` is
+the rank that this worker is running, and `Rank.world` describes all of them.
+"""
 
 import contextlib
 from collections.abc import Callable
@@ -29,6 +35,7 @@ class Trainer(SimpleNamespace):
     on_rank_read: Callable[[str], None] | None = None
 
     def __getattr__(self, name: str) -> Any:
+        """Runs only for an attribute that is not set. `rank_trainer` sets the real ranks."""
         if name in ("global_rank", "local_rank", "node_rank"):
             if self.on_rank_read:
                 self.on_rank_read(name)
@@ -55,7 +62,8 @@ class Trainer(SimpleNamespace):
 
 class Strategy(SimpleNamespace):
     """The Strategy of one rank. Its collectives communicate only during training. In
-    validation, each rank runs alone, and `on_validation_epoch_end` already sees all results.
+    validation, each rank runs alone, because ranks may have different numbers of batches, and
+    `on_validation_epoch_end` already sees all results.
     """
 
     def __init__(self, trainer: Any, module: Any) -> None:
@@ -97,7 +105,9 @@ class Strategy(SimpleNamespace):
 
 
 def rank_trainer(shared: Any, module: Any) -> Any:
-    """Copies `shared`, the trainer that the data module sees, and adapts it to the current rank."""
+    """Copies `shared`, the trainer that the data module sees, and adapts it to the current rank.
+    Each rank appears as a node with one device, whichever worker runs it.
+    """
     package = lightning_package(module)
     logger = package.loggers.logger.DummyLogger()
     # Lightning 2.1.0 has only the older name.

@@ -1,5 +1,10 @@
 """Combines what a LightningModule logs and collects during validation on all workers, as if one
 process had seen all batches.
+
+To *collect* is to append to a list attribute, as in `self.outputs.append(...)`, for use in
+`on_validation_epoch_end`. After each batch, `run_validation_step` takes those items out of the
+module, and the adapter stores them in `Records` with the logged values. Once Convoy has merged the
+records of all workers, `end_validation` puts the complete lists back for that hook.
 """
 
 from collections.abc import Callable
@@ -39,7 +44,8 @@ class LoggedValue(NamedTuple):
 
 class Records(Metric):
     """Holds what each validation step logged and collected. It is a Metric so that Convoy merges it
-    across workers like any other.
+    across workers like any other: `Evaluation` resets it after each data shard (a fixed part of the
+    data), and finally concatenates the `batches` of all shards in order.
     """
 
     __hash__ = object.__hash__  # Metric's own hash fails on nested lists.
@@ -78,7 +84,8 @@ def run_validation_step(
     module: Any, step: Callable[[], None], checks_attributes: bool
 ) -> dict[str, list[Any]]:
     """Runs `step`. List attributes that start empty collect outputs for on_validation_epoch_end, so
-    this empties them again and returns their items. Changes to other attributes are an error.
+    this empties them again and returns their items. With `checks_attributes`, a change to any other
+    attribute is an error.
     """
     before = own_attributes(module) if checks_attributes else None
     empty_lists = [name for name, value in vars(module).items() if is_empty_list(value)]
@@ -104,7 +111,8 @@ def is_empty_list(value: Any) -> bool:
 
 def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
     """Runs on_validation_epoch_end with the lists that all workers collected. Returns the names of
-    the attributes that the hook changed.
+    the attributes that the hook changed and the metrics that it updated, for a warning: those
+    changes are not saved. A change to the weights or the learning rate is an error.
     """
     lists: dict[str, list[Any]] = {}
     for _, collected in records.batches:
@@ -136,7 +144,7 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
 
 
 def summarize_state(module: Any) -> list[Any]:
-    """A summary that changes with any learning rate, weight or buffer."""
+    """A cheap value to compare, which changes with any learning rate, weight or buffer."""
     summary = []
     for optimizer in module.trainer.optimizers:
         summary += [group.get("lr") for group in optimizer.param_groups]
