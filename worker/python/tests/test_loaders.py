@@ -80,6 +80,7 @@ def load(
     keeps_comparing=True,
     collate=list,
     wrap=lambda dataset: dataset,
+    key_of=None,
 ):
     """The last samples in each of three epochs, and the warnings if there are no loaders."""
     dataset = Samples(data, read)
@@ -98,10 +99,11 @@ def load(
     loader = Loader(check.load, loaders)
     requests = itertools.product(range(3), range(SAMPLES - 3 * BATCH, SAMPLES, BATCH))
     # One at a time, so that a shared offset is wrong every time.
-    batches = [
-        loader.submit(Request(is_training, epoch, list(range(start, start + BATCH))))()
-        for epoch, start in requests
-    ]
+    batches = []
+    for epoch, start in requests:
+        indexes = list(range(start, start + BATCH))
+        keys = [key_of(index) for index in indexes] if key_of else None
+        batches.append(loader.submit(Request(is_training, epoch, indexes, keys=keys))())
     assert loaders or dataset.epochs_set == [0, 1, 2], dataset.epochs_set
     return [sample for batch in batches for sample in batch], warnings
 
@@ -189,6 +191,16 @@ def erase(values):
 
 def erase_sample(self, index):
     return erase(self.data[index])
+
+
+def test_changes_in_place_are_refused_with_keys_that_are_not_integers():
+    def move_box(self, key):
+        # The random number hides the change from a comparison of two reads.
+        self.data[key[0]]["box"][0] += 1
+        return self.data[key[0]], random.SystemRandom().random()
+
+    annotations = [{"box": [0, 0, 1, 1]} for _ in range(SAMPLES)]
+    assert_refused(annotations, move_box, is_bitwise=False, key_of=lambda index: (index, "view"))
 
 
 def test_changes_in_place_are_refused():

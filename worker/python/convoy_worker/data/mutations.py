@@ -97,6 +97,19 @@ class Watch:
         return changes
 
 
+def halves(request: Request, dataset_length: int) -> tuple[Request, Request]:
+    """Requests for the samples at the even and at the odd positions of a batch."""
+    if len(request.indexes) == 1:
+        # There is no odd half, so use the next sample. No such key can be made up, though.
+        return request, request._replace(indexes=[(request.indexes[0] + 1) % dataset_length])
+
+    def half(start: int) -> Request:
+        keys = request.keys[start::2] if request.keys else None
+        return request._replace(indexes=request.indexes[start::2], keys=keys)
+
+    return half(0), half(1)
+
+
 class Search:
     """Makes extra reads from a dataset to see what they change. Errors in them are ignored."""
 
@@ -152,11 +165,10 @@ class Search:
         self.read_variant(request._replace(indexes=new_indexes))
         early = watch.changes()
         # Read the even and the odd half of the batch separately, and see what each half changes.
-        self.read_repeatedly(request._replace(indexes=request.indexes[::2]))
+        even_half, odd_half = halves(request, len(dataset))
+        self.read_repeatedly(even_half)
         even = watch.changes()
-        # A batch of one sample has no odd half, so use the next sample of the dataset.
-        odd_indexes = request.indexes[1::2] or [(request.indexes[0] + 1) % len(dataset)]
-        self.read_repeatedly(request._replace(indexes=odd_indexes))
+        self.read_repeatedly(odd_half)
         odd = watch.changes()
         after = self.read_steadily(request)
         resized = even.resized | odd.resized
