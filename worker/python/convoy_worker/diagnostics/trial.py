@@ -2,6 +2,8 @@
 step and saves its state, and then a fresh process must continue from that state with bit-identical
 results. A *probe* holds digests of one data shard's batch and of what the model computes from it.
 *Drift* is a change to Python attributes that are not part of the saved state; see `checks`.
+
+The trial also gathers what `convoy new` needs to choose a batch size.
 """
 
 import contextlib
@@ -16,6 +18,7 @@ from convoy_worker.data.datasets import BatchSource
 from convoy_worker.data.loading import Request
 from convoy_worker.diagnostics.batch_advice import bytes_per_sample
 from convoy_worker.diagnostics.checks import Checks, Probe, batch_digest
+from convoy_worker.diagnostics.inspection import ShardInStep
 from convoy_worker.process.errors import RANDOMNESS_CURE, ScriptError, list_names
 from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
 from convoy_worker.script.attributes import container_of, differences
@@ -85,26 +88,31 @@ class Trial:
 
     def compare(self, probe: Probe) -> None:
         """Compares this fresh process with the earlier one. Raises an error if they disagree."""
-        checks, earlier, fresh = self.checks, self.earlier, self.observe(probe)
-        different = differences(earlier["attributes"], fresh["attributes"])
+        earlier = self.earlier
+        fresh = self.observe(probe)
+        differing = differences(earlier["attributes"], fresh["attributes"])
+        drifted = [path for path in differing if path in earlier["drift"] or path in fresh["drift"]]
         # Suspect the attributes that training has changed. Others that differ, such as a start
         # time, are suspected only if there are no such attributes.
-        changed = [path for path in different if path in earlier["drift"] or path in fresh["drift"]]
-        is_equal = earlier["probe"] == probe
-        suspects = changed or different
-        checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else suspects)
-        # In "fast", a GPU may give other gradients each time.
-        if (
-            is_equal
-            and earlier["state"] != fresh["state"]
-            and (self.replica.is_bitwise or self.replica.device.type == "cpu")
-        ):
-            # An empty probe makes the error name the weights and the optimizer's state.
-            raise checks.fault(WHEN, [{}], suspects)
+        suspects = drifted or differing
+
+        probes = [earlier["probe"], probe]
+        if earlier["probe"] != probe:
+            # This is an error in "bitwise" mode, and a warning in "fast".
+            self.checks.judge(WHEN, probes, suspects)
+        else:
+            # With equal probes, this only warns that the attributes will differ between workers.
+            self.checks.judge(WHEN, probes, drifted)
+            # In "fast", a GPU may give other gradients each time.
+            is_deterministic = self.replica.is_bitwise or self.replica.device.type == "cpu"
+            if is_deterministic and earlier["state"] != fresh["state"]:
+                # Given no batch and no result, `fault` blames the weights and the optimizer.
+                raise self.checks.fault(WHEN, [{}], suspects)
+
         if names := differences(earlier["start"], fresh["start"]):
             raise ScriptError(
                 "two processes start with different values for "
-                f"{list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}"
+                f"{list_names([*names, *map(container_of, differing)])}\n{RANDOMNESS_CURE}"
             )
         self.check_set_epoch()
 
@@ -156,7 +164,8 @@ class Trial:
         self, source: BatchSource, step: int, samples: int
     ) -> tuple[int | None, int | None, int]:
         """The batch size that the script states, and the memory of a sample and of the weights."""
-        inspection = self.checks.inspection(source, (step, 0, samples, samples))
+        only_shard = ShardInStep(step, shard=0, samples=samples, step_samples=samples)
+        inspection = self.checks.inspection(source, only_shard)
         return (
             stated_batch(self.replica.script, self.replica.data_shards),
             bytes_per_sample(inspection),

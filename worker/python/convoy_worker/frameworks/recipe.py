@@ -24,16 +24,16 @@ STANDARD_METRICS = ("loss", "accuracy")
 
 
 class Recipe:
-    """The `state*` methods declare settings ("state" is a verb here). They never change the running
-    job, which follows its spec: they only record a key with `need`, for `convoy new` to write into
-    the spec that it generates, and add warnings.
+    """Declares the settings of a Trainer as keys of the spec. This never changes the running
+    job, which follows its spec: it only records a key with `need`, for `convoy new` to write into
+    the spec that it generates, and adds warnings.
     """
 
     def __init__(self, script: Script) -> None:
         self.script = script
         self.tables = {"python": script.python, "training": script.training}
 
-    def state(self, key: str, value: object) -> None:
+    def declare(self, key: str, value: object) -> None:
         """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
         If an existing spec has a different value, that takes precedence, with a warning.
         """
@@ -47,10 +47,10 @@ class Recipe:
                 f"{spec_state}. The spec takes precedence, so change it to match the Trainer"
             )
 
-    def state_optional(self, key: str, value: object | None) -> None:
+    def declare_optional(self, key: str, value: object | None) -> None:
         """None means that the Trainer has this setting turned off."""
         if value is not None:
-            self.state(key, value)
+            self.declare(key, value)
             return
         table, name = key.split(".")
         given = self.tables[table].get(name)
@@ -60,13 +60,13 @@ class Recipe:
                 "use; remove the key to match it"
             )
 
-    def state_drop_last(self, drops_last: bool, size: int | None) -> None:
+    def declare_drop_last(self, drops_last: bool, size: int | None) -> None:
         """A batch `size` of 1 also needs `drop_last`. Without it, Convoy spreads an epoch's samples
         evenly over all shards, and requires MIN_SHARD_SAMPLES in each.
         """
-        self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
+        self.declare_optional("training.drop_last", True if drops_last or size == 1 else None)
 
-    def state_batch(
+    def declare_batch(
         self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool
     ) -> None:
         """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
@@ -87,9 +87,10 @@ class Recipe:
         # or else as many as possible.
         sufficient = [parts for parts in divisors if parts * batches_per_step >= shards]
         parts = sufficient[0] if sufficient else divisors[-1]
-        # Not `state`: a different number needs a warning only if it changes the shard size (below).
+        # Not `declare`: a different number needs a warning only if it changes the shard size
+        # (below).
         need("training.data_shards", parts * batches_per_step)
-        self.state("training.global_batch", size * batches_per_step)
+        self.declare("training.global_batch", size * batches_per_step)
         shard_size = self.shard_size()
         has_batch_norm = any(
             isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules()
@@ -120,7 +121,7 @@ class Recipe:
                 "metric depends on batch size or padding"
             )
 
-    def state_length(
+    def declare_length(
         self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None
     ) -> None:
         """Declares the length in epochs if possible, or else in steps. A *pass* is one of the
@@ -130,16 +131,16 @@ class Recipe:
         evaluates_once_per_pass = evaluate_every_steps in (None, steps_per_pass)
         has_whole_epochs = steps % steps_per_pass == 0 and evaluates_once_per_pass
         if has_whole_epochs and "steps" not in self.script.training:
-            self.state("training.epochs", steps // steps_per_pass)
+            self.declare("training.epochs", steps // steps_per_pass)
             return
-        self.state("training.steps", steps)
-        self.state("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
+        self.declare("training.steps", steps)
+        self.declare("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
 
-    def state_ranking(self, metric: str, is_highest_best: bool) -> None:
+    def declare_ranking(self, metric: str, is_highest_best: bool) -> None:
         """Declares the metric that selects the best epoch."""
-        self.state("training.best_by", metric)
+        self.declare("training.best_by", metric)
         if metric not in STANDARD_METRICS:
-            self.state("training.best_is", "highest" if is_highest_best else "lowest")
+            self.declare("training.best_is", "highest" if is_highest_best else "lowest")
 
 
 def sampler_of(loader: Any) -> Any:

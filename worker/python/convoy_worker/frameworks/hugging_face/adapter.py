@@ -23,7 +23,7 @@ from torch.utils import data
 from transformers.trainer_pt_utils import EvalLoopContainer
 
 from convoy_worker import patches
-from convoy_worker.frameworks.hugging_face.recipe import metric_name, state_recipe
+from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, metric_name
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
@@ -103,7 +103,7 @@ class Adapter:
                     f"the Trainer's {type(sampler).__name__} is not used; to use it, set "
                     "python.sampler = true"
                 )
-        state_recipe(Recipe(script), self.trainer, self.train_loader)
+        declare_recipe(Recipe(script), self.trainer, self.train_loader)
         if not isinstance(self.trainer.model, transformers.PreTrainedModel):
             script.warnings.append(
                 f"{type(self.trainer.model).__name__} is not a PreTrainedModel: load the trained "

@@ -1,6 +1,6 @@
 """Reads the *recipe* of a Hugging Face `Trainer`: its batch size, training length, precision and
-similar settings. Each is stated as the job spec key that replaces it, and settings that Convoy
-ignores are listed in warnings. To *state* a key is to record it for `convoy new`, and to warn if
+similar settings. Each is declared as the job spec key that replaces it, and settings that Convoy
+ignores are listed in warnings. To *declare* a key is to record it for `convoy new`, and to warn if
 the job's spec differs; see `Recipe`.
 """
 
@@ -44,20 +44,20 @@ REPLACED_CALLBACKS = (
 )
 
 
-def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
+def declare_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     arguments = trainer.args
     accumulation = arguments.gradient_accumulation_steps
     size = (
         getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
     )
-    recipe.state_batch(
+    recipe.declare_batch(
         size,
         accumulation,
         devices=1,
         model=trainer.model,
         may_split=sampler_of(loader) is not loader.batch_sampler,
     )
-    recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
+    recipe.declare_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
     # If the sampler has no length, assume that it takes each sample once.
     batches = batch_count(loader) or len(loader.dataset) / size
     # A pass is one of the Trainer's epochs.
@@ -66,7 +66,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         steps = arguments.max_steps
     else:
         steps = math.ceil(arguments.num_train_epochs * steps_per_pass)
-    recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
+    recipe.declare_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
     # Only suggest the seed to `convoy new`, without a warning if the spec differs. The script's
     # seed still sets the initial weights, and the spec's sets the sample order and augmentation.
     need("training.seed", arguments.seed)
@@ -75,14 +75,14 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         precision = "bf16"
     elif arguments.fp16:
         precision = "f16"
-    recipe.state_optional("training.precision", precision)
+    recipe.declare_optional("training.precision", precision)
     clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
-    recipe.state_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
+    recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
     if arguments.metric_for_best_model and trainer.eval_dataset is not None:
-        recipe.state_ranking(
+        recipe.declare_ranking(
             metric_name(arguments.metric_for_best_model), arguments.greater_is_better
         )
-    state_callbacks(recipe, trainer.callback_handler.callbacks)
+    declare_callbacks(recipe, trainer.callback_handler.callbacks)
     recipe.script.warn_of(
         "these TrainingArguments have no effect",
         [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)],
@@ -111,11 +111,13 @@ def evaluation_interval(arguments: Any, steps: int) -> int | None:
     return int(arguments.eval_steps)
 
 
-def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
+def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
     stopper_type = transformers.EarlyStoppingCallback
     stoppers = [callback for callback in callbacks if isinstance(callback, stopper_type)]
     stopper = stoppers[0] if stoppers else None
-    recipe.state_optional("training.patience", stopper.early_stopping_patience if stopper else None)
+    recipe.declare_optional(
+        "training.patience", stopper.early_stopping_patience if stopper else None
+    )
     if stopper and stopper.early_stopping_threshold:
         recipe.script.warnings.append(
             "early_stopping_threshold has no effect: any improvement counts"

@@ -97,7 +97,7 @@ class MainAdapter(Adapter):
         super().read_training_loader(loader)
         module = uncompiled(self.call.arguments["model"])
         recipe = LightningRecipe(Recipe(self.script), self.call, module)
-        steps_per_pass = recipe.state(loader)
+        steps_per_pass = recipe.declare(loader)
         if "steps" in self.script.training and self.script.form == "loss":
             self.steps_per_pass = steps_per_pass
 
@@ -120,27 +120,31 @@ class MainAdapter(Adapter):
 
     def model(self, steps_per_epoch: int) -> Any:
         module = super().model(self.steps_per_pass or steps_per_epoch)
-        # Lightning counts batches here, and each of Convoy's steps is one accumulation of several.
+        # `module.trainer` is `self.trainer`, or with ranks a copy of it. The call above has just
+        # set this count to the steps of a pass, but Lightning counts batches, several to a step.
         module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
         if self.steps_per_pass:
-            # `set_up` has stored the number of Convoy's epochs, but hooks expect that of passes.
+            # `Adapter.set_up` has stored the number of Convoy's epochs, but hooks expect that of
+            # passes.
             module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
         return module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         """Also converts each scheduler's interval from the Trainer's epochs to Convoy's."""
         optimizer, schedulers = super().optimizer(model, steps)
-        evaluation_steps = self.script.provided["steps_per_epoch"]
-        epoch_steps = self.steps_per_pass or evaluation_steps
+        steps_per_evaluation = self.script.provided["steps_per_epoch"]
+        steps_per_pass = self.steps_per_pass or steps_per_evaluation
         for options in schedulers:
             # The number of steps between two updates of the scheduler.
-            period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
+            period = options["frequency"]
+            if options["interval"] == "epoch":
+                period *= steps_per_pass
             if isinstance(options["scheduler"], ReduceLROnPlateau):
                 # It needs a validation metric, so it can step only at the end of a Convoy epoch.
-                evaluations_per_update = max(round(period / evaluation_steps), 1)
+                evaluations_per_update = max(round(period / steps_per_evaluation), 1)
                 options.update(interval="epoch", frequency=evaluations_per_update)
-                if period % evaluation_steps:
-                    actual = evaluations_per_update * evaluation_steps
+                if period % steps_per_evaluation:
+                    actual = evaluations_per_update * steps_per_evaluation
                     self.script.warn_once(
                         "ReduceLROnPlateau steps only after an evaluation, so it advances every "
                         f"{actual} steps instead of every {period}"

@@ -1,5 +1,5 @@
 """Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
-similar settings. The `state*` methods declare each one as the job spec key that replaces it, and
+similar settings. Each is declared as the job spec key that replaces it, and
 warn about settings that Convoy ignores. Declaring a key does not change the running job: it records
 the key for `convoy new`, and warns if the job's spec differs; see `Recipe`.
 
@@ -55,17 +55,17 @@ class LightningRecipe:
         self.call = call
         self.module = module
         # `call.options` has only those arguments of the Trainer that differ from their defaults.
-        # Each is removed from this copy as it is handled. `state` warns of any that remain.
+        # Each is removed from this copy as it is handled. `declare` warns of any that remain.
         self.options = {
             name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS
         }
 
-    def state(self, loader: Any) -> int | None:
-        """States the whole recipe. Returns the number of steps per Trainer epoch, if known."""
-        steps_per_pass = self.state_batch(loader)
-        self.state_length(steps_per_pass)
-        self.state_update()
-        self.state_callbacks()
+    def declare(self, loader: Any) -> int | None:
+        """Declares the whole recipe. Returns the number of steps per Trainer epoch, if known."""
+        steps_per_pass = self.declare_batch(loader)
+        self.declare_length(steps_per_pass)
+        self.declare_update()
+        self.declare_callbacks()
         unused = [
             name
             for name, value in self.options.items()
@@ -78,13 +78,13 @@ class LightningRecipe:
         )
         return steps_per_pass
 
-    def state_batch(self, loader: Any) -> int | None:
-        """States the batch settings. Returns the number of steps per pass, if known."""
+    def declare_batch(self, loader: Any) -> int | None:
+        """Declares the batch settings. Returns the number of steps per pass, if known."""
         size = getattr(loader.batch_sampler, "batch_size", None)
         accumulation = self.call.trainer.accumulate_grad_batches
         devices = devices_per_node(self.call) * node_count(self.call)
         if size:
-            self.recipe.state_batch(
+            self.recipe.declare_batch(
                 size,
                 accumulation,
                 devices,
@@ -94,13 +94,13 @@ class LightningRecipe:
         else:
             # The batch size is unknown. Each batch of the sampler becomes one data shard (a part of
             # a step's batch), so the shards' size determines the global batch.
-            self.recipe.state("training.data_shards", accumulation * devices)
-        self.recipe.state_drop_last(loader.drop_last, size)
+            self.recipe.declare("training.data_shards", accumulation * devices)
+        self.recipe.declare_drop_last(loader.drop_last, size)
         batches = batch_count(loader)
         return math.ceil(batches / (accumulation * devices)) if batches else None
 
-    def state_length(self, steps_per_pass: int | None) -> None:
-        """States the training length, which is the lower of max_epochs and max_steps."""
+    def declare_length(self, steps_per_pass: int | None) -> None:
+        """Declares the training length, which is the lower of max_epochs and max_steps."""
         # Ignore max_steps with manual optimization: there it counts every optimizer's updates, and
         # the hooks need whole epochs.
         has_steps = self.module.automatic_optimization and "max_steps" in self.options
@@ -118,7 +118,7 @@ class LightningRecipe:
         # `steps_per_pass` is None if the sampler has no length. Epochs can't be converted to steps
         # then, so max_steps applies if it is set, and max_epochs otherwise.
         if steps_per_pass is None and not limits:
-            self.recipe.state("training.epochs", epochs)
+            self.recipe.declare("training.epochs", epochs)
             return
         if steps_per_pass and epochs != -1:
             limits.append(epochs * steps_per_pass)
@@ -127,10 +127,10 @@ class LightningRecipe:
         if self.module.automatic_optimization:
             interval = self.evaluation_interval(steps_per_pass or steps)
         if steps_per_pass:
-            self.recipe.state_length(steps, steps_per_pass, interval)
+            self.recipe.declare_length(steps, steps_per_pass, interval)
         else:
-            self.recipe.state("training.steps", steps)
-            self.recipe.state("training.evaluate_every_steps", interval or steps)
+            self.recipe.declare("training.steps", steps)
+            self.recipe.declare("training.evaluate_every_steps", interval or steps)
 
     def evaluation_interval(self, steps_per_pass: int) -> int | None:
         """Converts `val_check_interval` to a number of steps, if the Trainer sets it."""
@@ -145,27 +145,27 @@ class LightningRecipe:
             steps = interval // self.call.trainer.accumulate_grad_batches
         return max(steps, 1)
 
-    def state_update(self) -> None:
-        """States the precision and the gradient clipping. Unsupported values stay in `options`, and
-        so cause a warning. That includes f16 with manual optimization, for which Convoy would have
-        to scale the loss in an update that it does not run.
+    def declare_update(self) -> None:
+        """Declares the precision and the gradient clipping. Unsupported values stay in `options`,
+        and so cause a warning. That includes f16 with manual optimization, for which Convoy would
+        have to scale the loss in an update that it does not run.
         """
         precision = str(self.options.get("precision", "32"))
         if precision in ("32", "32-true"):
-            self.recipe.state_optional("training.precision", None)
+            self.recipe.declare_optional("training.precision", None)
             self.options.pop("precision", None)
         elif precision in PRECISIONS and (
             self.module.automatic_optimization or PRECISIONS[precision] != "f16"
         ):
-            self.recipe.state("training.precision", PRECISIONS[precision])
+            self.recipe.declare("training.precision", PRECISIONS[precision])
             del self.options["precision"]
         if self.options.get("gradient_clip_algorithm", "norm") == "norm":
             self.options.pop("gradient_clip_algorithm", None)
             max_norm = self.options.pop("gradient_clip_val", None)
-            self.recipe.state_optional("python.clip_norm", float(max_norm) if max_norm else None)
+            self.recipe.declare_optional("python.clip_norm", float(max_norm) if max_norm else None)
 
-    def state_callbacks(self) -> None:
-        """States how the best epoch is chosen and when to stop early. Warns of other callbacks."""
+    def declare_callbacks(self) -> None:
+        """Declares how to choose the best epoch and when to stop. Warns of other callbacks."""
         kinds = lightning_package(self.module).callbacks
         callbacks = self.call.trainer.callbacks
         monitoring = [
@@ -192,20 +192,20 @@ class LightningRecipe:
         rankings = list(dict.fromkeys(monitored))  # Removes duplicates, and keeps the order.
         if rankings:
             monitor, mode = rankings[0]
-            self.recipe.state_ranking(metric_name(monitor), mode == "max")
+            self.recipe.declare_ranking(metric_name(monitor), mode == "max")
         self.recipe.script.warn_of(
             "only the first monitored metric selects the best epoch, so these are ignored",
             [monitor for monitor, _ in rankings[1:]],
         )
         if not stoppers:
-            self.recipe.state_optional("training.patience", None)
+            self.recipe.declare_optional("training.patience", None)
         else:
             stopper = stoppers[0]
             # The stopper's patience counts validation runs. Convoy evaluates after every epoch, so
             # convert it to epochs.
             epochs_per_validation = self.call.trainer.check_val_every_n_epoch or 1
             patience = max(stopper.patience, 1) * epochs_per_validation
-            self.recipe.state("training.patience", patience)
+            self.recipe.declare("training.patience", patience)
             thresholds = [
                 name
                 for name in ("min_delta", "stopping_threshold", "divergence_threshold")
