@@ -150,6 +150,10 @@ fn rounding_error_is_comparable_to_libtorch() {
     if cases().is_empty() {
         return;
     }
+    // libtorch's error shrinks with the number of threads. Its first use on a thread takes that
+    // number from whichever test has set it last, so trigger that before setting it.
+    let _ = tch::get_num_threads();
+    tch::set_num_threads(1);
     let case = (Winograd, [16, 64, 64, 14, 14], [3, 1, 1, 1]);
     let [baseline, exact] = [Kind::Float, Kind::Double].map(|kind| libtorch_results(case, kind));
     for ((ours, baseline), exact) in kernel_results(case)
