@@ -162,9 +162,10 @@ class LayerHook(Plain):
     """Refused: this hook changes a gradient"""
 
     def setup(self) -> None:
-        self.head.register_full_backward_hook(
-            lambda _layer, inputs, _outputs: (inputs[0] / 2,)
-        )  # here
+        def halve(_layer: nn.Module, inputs: tuple[Tensor], _outputs: Any) -> tuple[Tensor]:
+            return (inputs[0] / 2,)
+
+        self.head.register_full_backward_hook(halve)  # here
 
 
 class Reversal(Plain):
@@ -293,9 +294,8 @@ class Synchronised(Plain):
     """Refused: is a SyncBatchNorm"""
 
     def setup(self) -> None:
-        self.conv = nn.SyncBatchNorm.convert_sync_batchnorm(
-            nn.Sequential(self.conv, nn.BatchNorm2d(6))
-        )  # here
+        layers = nn.Sequential(self.conv, nn.BatchNorm2d(6))
+        self.conv = nn.SyncBatchNorm.convert_sync_batchnorm(layers)  # here
 
 
 class Cumulative(Plain):
