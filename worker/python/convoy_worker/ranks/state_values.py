@@ -1,5 +1,9 @@
-"""Saves and restores the plain *values* in the dict that a script's `setup()` returns: the entries,
-such as counters, lists and tensors, that have no `state_dict` of their own.
+"""Saves and restores the *values* in the dict that a script's `setup()` returns: the entries, such
+as counters, lists and tensors, that have no `state_dict` of their own.
+
+`StateParts` groups them by *container*: that dict itself, whose *path* is "", or something nested
+in it, such as a list of optimizers. A value is *plain* if it holds only numbers and the like (see
+`is_plain`), so that it is cheap to copy and compare. A tensor is not plain.
 """
 
 import copy
@@ -14,7 +18,7 @@ from convoy_worker.ranks.originals import Originals
 from convoy_worker.ranks.state_parts import StateParts, items_of
 from convoy_worker.state.encoding import JSON_TYPES
 
-# The entries of each container, by its path.
+# The values of each container, by its path.
 Values = dict[str, dict[Any, Any]]
 
 
@@ -67,13 +71,14 @@ class StateValues:
             values = {
                 key: self.originals.refill((path, key), value) for key, value in values.items()
             }
+            # A tuple's entries can't be set. `refill` has restored its mutable ones in place.
             if not isinstance(container, tuple):
                 set_entries(container, list(parts.values[path]), values)
 
 
 def set_entries(container: Any, present_keys: list[Any], values: dict[Any, Any]) -> None:
-    """Replaces the container's plain entries, now at `present_keys`, with `values`. Its other
-    entries, such as modules, stay.
+    """Replaces the container's values, now at `present_keys`, with `values`. Its other entries,
+    such as modules, stay.
     """
     # Delete in reverse order, so that the indexes stay valid if the container is a list.
     for key in reversed(present_keys):
@@ -116,7 +121,7 @@ def is_data(value: Any) -> bool:
 
 
 def is_plain(value: Any) -> bool:
-    """Whether it consists of numbers, strings, lists and dicts alone."""
+    """Whether it is a JSON scalar, or a list, tuple or dict of plain values."""
     if isinstance(value, dict | list | tuple):
         return all(is_plain(item) for _, item in items_of(value))
     return type(value) in JSON_TYPES

@@ -5,7 +5,7 @@ A function's extra arguments are either *provided* by Convoy, such as `device`, 
 which the spec sets in `python.parameters`. `need` records a spec key for `convoy new` to write.
 
 For Lightning and Hugging Face scripts, an *adapter* supplies the functions instead. It adds them to
-`Script.functions` in `adapt`, and may set the hooks that `Script.__init__` lists. With
+`Script.functions` in `adapt`, and may replace the hooks of `set_default_hooks`. With
 `python.main` (`is_main`), such a script runs as `__main__` until it starts its Trainer.
 """
 
@@ -80,48 +80,23 @@ class Script:
         self.notes: list[str] = []
         self.warnings = warning_log.warnings
         self.warn_once = warning_log.warn_once
-        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
-        # Lightning adapter sets it, to advance its Trainer's step count.
-        self.skip_loss: Callable[[Any], None] = lambda _progress: None
-        # Set for a script without ranks. An adapter calls this with the name of a collective that
-        # it has replaced, to warn about it.
-        self.note_collective: Callable[[str], None] = lambda _name: None
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
         # Set by an adapter that has found a DataLoader for training.
         self.loader_batch_size: int | None = None
-        # Takes a rank's state, and returns the first argument of `evaluate`.
-        self.select_evaluated: Callable[[dict[str, Any]], Any] = (
-            (lambda state: state) if self.form == "step" else (lambda state: state["model"])
-        )
-        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
-        self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
-        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
-        # state.
-        self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
-        self.arguments: list[str] = python.get("arguments", [])
-        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
-        # of all batches.
-        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
-        # Set by an adapter. Writes the files that are needed besides the weights to use the model.
-        self.save_model_files: Callable[[Path], None] | None = None
         # Library objects that the checks ignore: their attributes change, but are either saved or
         # don't affect results.
         self.ignored_objects: list[object] = []
+        self.set_default_hooks()
+        self.arguments: list[str] = python.get("arguments", [])
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
         # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
         self.module, self.trainer_call = import_script(
-            path, self.command_line, self.is_main, provided["device"].type != "cpu"
+            path, self.command_line, self.is_main, on_gpu=provided["device"].type != "cpu"
         )
-        # A script with a Trainer was not written for Convoy, so its functions may have Convoy's
-        # names by chance. Use only `report`.
-        names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()
-        members = vars(self.module).items()
-        self.functions: dict[str, Callable[..., Any]] = {
-            name: value for name, value in members if name in names and is_function(value)
-        }
+        self.functions = self.find_functions()
         self.check_trainer()
         self.note_unused_functions()
         adapt(self)
@@ -132,6 +107,41 @@ class Script:
             for name, function in self.functions.items()
         }
         self.check_parameters()
+
+    def set_default_hooks(self) -> None:
+        """*Hooks* are callbacks that an adapter or a replica may replace. Through them, the two
+        call each other without knowing each other's type.
+        """
+        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
+        # Lightning adapter sets it, to advance its Trainer's step count.
+        self.skip_loss: Callable[[Any], None] = lambda _progress: None
+        # Set for a script without ranks. An adapter calls this with the name of a collective that
+        # it has replaced, to warn about it.
+        self.note_collective: Callable[[str], None] = lambda _name: None
+        # Takes a rank's state, and returns the first argument of `evaluate`.
+        self.select_evaluated: Callable[[dict[str, Any]], Any] = (
+            (lambda state: state) if self.form == "step" else (lambda state: state["model"])
+        )
+        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
+        self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
+        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
+        # state.
+        self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
+        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
+        # of all batches.
+        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
+        # Set by an adapter. Writes the files that are needed besides the weights to use the model.
+        self.save_model_files: Callable[[Path], None] | None = None
+
+    def find_functions(self) -> dict[str, Callable[..., Any]]:
+        """The functions of the contract that the script itself defines."""
+        names = set(self.contract)
+        if self.is_main:
+            # A script with a Trainer was not written for Convoy, so its functions may have Convoy's
+            # names by chance. Use only `report`.
+            names.intersection_update(REPORT_FUNCTION)
+        members = vars(self.module).items()
+        return {name: value for name, value in members if name in names and is_function(value)}
 
     def check_trainer(self) -> None:
         """Requires that the import has started a Trainer if and only if `python.main` is set."""

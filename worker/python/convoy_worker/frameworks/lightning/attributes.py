@@ -103,6 +103,8 @@ class ModuleAttributes:
                 f"a step puts an object into self.{unstorable[0]}, which can't be stored in a "
                 "checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
+        # An initial attribute that a step has deleted, or set to something that can't be stored,
+        # is described by its initial object. So it is never reported as removed.
         described = self.values.describe(StateParts(self.initial | self.storable()))
         # The attributes that are to be saved, by name. The path "" is the top-level container.
         # Deleting from this dict changes `described`.

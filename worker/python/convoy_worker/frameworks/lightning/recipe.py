@@ -1,9 +1,10 @@
 """Reads the *recipe* of a Lightning `Trainer`: its batch size, training length, precision and
-similar settings. Each is declared as the job spec key that replaces it, and
-warn about settings that Convoy ignores. Declaring a key does not change the running job: it records
-the key for `convoy new`, and warns if the job's spec differs; see `Recipe`.
+similar settings. Each is declared as the job spec key that replaces it, and those that Convoy
+ignores cause a warning. Declaring a key does not change the running job: it records the key for
+`convoy new`, and warns if the job's spec differs; see `Recipe`.
 
-A *pass* is one of the Trainer's epochs, that is, one pass over the training data.
+A *pass* is one of the Trainer's epochs, that is, one pass over the training data. Convoy's epochs
+end at each evaluation, so with `training.steps` they may have another length.
 """
 
 import math
@@ -61,7 +62,7 @@ class LightningRecipe:
         }
 
     def declare(self, loader: Any) -> int | None:
-        """Declares the whole recipe. Returns the number of steps per Trainer epoch, if known."""
+        """Declares the whole recipe. Returns the number of steps per pass, if known."""
         steps_per_pass = self.declare_batch(loader)
         self.declare_length(steps_per_pass)
         self.declare_update()
