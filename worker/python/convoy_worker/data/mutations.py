@@ -100,7 +100,8 @@ class Watch:
 def halves(request: Request, dataset_length: int) -> tuple[Request, Request]:
     """Requests for the samples at the even and at the odd positions of a batch."""
     if len(request.indexes) == 1:
-        # There is no odd half, so use the next sample. No such key can be made up, though.
+        # There is no odd half, so use the next sample. If the request has `keys`, which override
+        # `indexes`, the next key is unknown, and both halves read the same sample.
         return request, request._replace(indexes=[(request.indexes[0] + 1) % dataset_length])
 
     def half(start: int) -> Request:
@@ -198,15 +199,15 @@ class Search:
         """Starts watching both datasets, including the entries that may hold these samples."""
         # For each index: the dataset inside any wrappers that holds the sample, and its index
         # there.
-        places = [innermost(dataset, index) for index in indexes]
-        inner_indexes = [int(index) for _, index in places]
+        locations = [innermost(dataset, index) for index in indexes]
+        inner_indexes = [int(index) for _, index in locations]
         # `Contents` watches single rows only in arrays with at least this many rows. Each part of a
         # ConcatDataset may have an array of its own length, so the shortest part sets the limit.
-        samples = min(
-            (len(part) for part, _ in places if hasattr(part, "__len__")), default=len(dataset)
+        min_rows = min(
+            (len(part) for part, _ in locations if hasattr(part, "__len__")), default=len(dataset)
         )
         roots = {"dataset": self.datasets.training, "validation_dataset": self.datasets.validation}
-        return Watch(Contents(roots, self.modules, inner_indexes, samples))
+        return Watch(Contents(roots, self.modules, inner_indexes, min_rows))
 
 
 def is_container(value: Any) -> bool:

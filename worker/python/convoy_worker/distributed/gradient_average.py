@@ -88,7 +88,8 @@ class GradientAverage:
             add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
             for index, parameter in enumerate(self.parameters)
         ]
-        # Whether the next forward pass first copies the buffers from rank 0.
+        # Whether the next forward pass first copies the buffers from rank 0. The DDP module in
+        # `data_parallel` reads and updates this. It is saved with the rank's state.
         self.syncs_buffers = True
         self.disarm()
 
@@ -105,7 +106,7 @@ class GradientAverage:
         self.next_bucket = 0
         # The divisor that turns each parameter's sum into its mean, for parameters that have a
         # gradient. `BucketAverage.perform` fills it in, and only for the worker's first rank.
-        self.scales: dict[int, float] = {}
+        self.divisors: dict[int, float] = {}
 
     def begin_pass(self) -> list[set[int]]:
         """Returns `awaited`, which the first gradient of a backward pass creates."""
@@ -288,11 +289,12 @@ class BucketAverage(Call):
         peers.submit(sums.buckets[self.bucket], "sum")
         for index, scale in scales.items():
             if math.isfinite(present[index]):
-                self.average.scales[index] = scale * len(peers.ranks)
+                # Count only the ranks that take part: a check or an inspection runs just a few.
+                self.average.divisors[index] = scale * len(peers.ranks)
             else:
                 # Some rank's gradient is not finite. Make it NaN on all ranks, so that every
                 # GradScaler skips its update.
-                self.average.scales[index] = math.nan
+                self.average.divisors[index] = math.nan
 
     def add(self, contributions: list[dict[int, Tensor]], rounding: Rounding) -> None:
         """Overwrites the bucket with the sum of `contributions`, one for each local rank."""
@@ -323,15 +325,15 @@ class EndOfBackward(Call):
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> list[list[int]]:
         peers.confirm()
-        # `self` is the call of the worker's first rank, whose averages hold the `scales`.
+        # `self` is the call of the worker's first rank, whose averages hold the `divisors`.
         for average in self.averages:
             sums = average.sums
             # Turn the sums into means. `to_floats` divides only integer sums.
-            sums.to_floats(average.scales)
-            if not sums.is_bitwise and average.scales:
-                views = [sums.views[index] for index in average.scales]
-                torch._foreach_div_(views, list(average.scales.values()))
-        return [list(average.scales) for average in self.averages]
+            sums.to_floats(average.divisors)
+            if not sums.is_bitwise and average.divisors:
+                views = [sums.views[index] for index in average.divisors]
+                torch._foreach_div_(views, list(average.divisors.values()))
+        return [list(average.divisors) for average in self.averages]
 
 
 def finish_averages(rank: Rank) -> None:
@@ -352,6 +354,8 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
         # Reentrant activation checkpointing nests backward passes.
         is_outermost = rank.backward_depth == 0
         if is_outermost:
+            # If an optimizer has already stepped, and its gradients were zeroed in place, this pass
+            # refills them. They must then be saved with the state; see `pending_gradients`.
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
             stack.enter_context(

@@ -57,6 +57,7 @@ class LossChecks(Checks):
                     "loss() calls backward(), but Convoy runs the backward pass itself: remove the "
                     "call and return the loss"
                 )
+            # The base class's `choose_attention` reads this result of the probe.
             if replica.kernels.is_strict:
                 self.may_have_fused_attention = may_have_fused_attention(loss)
             else:
@@ -104,17 +105,19 @@ class LossChecks(Checks):
             replica.gradients.digests = None
 
     def state_digests(self) -> Snapshot:
-        # Flatten the state into one dict, with an entry for each weight, buffer and other part.
-        weights, rest = self.loss_replica.state.describe("")
+        """A digest of each weight, buffer and other part of the state, except Rust's part."""
+        weights, rest = self.loss_replica.state.describe(engine="")
+        # Name the non-persistent buffers and the modules' extra state like the weights.
         model_parts = {**rest.pop("buffers"), **rest.pop("extra")}
         model_entries = {f"model.{name}": value for name, value in model_parts.items()}
         entries = {**weights, **model_entries, **rest}
-        return {
-            name: self.replica.digest(
-                [value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()
-            )
-            for name, value in entries.items()
-        }
+        digests: Snapshot = {}
+        for name, value in entries.items():
+            if isinstance(value, torch.Tensor):
+                digests[name] = self.replica.digest([value])
+            else:
+                digests[name] = self.replica.digest(Encoder(value).tensors.values())
+        return digests
 
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
         return LossInspection(self.loss_replica, source, ShardInStep(*location))
@@ -141,8 +144,10 @@ class LossInspection(Inspection):
             if observer:
                 observer.watch_backward(loss)
             if loss.requires_grad:
+                # Weight the loss by this batch's share of the step's samples, as training does.
+                share = samples / self.where.step_samples
                 with replica.kernels.strict_determinism():
-                    (loss * (samples / self.where.step_samples)).backward()
+                    (loss * share).backward()
             bad_buffer = next(
                 (name for name in finite_buffers if not is_finite(self.model.get_buffer(name))),
                 None,

@@ -1,5 +1,5 @@
 """Finds the module and the data of a Lightning script whose `__main__` block does not run, by
-looking at its globals and its source. Warns of what that block would have done besides.
+looking at its globals and its source. Warns of what is lost with that block, such as callbacks.
 
 The source is only parsed, to find calls such as `Trainer(...)` whose arguments Convoy never sees.
 """
@@ -90,6 +90,8 @@ class Discovery:
         syncs_batch_norm = False
         for call in self.calls_of("Trainer"):
             if "sync_batchnorm=True" in map(ast.unparse, call.keywords):
+                # SyncBatchNorm needs ranks. `need` only makes `convoy new` put that in the spec. If
+                # this job has no ranks, the argument is reported as unused below.
                 need("python.ranks", True)
                 syncs_batch_norm = self.script.has_ranks
             unused = []

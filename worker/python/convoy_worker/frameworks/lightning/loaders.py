@@ -73,6 +73,7 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
     if not takes_each_sample_once(sampler, loader.dataset):
         cure = "select or repeat samples with Subset"
         if hook == TRAINING_HOOK:
+            # This only makes `convoy new` put the key in the spec; the running job is unaffected.
             need("python.sampler", True)
             cure = "set python.sampler = true"
         ignored.insert(0, f"{type(sampler).__name__} ({cure})")
