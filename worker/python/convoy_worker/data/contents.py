@@ -62,11 +62,14 @@ class Contents(Attributes):
         if isinstance(value, dict) and is_long(value):
             return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
         is_long_sequence = type(value) in (list, tuple) and is_long(value)
-        if is_long_sequence or (self.indexes and has_rows(value) and len(value) >= self.samples):
+        if is_long_sequence or (self.indexes and self.has_row_per_sample(value)):
             return [
                 (f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)
             ]
         return []
+
+    def has_row_per_sample(self, value: Any) -> bool:
+        return has_rows(value) and len(value) >= self.samples
 
 
 def contents_of(batch: Any) -> Snapshot:
@@ -124,10 +127,12 @@ def has_rows(value: Any) -> bool:
         not value.is_cpu or value.is_nested or value.layout != torch.strided
     ):
         return False
+    # A row of a `numpy.matrix` still has two dimensions.
     return is_array(value) and value.ndim > 1 and type(value).__name__ != "matrix"
 
 
 def is_array(value: Any) -> bool:
+    """Whether `value` is a tensor, or a NumPy array that holds no Python objects."""
     is_numpy = (
         "numpy" in sys.modules
         and isinstance(value, sys.modules["numpy"].ndarray)
@@ -139,6 +144,7 @@ def is_array(value: Any) -> bool:
 def is_opaque(value: Any) -> bool:
     """Whether `value` keeps its data outside Python attributes and container entries."""
     kind = type(value)
+    # "ndarray" also matches the arrays of Python objects, which `is_array` excludes.
     return (
         kind.__name__ in ("bytearray", "ndarray")
         or str(kind.__module__).partition(".")[0] in OPAQUE_PACKAGES
@@ -177,7 +183,8 @@ class ContentPickler(pickle.Pickler):
             # The content is in the checksum now, so only a placeholder is pickled.
             return str, ()
         if isinstance(value, type | types.FunctionType) and value is not str:
-            # Local classes and lambdas can't be pickled.
+            # Local classes and lambdas can't be pickled, so write only the name. `str` is exempt,
+            # since the pickler passes this very replacement's `str` back here.
             return str, (value.__qualname__,)
         return NotImplemented
 

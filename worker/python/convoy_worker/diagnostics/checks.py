@@ -82,7 +82,7 @@ class Checks(ABC):
 
     @abstractmethod
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
-        """`location` has the fields of `ShardInStep`."""
+        """Prepares to recompute a shard. `location` has the fields of `ShardInStep`."""
 
     @abstractmethod
     def review_first_batches(self) -> None:
@@ -126,21 +126,27 @@ class Checks(ABC):
         self.judge(
             "when a determinism check runs the same micro-batch twice", [probe, repeated], counters
         )
-        # In "fast", only the state and the order of the samples must be equal on all workers.
+        self.start = self.start_digests(state, probe, repeated)
+        self.versions = packages.versions(self.replica.script)
+        versions = [f"{name} {version}" for name, version in self.versions.items()]
+        if self.replica.device.type == "cpu":
+            versions.append(f"instruction set {torch.backends.cpu.get_cpu_capability()}")
+        return ", ".join(versions), hash_of([versions, self.start])
+
+    def start_digests(self, state: Snapshot, probe: Probe, repeated: Probe) -> dict[str, str]:
+        """The digests that all workers must agree on. In "fast" mode, they omit the model's result,
+        and also the batch if loading it a second time gave another one.
+        """
         if self.replica.is_bitwise:
             compared = ["batch", "result"]
         elif probe["batch"] == repeated["batch"]:
             compared = ["batch"]
         else:
             compared = []
-        self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
+        digests = {**state, **{f"the first {name}": probe[name] for name in compared}}
         if self.replica.sampler:
-            self.start["the order of sampler()"] = self.replica.sampler.digest(0)
-        self.versions = packages.versions(self.replica.script)
-        versions = [f"{name} {version}" for name, version in self.versions.items()]
-        if self.replica.device.type == "cpu":
-            versions.append(f"instruction set {torch.backends.cpu.get_cpu_capability()}")
-        return ", ".join(versions), hash_of([versions, self.start])
+            digests["the order of sampler()"] = self.replica.sampler.digest(0)
+        return digests
 
     def choose_attention(self, source: BatchSource) -> None:
         """On a GPU in "bitwise" mode, keeps fused attention only if the model may use it and every
@@ -206,7 +212,8 @@ class Checks(ABC):
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
         """Raises an error if the probes differ in "bitwise" mode. Otherwise warns of `suspects`,
-        the attributes that differed between the probes.
+        the attributes that differed between the probes. In "fast" mode, differing probes without
+        suspects are accepted silently. `when` continues the message "the samples differ ...".
         """
         warnings = self.replica.script.warnings
         if all_equal(probes):
@@ -292,8 +299,9 @@ class Checks(ABC):
         drifts: list[Snapshot],
         is_handover: bool,
     ) -> None:
-        """Called when workers got different results for one shard, which each then computed twice.
-        Raises an error if the script is to blame, and returns if a node may be at fault.
+        """Called when workers got different results for one shard, which each then computed twice:
+        `probes` and `repeated`. Raises an error if the script is to blame, and returns if a node
+        may be at fault.
         """
         if all_equal(probes + repeated):
             return
@@ -306,7 +314,9 @@ class Checks(ABC):
         # them. It is also at fault if the batches differ, or if no worker can repeat its result.
         is_systematic = all(is_stable) and (is_handover or explaining(drifts, probes))
         if is_systematic or is_data or not any(is_stable):
-            raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
+            # If all workers have the same drift, suspect every attribute in it.
+            suspects = differing(drifts) or list(drifts[0])
+            raise self.fault(when, probes + repeated, suspects)
 
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
         """Always raises. `probes` holds the stored probe, and the differing one after loading."""

@@ -102,7 +102,8 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     accumulated gradients, the size of the state is estimated.
     """
     captured = local.state.capture()
-    # The parameters whose gradients no optimizer has applied yet.
+    # The parameters whose gradients no optimizer has applied yet. All others have no gradient,
+    # since `distributed.pending_gradients` drops the applied ones after a step.
     pending = [
         parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None
     ]
@@ -112,12 +113,6 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     gradient_bytes = total_bytes(
         parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad
     )
-    # The buffers in which the ranks' gradients are added up.
-    sum_bytes = 0
-    for buffers in Rank.world.sums:
-        # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
-        copies = 2 if buffers.on_gpu and buffers.is_bitwise else 1
-        sum_bytes += buffers.sums.nbytes * copies
     # The worker also keeps a *snapshot*, a copy of the state after the last step. While that is
     # updated, it holds both the old and the new *private* part, which is all but the weights,
     # optimizers and schedulers.
@@ -128,15 +123,25 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     if all(gradient.to_dense().isfinite().all() for gradient in gradients):
         # The old and the new gradients of each other rank.
         snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
-    if Rank.world.device.type == "cpu":
-        snapshot_bytes += total_bytes(local.rank.broadcasts)
+    # Rank 0's broadcasts outside steps are recorded in host memory, so they don't count on a GPU.
+    broadcast_bytes = total_bytes(local.rank.broadcasts) if Rank.world.device.type == "cpu" else 0
     # What the running rank needs beyond `waiting_bytes`. Ranks take turns, so this counts only
     # once.
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
     return MemoryPlan(
         rank_bytes=state_bytes + gradient_bytes + activations.waiting_bytes,
-        fixed_bytes=snapshot_bytes + sum_bytes + working_bytes,
+        fixed_bytes=snapshot_bytes + broadcast_bytes + gradient_sum_bytes() + working_bytes,
     )
+
+
+def gradient_sum_bytes() -> int:
+    """The size of the buffers in which the ranks' gradients are added up."""
+    sum_bytes = 0
+    for buffers in Rank.world.sums:
+        # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
+        copies = 2 if buffers.on_gpu and buffers.is_bitwise else 1
+        sum_bytes += buffers.sums.nbytes * copies
+    return sum_bytes
 
 
 def total_bytes(tensors: Iterable[Tensor]) -> int:

@@ -105,11 +105,13 @@ class Replica(ABC):
         self.sampler: Sampler | None = None
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
+        # Scripts with ranks or a sampler tend to rely on the batch size in their code, so have
+        # `convoy new` write it into the spec. With `python.main`, the adapter takes it from the
+        # script's Trainer instead.
         if (self.script.has_ranks or self.sampler) and not self.script.is_main:
             stated = stated_batch(self.script, data_shards)
             if stated:
-                # Such scripts tend to rely on the batch size in their code, so have `convoy new`
-                # write it into the spec, rounded up to a multiple of the number of data shards.
+                # Round up to a multiple of the number of data shards.
                 padding = -stated % data_shards
                 need("training.global_batch", stated + padding)
 
@@ -208,17 +210,14 @@ class Replica(ABC):
         if self.is_bitwise and self.device.type != "cpu":
             prefer_native_roi_align()
         modules = script.modules()
+        dataset_roots = {"dataset": datasets.training, "validation_dataset": datasets.validation}
         # The script's Python objects. They are searched for random generators to seed, and the
         # reproducibility checks watch them for changes.
-        self.attributes = Attributes(
-            {**roots, "dataset": datasets.training, "validation_dataset": datasets.validation},
-            modules,
-        )
+        self.attributes = Attributes({**roots, **dataset_roots}, modules)
         self.attributes.skipped_ids.update(map(id, script.ignored_objects))
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
-        dataset_roots = {"dataset": datasets.training, "validation_dataset": datasets.validation}
         script.warnings.extend(fork_warnings(Attributes(dataset_roots, modules)))
         sample_check = SampleCheck(datasets, modules, rules, self.warning_log.warn)
         # This forks the loader processes, which inherit the datasets and the seeder as they are
