@@ -59,6 +59,13 @@ ValidationBatch = tuple[BatchSource, int]
 
 
 class RankChecks(Checks):
+    """Besides the checks of the base class, `src/checks.rs` calls:
+
+    - `plan_memory` and then `check_ranks` at startup, and `check_ranks` again if workers diverge;
+    - `compare_own_ranks` before the workers compare their states;
+    - `check_drift` at a checkpoint and in a trial, if `has_new_drift`.
+    """
+
     result = "the results of a step"
 
     def __init__(self, replica: RankReplica) -> None:
@@ -67,7 +74,8 @@ class RankChecks(Checks):
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         self.function = "loss()" if replica.shorthand else "step()"
-        # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict.
+        # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
+        # supplies it for the shorthand, and for Lightning, whose adapter sets `saved_attributes`.
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
         self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
@@ -94,6 +102,7 @@ class RankChecks(Checks):
             self.attributes.modules.values(),
         )
         attributes.skipped_ids = local.state.saved_ids()
+        # Leave out the attributes of a LightningModule that are saved with the state.
         list_saved = self.replica.script.saved_attributes
         saved = list_saved(local.state.root) if list_saved else set()
         return {
@@ -103,7 +112,7 @@ class RankChecks(Checks):
         }
 
     def drift(self) -> Snapshot:
-        # Ignore missing attributes, since a worker without rank 0 lacks that rank's attributes.
+        # Ignore missing attributes (""), since a worker without rank 0 lacks those of that rank.
         return {path: value for path, value in super().drift().items() if value}
 
     def state_digests(self) -> Snapshot:
@@ -118,6 +127,7 @@ class RankChecks(Checks):
             for name, tensor in tensors.items()
             if name.startswith(MODEL_PREFIX)
         }
+        # Rank 0's private tensors get digests of their own, so that an error can name them.
         private = self.ranks.snapshot.private_tensors(0) or {}
         private_digests = {
             name: self.replica.digest([tensor])
@@ -155,7 +165,7 @@ class RankChecks(Checks):
                 captured = work.local.state.capture()
                 if self.may_store_times:
                     del captured.private[JSON_NAME]
-                trace.extend(self.replica.digest(tensors.values()) for tensors in captured)
+                trace.extend(self.replica.digest(part.values()) for part in captured)
         return traces
 
     def work(self, index: int, source: BatchSource) -> Work:
@@ -197,12 +207,7 @@ class RankChecks(Checks):
         """
         if self.ranks.capacity < len(PAIR):
             return
-        before = self.global_objects()
-        # Rank 1 is built here to see which globals `setup()` changes.
-        self.ranks.build(1)
-        # The globals that building another rank has reassigned or changed.
-        rebound = differences(before, self.global_objects())
-        del before
+        setup_globals = self.find_globals_written_by_setup()
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         cure = GLOBAL_CURE if self.has_own_setup else ""
@@ -215,16 +220,23 @@ class RankChecks(Checks):
         self.require_equal_weights(
             [work.local for work in works if work.local.rank.index in self.ranks.built]
         )
+        # These references would keep the old ranks in memory when `build` replaces them below.
         del works
         # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
         for index in reversed(PAIR):
             # If `setup()` writes globals, run it again, as on a worker that has only this rank.
-            if rebound:
+            if setup_globals:
                 self.ranks.build(index)
             alone = self.trace_alone(self.work(index, sources[index]), step, recording)
             if alone != together[index]:
-                self.report_shared_globals(rebound + self.find_shared_globals(step, sources))
+                self.report_shared_globals(setup_globals + self.find_shared_globals(step, sources))
                 return
+
+    def find_globals_written_by_setup(self) -> list[str]:
+        """Builds rank 1, and returns the globals that this has reassigned or changed."""
+        before = self.global_objects()
+        self.ranks.build(1)
+        return differences(before, self.global_objects())
 
     def trace_alone(self, work: Work, step: int, recording: RecordingPeers) -> list[str] | None:
         """Traces one rank with the recorded results of collectives; None after a `ConvoyError`."""
@@ -246,6 +258,7 @@ class RankChecks(Checks):
         }
 
     def find_shared_globals(self, step: int, sources: list[BatchSource]) -> list[str]:
+        """Computes the pair's step again, to name the globals that change while a rank waits."""
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         watch = GlobalWatch(Attributes({}, self.attributes.modules.values()))
         with observed(works[0].local, watch), observed(works[1].local, watch):
@@ -333,6 +346,7 @@ class RankChecks(Checks):
         when = f"between a running rank and a copy restored from its state after step {step + 1}"
         drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
+        # This replaces the trained rank 0, so it must follow the two lines above.
         changed_metrics = self.find_changed_metrics(validation, step) if validation else []
         # Replace rank 0 with a new one, which the next probe restores from the snapshot.
         self.ranks.build(0)

@@ -103,8 +103,8 @@ class LocalRanks:
         # counts.
         is_repeatable = not any(map(follows_metric, state.schedulers.values()))
         recipe = Recipe(
-            digest([captured.shared[JSON_NAME]]),
-            digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
+            optimizers=digest([captured.shared[JSON_NAME]]),
+            settings=digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
         )
         self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
         no_other_workers = Peers([0], Rank.world.device)
@@ -145,6 +145,7 @@ class LocalRanks:
         with local.rank.activated():
             local.state.restore(Captured(self.snapshot.weights, self.snapshot.shared, private))
         if not self.snapshot.keeps_gradients:
+            # Clear the accumulated gradients just restored; see `Snapshot.drop_gradients`.
             pending_gradients.restore(local.state.named_parameters(), {})
         local.is_as_built = False
 
@@ -152,12 +153,15 @@ class LocalRanks:
         """Builds rank 0. If its state includes mutable globals, builds it again, so that it has its
         own copies of them.
         """
-        # The key "" holds the top-level entries of the dict that `setup()` returned.
+        # The key "" holds the top-level entries without a `state_dict`; see `StateParts.values`.
         entries = self.build(0).state.initial.values[""]
-        Rank.world.globals.find({key: value for key, value in entries.items() if is_mutable(value)})
-        return self.build(0) if Rank.world.globals.listed else self.built[0]
+        rank_globals = Rank.world.globals
+        # This puts the entries that are also global variables into `rank_globals.listed`.
+        rank_globals.find({key: value for key, value in entries.items() if is_mutable(value)})
+        return self.build(0) if rank_globals.listed else self.built[0]
 
     def build(self, index: int) -> LocalRank:
+        """Runs `setup()` for the rank. The result is invalid until `get` restores it."""
         # Release any old copy of this rank, and enough others to stay within the capacity.
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
@@ -169,6 +173,7 @@ class LocalRanks:
                 "setup() must return a dict with its modules, optimizers and other state, not "
                 f"{type(root).__name__}"
             )
+        # `setup()` may have assigned new objects to the rank's own globals, so read them back.
         rank.globals = Rank.world.globals.after_setup(root)
         shared_ids = global_ids(self.script.modules())
         with rank.activated():

@@ -16,13 +16,17 @@ from torch import Tensor
 from convoy_worker.ranks.state_parts import items_of
 from convoy_worker.tensors.packing import is_expanded
 
-# The path of a container in the state, and then the keys and indexes that lead to a value. In the
-# state {"history": {"loss": []}}, the list is at ("", "history", "loss").
+# The path of a container in the state, and then the keys and indexes that lead to a value. The
+# state's own path is "", so in {"history": {"loss": []}} the list is at ("", "history", "loss").
 Location = tuple[Any, ...]
 CONTAINER_TYPES = (dict, list, tuple, deque)
 
 
 class Originals:
+    """The originals of one rank. `values` is always a `StateParts.values`: the state's entries
+    without a `state_dict`, by the path of their container and then by key.
+    """
+
     def __init__(self, values: dict[str, dict[Any, Any]], global_ids: Container[int]) -> None:
         """Skips the objects in `global_ids`, which a worker's ranks share. On a restore, each rank
         gets its own copy of those instead.
@@ -36,6 +40,7 @@ class Originals:
         self.replaced: set[Location] = set()
 
     def note_replaced(self, values: dict[str, dict[Any, Any]]) -> None:
+        """Call this before each save, since `replaced` is stored with the state."""
         self.replaced.update(
             location
             for location, original in self.objects.items()
