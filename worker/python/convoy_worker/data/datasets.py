@@ -40,7 +40,7 @@ class Datasets:
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
         # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
-        # batch). `Replica.build` sets it. It is None if their sizes are equal and even.
+        # batch). `Replica.build` sets it. It is None if all have the same, even number of samples.
         self.size_hint: str | None = None
 
     def open(self, name: str) -> Any:
@@ -87,35 +87,40 @@ class Datasets:
         """Reads and collates a batch. Its seed depends only on the request and the job's seed, so
         every process on every worker gets the same batch.
         """
-        is_training, epoch, indexes, rows, variant, position, keys = request
-        dataset = self.training if is_training else self.validation
+        dataset = self.training if request.is_training else self.validation
         # Set the epoch for validation too, since its samples may come from the same dataset object.
-        self.set_epoch(epoch)
-        # `number` is unique among the batches of an epoch, so each batch gets its own seed. The
-        # seeds of validation batches are the same in every epoch.
-        number = indexes[0] if position is None else position
-        self.seeder.seed(
-            f"variant {variant}" if variant else "batch", epoch if is_training else None, number
-        )
+        self.set_epoch(request.epoch)
+        self.seed_batch(request)
         if getattr(dataset, "__getitems__", None):
-            samples = dataset.__getitems__(keys or indexes)
+            samples = dataset.__getitems__(request.keys or request.indexes)
         else:
             samples = read_samples(dataset, request)
-        if rows is not None:
-            # Select rows only after reading all samples, so that each gets its usual random
-            # numbers.
-            samples = [copy.deepcopy(samples[row]) for row in rows]
+        if request.rows is not None:
+            # Diagnostics ask for a part of a batch. Select it only after reading all samples, so
+            # that each gets the same random numbers as in training.
+            samples = [copy.deepcopy(samples[row]) for row in request.rows]
         collate = self.script.bound.get("collate", default_collate)
-        if not is_training:
+        if not request.is_training:
             return self.script.bound.get("validation_collate", collate)(samples)
         with explaining_sizes(None if collate is default_collate else self.size_hint):
             return collate(samples)
+
+    def seed_batch(self, request: Request) -> None:
+        # Checks ask for a *variant* to read the same samples with other random numbers.
+        purpose = f"variant {request.variant}" if request.variant else "batch"
+        # A validation batch has the same seed in every epoch.
+        epoch = request.epoch if request.is_training else None
+        # The first sample identifies a batch within its epoch. A custom sampler may repeat samples,
+        # so its batches are identified by their position instead.
+        batch_id = request.indexes[0] if request.position is None else request.position
+        self.seeder.seed(purpose, epoch, batch_id)
 
     def describe(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
         """The file and the image of a training sample, as far as they can be found."""
         images = []
         if with_image:
-            # Load the sample as a batch that holds it twice.
+            # Load a batch that holds the sample twice. A `collate` that mixes pairs of samples, as
+            # MixUp does, then gets a pair, but no other image to mix in.
             request = Request(is_training=True, epoch=0, indexes=[index], rows=[0, 0])
             images = find_images(self.load(request), samples=2)
         return file_of(self.training, index), next(iter(images), None)

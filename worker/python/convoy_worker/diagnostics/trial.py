@@ -13,6 +13,8 @@ import sys
 import warnings
 from typing import Any, NoReturn
 
+from torch import Tensor
+
 from convoy_worker.data.batch_file import read_batch, write_batch
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.data.loading import Request
@@ -21,7 +23,7 @@ from convoy_worker.diagnostics.checks import Checks, Probe, batch_digest
 from convoy_worker.diagnostics.inspection import ShardInStep
 from convoy_worker.process.errors import RANDOMNESS_CURE, ScriptError, list_names
 from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
-from convoy_worker.script.attributes import container_of, differences
+from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.script.stated_batch import stated_batch
 from convoy_worker.tensors.packing import pack, unpack
 
@@ -42,6 +44,12 @@ class Trial:
     and `start_fresh_process`. The fresh one calls `load_state` and `compare`, and then reports.
     """
 
+    # Set by `save_state` in the first process: the state, and a digest of each of its parts.
+    packed_state: Tensor
+    saved_digests: Snapshot
+    # Set by `load_state` in the fresh process: what `observe` returned in the first one.
+    earlier: dict[str, Any]
+
     def __init__(self, checks: Checks) -> None:
         self.checks = checks
         self.replica = checks.replica
@@ -51,8 +59,8 @@ class Trial:
 
     def save_state(self, engine: str) -> None:
         """Keeps the state for `start_fresh_process`. `engine` is Rust's part of it, as JSON."""
-        self.packed = pack(self.replica.state_tensors(engine))
-        self.saved = self.checks.state_digests()
+        self.packed_state = pack(self.replica.state_tensors(engine))
+        self.saved_digests = self.checks.state_digests()
 
     def observe(self, probe: Probe) -> dict[str, Any]:
         """Collects what `compare` needs from each of the two processes. Each calls this after
@@ -60,6 +68,7 @@ class Trial:
         """
         checks = self.checks
         return {
+            # Digests from startup, before any state was loaded, such as of the initial weights.
             "start": checks.start,
             "probe": probe,
             "state": checks.state_digests(),
@@ -70,16 +79,16 @@ class Trial:
     def start_fresh_process(self, probe: Probe) -> NoReturn:
         """Re-executes this process, which also frees its memory, and passes the results on."""
         # `write_batch` stores any picklable value in an in-memory file, which survives the `exec`.
-        file = write_batch((self.packed, self.saved, self.observe(probe)))
+        file = write_batch((self.packed_state, self.saved_digests, self.observe(probe)))
         os.set_inheritable(file, True)
         os.chdir(START_FOLDER)
         os.execve(sys.executable, [*sys.orig_argv, f"--earlier-results={file}"], START_ENVIRONMENT)
 
     def load_state(self, file: int) -> str:
         """Loads the earlier process's state, and returns Rust's part of it."""
-        packed, saved, self.earlier = read_batch(file)
-        engine = self.replica.load_state(unpack(packed), is_fork=False)
-        if lost := differences(saved, self.checks.state_digests()):
+        packed_state, saved_digests, self.earlier = read_batch(file)
+        engine = self.replica.load_state(unpack(packed_state), is_fork=False)
+        if lost := differences(saved_digests, self.checks.state_digests()):
             raise ScriptError(
                 "load_state_dict() does not restore what state_dict() returned for "
                 f"{list_names(lost)}: make the two match"
@@ -109,10 +118,11 @@ class Trial:
                 # Given no batch and no result, `fault` blames the weights and the optimizer.
                 raise self.checks.fault(WHEN, [{}], suspects)
 
-        if names := differences(earlier["start"], fresh["start"]):
+        if differing_at_start := differences(earlier["start"], fresh["start"]):
+            # Also name the attributes that differ, since one of them may be the cause.
+            names = list_names([*differing_at_start, *map(container_of, differing)])
             raise ScriptError(
-                "two processes start with different values for "
-                f"{list_names([*names, *map(container_of, differing)])}\n{RANDOMNESS_CURE}"
+                f"two processes start with different values for {names}\n{RANDOMNESS_CURE}"
             )
         self.check_set_epoch()
 

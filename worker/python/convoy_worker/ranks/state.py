@@ -56,25 +56,21 @@ class RankState:
         self.initial = StateParts(root)
         objects = self.initial.objects
         modules = {path: value for path, value in objects.items() if isinstance(value, nn.Module)}
-        self.parameters = {
-            path: value for path, value in objects.items() if isinstance(value, Tensor)
-        }
+        parameters = {path: value for path, value in objects.items() if isinstance(value, Tensor)}
         self.optimizers = {path: value for path, value in objects.items() if is_optimizer(value)}
         self.schedulers = {path: value for path, value in objects.items() if is_scheduler(value)}
-        classified = {*modules, *self.parameters, *self.optimizers, *self.schedulers}
+        classified = {*modules, *parameters, *self.optimizers, *self.schedulers}
         # The remaining objects with a `state_dict`, such as a GradScaler.
         self.others = {path: value for path, value in objects.items() if path not in classified}
-        if not modules and not self.parameters:
+        if not modules and not parameters:
             raise ScriptError(
                 "the dict that setup() returns has no torch.nn.Module: add your models to it"
             )
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
-        # From here on, `parameters` holds only those that belong to no module.
+        # The parameters that belong to no module.
         self.parameters = {
-            path: parameter
-            for path, parameter in self.parameters.items()
-            if id(parameter) not in owned
+            path: parameter for path, parameter in parameters.items() if id(parameter) not in owned
         }
         # The modules, keyed by the prefix of their weights' names. A single module gets no prefix,
         # so that the saved weights load directly into it.
@@ -84,6 +80,7 @@ class RankState:
         }
         # The `training` and `requires_grad` flags within each module.
         self.flags = {path: Flags(module) for path, module in modules.items()}
+        # `Snapshot` stores this list, and checks that a loaded state has the same one.
         self.order = self.list_optimized_parameters()
         # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
         # optimizers, and `load_state_dict` would break that by replacing them.
@@ -302,19 +299,24 @@ class RankState:
     @torch.no_grad()
     def restore(self, state: Captured) -> None:
         # The current state supplies the expected shapes, and the objects that are not stored.
-        weights, buffers, own = self.describe()
-        decoder = RankDecoder(state.private, Rank.world.device, RankEncoder(own).objects)
+        current = self.describe()
+        unstored_objects = RankEncoder(current.private).objects
+        decoder = RankDecoder(state.private, Rank.world.device, unstored_objects)
         private = decoder.value
+        # `capture` puts the persistent buffers beside the encoded private part, not inside it.
         stored_buffers = {
             name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)
         }
         tensors = state.weights | stored_buffers
-        check_shapes(weights | buffers | own["buffers"], tensors | private["buffers"], "setup()")
+        non_persistent = current.private["buffers"]
+        expected = current.weights | current.buffers | non_persistent
+        check_shapes(expected, tensors | private["buffers"], "setup()")
         for prefix, module in self.modules.items():
             load_entries(module, prefix, tensors, private["extra"])
         for path, parameter in self.parameters.items():
             parameter.copy_(tensors[MODEL_PREFIX + path])
-        for name, buffer in own["buffers"].items():
+        for name, buffer in non_persistent.items():
+            # The result of `expand` can't be written to, so it counts as a constant.
             if not is_expanded(buffer):
                 buffer.copy_(private["buffers"][name])
         for path, flags in self.flags.items():
@@ -344,6 +346,7 @@ class RankState:
         loaded = {}
         for path, optimizer in self.optimizers.items():
             load_optimizer(optimizer, states[path])
+            # Copy the groups, since they may be the very dicts that are cleared below.
             loaded[path] = [dict(group) for group in optimizer.param_groups]
         # Move the loaded settings into the original `param_groups` lists; see `self.groups`.
         for path, optimizer in self.optimizers.items():
