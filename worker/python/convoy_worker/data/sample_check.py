@@ -102,7 +102,9 @@ class SampleCheck:
         self.enter_epoch(request.epoch)
         split = self.training if request.is_training else self.validation
         is_due = not split.was_compared or (self.rules.keeps_comparing and self.credit_s > 0)
-        if not is_due or request.rows is not None or split.is_unreproducible:
+        # Only diagnostics ask for selected rows of a batch.
+        is_diagnostic = request.rows is not None
+        if not is_due or is_diagnostic or split.is_unreproducible:
             return self.datasets.load(request)
         split.was_compared = True
         start = time.monotonic()
@@ -120,8 +122,9 @@ class SampleCheck:
             self.datasets.set_epoch(epoch)
 
     def compare_and_load(self, split: Split, request: Request) -> Any:
+        """Compares one reference, then loads the batch and keeps its contents as a reference."""
         # Without an earlier batch to use as the reference, make one by reading this batch an extra
-        # time.
+        # time. If that raises, `Search.read` returns None, and nothing is compared.
         first_read = None if split.references else self.search.read(request)
         if first_read is not None:
             self.compare(split, Reference(request, first_read))
@@ -161,6 +164,7 @@ class SampleCheck:
             split.latest_differed = False
 
     def differs(self, reference: Reference) -> bool:
+        """Reads the batch again. A read that raises does not count as a difference."""
         contents = self.search.read(reference.request)
         return contents is not None and bool(changed_paths(reference.contents, contents))
 

@@ -66,25 +66,29 @@ class Sampler:
         if script.has_ranks and data_shards > 1:
             self.compared_ranks = sorted({1, data_shards - 1})
         self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
-        first = self.list_pass(0)
-        if len(first) < data_shards:
-            drawn = sum(map(len, first))
+        first_pass = self.list_pass(0)
+        if len(first_pass) < data_shards:
+            drawn = sum(map(len, first_pass))
             raise ScriptError(
                 f"sampler() draws {drawn} samples in full batches, too few for a step: lower "
                 "training.global_batch or training.data_shards"
             )
         # The data shards in each pass, rounded down to whole steps.
-        self.batch_count = len(first) - len(first) % data_shards
-        # The samples in each pass, counting `shard_size` for every batch.
+        self.batch_count = len(first_pass) - len(first_pass) % data_shards
+        # The samples in each pass, counting `shard_size` for every batch. Despite the name, this
+        # counts samples even if the sampler yields whole batches.
         self.draws = self.batch_count * self.shard_size
         # `self.batches(epoch)` gives the keys of each data shard in that pass.
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
-        # `first` is pass 0. If pass 1 equals it, every epoch has the same order.
-        if self.batches(1) == first[: self.batch_count]:
-            self.report_repeated_order(first)
-        # `first` was not cached, so this lists pass 0 a second time, which must give the same
-        # result.
-        if self.batches(0) != first[: self.batch_count]:
+        self.check_epoch_order(first_pass)
+
+    def check_epoch_order(self, first_pass: list[Keys]) -> None:
+        """Checks that the order differs between epochs, but is repeatable for the same epoch."""
+        planned = first_pass[: self.batch_count]
+        if self.batches(1) == planned:
+            self.report_repeated_order(first_pass)
+        # `first_pass` was not cached, so this lists pass 0 a second time.
+        if self.batches(0) != planned:
             raise ScriptError(
                 "sampler() draws different samples when it is asked for the same epoch again; its "
                 "order must depend only on set_epoch() and on random numbers from torch, random, "
@@ -124,7 +128,7 @@ class Sampler:
                 break
         seed_ranks = {}
         for name in names:
-            states = [of_rank.get(name) for of_rank in states_by_rank]
+            states = [rank_states.get(name) for rank_states in states_by_rank]
             seed_ranks[name] = [states.index(state) for state in states]
         if "torch" in seed_ranks:
             # `torch.manual_seed` also seeds the GPU.
@@ -178,12 +182,15 @@ class Sampler:
         """The request for the data shard at `position`, which counts samples within the pass."""
         keys = self.batches(epoch)[position // self.shard_size]
         if isinstance(keys, array.array):
-            return Request(True, epoch, keys.tolist(), position=position)
+            return Request(is_training=True, epoch=epoch, indexes=keys.tolist(), position=position)
+        # These keys are not plain indexes. The dataset gets the keys, and reports show `indexes`.
+        indexes = [index_of(key) for key in keys]
         return Request(
-            True, epoch, [index_of(key) for key in keys], position=position, keys=list(keys)
+            is_training=True, epoch=epoch, indexes=indexes, position=position, keys=list(keys)
         )
 
     def digest(self, epoch: int) -> str:
+        """A hash of the pass's order, for the checks of reproducibility."""
         hasher = hashlib.blake2b(digest_size=16)
         for keys in self.batches(epoch):
             hasher.update(keys if isinstance(keys, array.array) else repr(keys).encode())
@@ -268,8 +275,8 @@ class Sampler:
             length = len(self.dataset) // parts // samples_per_draw
         if not is_batched:
             self.warn_if_batches_are_split(sampler)
-        of_pass = itertools.islice(draws, length)
-        batches = self.take_batches(of_pass) if is_batched else self.cut_into_batches(of_pass)
+        pass_draws = itertools.islice(draws, length)
+        batches = self.take_batches(pass_draws) if is_batched else self.cut_into_batches(pass_draws)
         self.is_cut_off = length_of(sampler) is None and next(draws, None) is not None
         return batches
 
@@ -282,6 +289,7 @@ class Sampler:
             return
         size = assumed_batch_size(sampler)
         if size is None:
+            # Assume that the order suits the batch size that the script states elsewhere.
             if stated_loader_batch(self.script) != self.shard_size:
                 self.script.warnings.append(SINGLE_INDEXES_WARNING)
             return

@@ -17,7 +17,8 @@ from convoy_worker.distributed.process_group import outside_graphs, refuse
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.script.importing import calling_line
 
-# These change only the speed or the memory use of PyTorch's DDP. Every group has all ranks.
+# Options that are ignored without a warning. They change only the speed or the memory use of
+# PyTorch's DDP, except for `process_group`, which is harmless because every group has all ranks.
 HARMLESS_OPTIONS = {
     "batched_grad_copy",
     "bucket_cap_mb",
@@ -50,7 +51,9 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         # Skip DDP's constructor, which would set up PyTorch's own gradient reduction.
         nn.Module.__init__(self)
         warn_of_ignored_options(arguments, options)
-        # `forward_sync_buffers` replaces `broadcast_buffers`, which also applies to the start.
+        # `broadcast_buffers` decides whether buffers are copied from rank 0, both here and before
+        # forward passes. If its successor `forward_sync_buffers` is given, that decides for the
+        # forward passes, and only `init_sync` decides here.
         if broadcast_buffers is None:
             broadcast_buffers = True
         syncs_buffers_at_start = broadcast_buffers or forward_sync_buffers is not None
@@ -100,8 +103,9 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
             self.average.broadcast_buffers()
         # As in DDP, a pass under `no_grad()` or `no_sync()` averages no gradients, and the pass
         # after it broadcasts no buffers.
-        self.average.syncs_buffers = torch.is_grad_enabled() and self.require_backward_grad_sync
-        if self.average.syncs_buffers:
+        averages_gradients = torch.is_grad_enabled() and self.require_backward_grad_sync
+        self.average.syncs_buffers = averages_gradients
+        if averages_gradients:
             self.average.arm()
 
     def __getstate__(self) -> dict[str, Any]:

@@ -3,7 +3,8 @@
 There are two hazards.
 
 First, a second batch size makes Dynamo compile a dynamic graph, which from then on also serves the
-first size. Workers therefore compute both sizes at startup, in `src/compilation.rs`.
+first size. If a job's batches differ in size, every worker therefore runs two sizes at startup, so
+that all use the dynamic graph; see `src/compilation.rs`.
 
 Second, a function that exceeds the recompile limit would silently run uncompiled on some workers.
 `never_run_uncompiled` makes that an error.
@@ -67,6 +68,8 @@ def native_without_gradient(deterministic: Callable[..., Tensor]) -> Callable[..
     in_python = getattr(deterministic, "__wrapped__", None)
     if in_python is None or not hasattr(torch.ops.torchvision, "roi_align"):
         return deterministic
+    # Don't call `deterministic` itself. On its first call, it assigns the compiled function to
+    # torchvision's `_roi_align`, which would undo this patch.
     compiled = torch.compile(in_python, dynamic=True)
 
     def roi_align(features: Tensor, *arguments: Any) -> Tensor:

@@ -39,6 +39,8 @@ PADDING = -100
 def adapt(script: Script, call: TrainerCall) -> None:
     """Adds the functions to `script`. `call` is its intercepted call of `Trainer.train()`."""
     adapter = Adapter(script, call)
+    # The lambdas around `collate_fn` hide its optional arguments, which `Script.bind` would take
+    # for parameters of the script.
     script.functions.update(
         model=adapter.model,
         dataset=lambda: adapter.train_loader.dataset,
