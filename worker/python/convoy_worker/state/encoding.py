@@ -19,6 +19,12 @@ ROOT = "state"
 JSON_NAME = f"{ROOT}.json"
 
 
+def unique_path(path: str, uses: Counter[str]) -> str:
+    """Numbers the objects that are stored with the same path, as the keys of a dict are."""
+    uses[path] += 1
+    return path if uses[path] == 1 else f"{path}#{uses[path]}"
+
+
 class Encoder:
     """Encodes `value` into `self.tensors`. A value that JSON can't represent becomes a list whose
     first item names its kind.
@@ -30,6 +36,7 @@ class Encoder:
         # indexes that lead to them, such as `state.schedulers.0.anneal_func`. When decoding, the
         # receiver substitutes its own object from the same path.
         self.objects: dict[str, Any] = {}
+        self.path_uses: Counter[str] = Counter()
         self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))
 
     def encode(self, value: Any, path: str) -> Any:
@@ -54,7 +61,7 @@ class Encoder:
         numpy = sys.modules.get("numpy")
         if numpy and isinstance(value, numpy.ndarray | numpy.generic) and not value.dtype.hasobject:
             return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
-        self.objects[path] = value
+        self.objects[unique_path(path, self.path_uses)] = value
         # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
         state = None
         if hasattr(value, "load_state_dict") and not isinstance(value, type | Optimizer):
@@ -85,6 +92,7 @@ class Decoder:
     def __init__(self, tensors: Tensors, device: torch.device, objects: dict[str, Any]) -> None:
         """Decodes `tensors` into `self.value`. `objects` is the receiver's `Encoder.objects`."""
         self.tensors, self.device, self.objects = tensors, device, objects
+        self.path_uses: Counter[str] = Counter()
         # Objects and their stored states. The caller loads these only after accepting the whole
         # state.
         self.object_states: list[tuple[Any, Any]] = []
@@ -117,7 +125,8 @@ class Decoder:
                 array = sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype)
                 # Indexing with `()` turns a 0-dimensional array back into a scalar.
                 return array.reshape(shape)[()]
-            case ["object", path, state]:
+            case ["object", stored_path, state]:
+                path = unique_path(stored_path, self.path_uses)
                 if path not in self.objects:
                     raise StateMismatch(
                         f"{path} can't be stored without pickle: use only tensors, numbers, "
