@@ -118,3 +118,27 @@ def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(projec
 def test_long_gan_is_unchanged_by_a_kill_at_any_collective(project):
     project.write("ranks/lightning_gan.py").set(python={"form": "step", "sampler": True})
     assert_kills_change_nothing(project)
+
+
+def test_long_deleted_attributes_stay_deleted_after_a_kill(project):
+    code = """
+plain_init, plain_step = Student.__init__, Student.training_step
+def initialize(self):
+    plain_init(self)
+    self.warm_up, self.first_scale = True, torch.ones(1)
+def training_step(self, batch):
+    factor = vars(self).pop('warm_up', 2) + vars(self).pop('first_scale', 3)
+    return plain_step(self, batch * factor)
+Student.__init__, Student.training_step = initialize, training_step
+Student.on_train_epoch_end = lambda self: self.losses.clear()"""
+    project.write("ranks/lightning_state.py", code).set(python={"form": "step"})
+    assert_kills_change_nothing(project)
+
+
+def test_long_ignored_worker_init_of_a_subset_is_listed(project):
+    code = """
+subset = torch.utils.data.SubsetRandomSampler(range(16))
+Module.train_dataloader = lambda self: DataLoader(
+    self.splits[0], sampler=subset, collate_fn=as_dict, worker_init_fn=print
+)"""
+    assert_contains(project.write("lightning_hooks.py", code).warnings(), "worker_init_fn")

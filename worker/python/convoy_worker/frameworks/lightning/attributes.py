@@ -103,15 +103,18 @@ class ModuleAttributes:
                 f"a step puts an object into self.{unstorable[0]}, which can't be stored in a "
                 "checkpoint: use only tensors, numbers, strings, lists and dicts"
             )
-        # An initial attribute that a step has deleted, or set to something that can't be stored,
-        # is described by its initial object. So it is never reported as removed.
-        described = self.values.describe(StateParts(self.initial | self.storable()))
+        # An initial attribute that a step has set to something that can't be stored is described by
+        # its initial object, so that only deleted attributes are reported as removed.
+        remaining = {name: value for name, value in self.initial.items() if name in self.attributes}
+        described = self.values.describe(StateParts(remaining | self.storable()))
         # The attributes that are to be saved, by name. The path "" is the top-level container.
         # Deleting from this dict changes `described`.
         changed = described["values"][""]
         # `describe` includes every tensor and array. Leave out the unchanged ones, so that a *fork*
         # (a new job that starts from this job's checkpoint) computes them from its own parameters.
         for name, initial in self.initial_arrays.items():
+            if name not in remaining:
+                continue
             current = changed[name]
             is_same_object = current is self.initial[name]
             if is_same_object and current.shape == initial.shape and (current == initial).all():
@@ -120,16 +123,21 @@ class ModuleAttributes:
 
     def load_state_dict(self, described: dict[str, Any]) -> None:
         changed = described["values"][""]
+        removed = described["removed"][""]
         # An array that `state_dict` left out gets its initial content back.
-        arrays = {name: copy_of(initial) for name, initial in self.initial_arrays.items()}
+        arrays = {
+            name: copy_of(initial)
+            for name, initial in self.initial_arrays.items()
+            if name not in removed
+        }
         # `restore` writes the values into this dict, from which they are copied to the module.
         entries = dict(self.initial)
         self.values.restore(StateParts(entries), described | {"values": {"": arrays | changed}})
         # Remove the storable attributes, including any that a step has added, and set the restored
         # ones. An attribute that remains now holds something that can't be stored, so it is
         # overwritten only if a value was saved for it, and not merely with its initial value.
-        for name in self.storable():
-            del self.attributes[name]
+        for name in [*self.storable(), *removed]:
+            self.attributes.pop(name, None)
         for name, value in entries.items():
             if name in changed or name not in self.attributes:
                 self.attributes[name] = value

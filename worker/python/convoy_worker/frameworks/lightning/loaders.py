@@ -59,16 +59,22 @@ def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Sp
     if isinstance(sampler, data.SubsetRandomSampler):
         # The sampler selects a subset, probably as a train/validation split. Ignoring it would
         # train on the validation samples.
+        warn_of_worker_init(script, loader, hook)
         return Split(data.Subset(loader.dataset, sampler.indices), loader.collate_fn)
     warn_of_ignored_settings(script, loader, hook)
     return Split(loader.dataset, loader.collate_fn, loader)
 
 
-def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
+def warn_of_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
     ignored = ["worker_init_fn"] if loader.worker_init_fn else []
+    script.warn_of(f"these DataLoader settings in {hook}() are ignored", ignored)
+
+
+def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
     if hook == TRAINING_HOOK and script.has_sampler:
-        script.warn_of(f"these DataLoader settings in {hook}() are ignored", ignored)
+        warn_of_worker_init(script, loader, hook)
         return
+    ignored = ["worker_init_fn"] if loader.worker_init_fn else []
     sampler = sampler_of(loader)
     if not takes_each_sample_once(sampler, loader.dataset):
         cure = "select or repeat samples with Subset"
