@@ -94,3 +94,24 @@ def mixture(values):
 def factor(state, batch, progress):
     return mixture(state['model'].module[0].weight)"""
     assert project.linear(code).warnings() == ""
+
+
+def test_long_collective_after_the_update_adds_no_memory(project):
+    wide = """
+def setup(device):
+    model = DistributedDataParallel(nn.Sequential(nn.Linear(8, 100_000), nn.Linear(100_000, 4)))
+    sgd = torch.optim.SGD(model.parameters(), 1e-6)
+    decay = torch.optim.lr_scheduler.ExponentialLR(sgd, 0.99)
+    return {'model': model, 'sgd': sgd, 'decay': decay, 'seen': 0}"""
+    broadcast = """
+plain_step = step
+def step(state, batch, progress):
+    losses = plain_step(state, batch, progress)
+    dist.broadcast(torch.zeros(1), src=1)
+    return losses"""
+
+    def estimate(*code):
+        (note,) = [note for note in project.linear(*code).validate()["notes"] if " MB " in note]
+        return note
+
+    assert estimate(wide, broadcast) == estimate(wide)

@@ -19,6 +19,7 @@ from convoy_worker.data.datasets import BatchSource
 from convoy_worker.diagnostics.checks import GPU_CURE, Checks, Probe, hash_of
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
+from convoy_worker.distributed.pending_gradients import drop_all_but_pending
 from convoy_worker.process.errors import ConvoyError, ScriptError, list_names, noting
 from convoy_worker.ranks.inspection import RankInspection
 from convoy_worker.ranks.local_ranks import LocalRank
@@ -182,6 +183,9 @@ class RankChecks(Checks):
             activations.watching(),
         ):
             self.rank_replica.compute([work], 0, Peers([0], self.replica.device))
+        # An interrupted step leaves the gradients that it has applied, which must not count.
+        state = work.local.state
+        drop_all_but_pending(state.named_parameters(), state.optimized_parameters())
         plan = plan_memory(work.local, activations)
         max_ranks = plan.max_ranks()
         script = self.replica.script
