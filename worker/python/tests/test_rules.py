@@ -1,5 +1,7 @@
 """A script without ranks is refused if it breaks the contract or keeps hidden state."""
 
+from pathlib import Path
+
 import pytest
 import torch
 from support.projects import assert_contains
@@ -153,3 +155,14 @@ def total(value):
 def loss(model, batch, progress):
     return plain_loss(model, batch, progress) * total(torch.ones(()))"""
     assert_contains(project.tiny(code).warnings(), "all_reduce() in train.py:")
+
+
+def test_long_culprit_is_named_in_a_module_whose_name_begins_with_dataset(project):
+    Path("dataset_tools.py").write_text("counter = 0")
+    code = """
+import dataset_tools
+plain_loss = loss
+def loss(model, batch, progress):
+    dataset_tools.counter += 1
+    return plain_loss(model, batch, progress) * dataset_tools.counter"""
+    assert_contains(project.tiny(code).error(), "not saved with the job's state: dataset_tools")

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from convoy_worker.script.importing import is_code_in
 from convoy_worker.script.sources import Sources
 from support.forks import fork, wait_for
 
@@ -43,3 +44,11 @@ def test_each_build_of_a_compiled_module_is_named(project):
     assert first.startswith("fast.so (build ") and second.startswith("fast.so (build ")
     assert first != second
     assert files_with_build(1) == [first]
+
+
+def test_code_beside_an_environment_in_its_folder_belongs_to_the_job(monkeypatch):
+    monkeypatch.setattr(sys, "prefix", "/project")
+    for file in ["librispeech.py", "libs/losses.py"]:
+        assert is_code_in(f"/project/{file}", Path("/project"))
+    for file in ["lib", "lib/python3.11/os.py", "lib64/python3.11/os.py"]:
+        assert not is_code_in(f"/project/{file}", Path("/project"))

@@ -28,7 +28,7 @@ from convoy_worker.process.errors import (
     list_names,
 )
 from convoy_worker.script import packages
-from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences
+from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, root_of
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
 from convoy_worker.tensors.kernel_settings import needs_unfused_attention
 from convoy_worker.training.replica import Replica
@@ -241,7 +241,7 @@ class Checks(ABC):
         # Keep only the suspects on the side at fault: not the model's for a data mismatch, and not
         # the datasets' otherwise.
         unrelated_roots = ("model",) if is_data else ("dataset", "validation_dataset")
-        related = [path for path in suspects if not path.startswith(unrelated_roots)]
+        related = [path for path in suspects if root_of(path) not in unrelated_roots]
         cure = DATASET_CURE if is_data else self.model_cure
         if self.replica.device.type != "cpu" and not is_data:
             cure += f" {GPU_CURE}"

@@ -184,6 +184,11 @@ def differences(first: Snapshot, second: Snapshot) -> list[str]:
     return [path for path in {**first, **second} if first.get(path) != second.get(path)]
 
 
+def root_of(path: str) -> str:
+    """The name at the start of `path`, such as `model` for `model.layers[0]`."""
+    return re.split(r"[.\[]", path)[0]
+
+
 def container_of(path: str) -> str:
     """Strips trailing indexes from `path`, so that it names a list instead of one entry."""
     return re.sub(r"(\[\d+\])+$", "", path)

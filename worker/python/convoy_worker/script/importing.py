@@ -58,8 +58,9 @@ def is_code_in(file: str, folder: Path) -> bool:
     """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
     if not f"{file}/".startswith(f"{folder}/"):
         return False
-    libraries = (f"{sys.prefix}/lib", f"{sys.base_prefix}/lib")
-    return "/site-packages" not in file and not file.startswith(libraries)
+    prefixes = (sys.prefix, sys.base_prefix)
+    libraries = tuple(f"{prefix}/{name}/" for prefix in prefixes for name in ("lib", "lib64"))
+    return "/site-packages" not in file and not f"{file}/".startswith(libraries)
 
 
 def import_script(
