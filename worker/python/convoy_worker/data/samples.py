@@ -18,7 +18,8 @@ MAX_IMAGE_SIDE = 160
 PADDING_MASKS = ("['pixel_mask']", "['attention_mask']")
 # The autograd node of the negative log-likelihood (NLL) loss, which is part of a cross-entropy.
 NLL_LOSS_NODE = "NllLossBackward0"
-# How far to search the autograd graph for the NLL loss. Label smoothing puts a few nodes before it.
+# The search for the NLL loss ends once this many autograd nodes wait to be visited. Label smoothing
+# puts a few nodes before that loss.
 MAX_SEARCHED_NODES = 8
 # The value of unlabelled pixels in Pascal VOC, Cityscapes and torchvision's references.
 IGNORED_PIXEL = 255
