@@ -16,8 +16,10 @@ from torch import Tensor
 from convoy_worker.ranks.state_parts import items_of
 from convoy_worker.tensors.packing import is_expanded
 
-# The path of a container in the state, and then the keys and indexes that lead to a value. The
-# state's own path is "", so in {"history": {"loss": []}} the list is at ("", "history", "loss").
+# Where a value is: the path of the nearest dict or list that also holds modules or optimizers, and
+# then the keys and indexes that lead on from it. The state's own path is "". For example, in
+# {"history": {"loss": []}, "gan": {"model": model, "pool": []}}, the two lists are at
+# ("", "history", "loss") and ("gan", "pool").
 Location = tuple[Any, ...]
 CONTAINER_TYPES = (dict, list, tuple, deque)
 
@@ -28,8 +30,8 @@ class Originals:
     """
 
     def __init__(self, values: dict[str, dict[Any, Any]], global_ids: Container[int]) -> None:
-        """Skips the objects in `global_ids`, which a worker's ranks share. On a restore, each rank
-        gets its own copy of those instead.
+        """Skips the objects in `global_ids`. A worker's ranks share those, so restoring one in
+        place would change the other ranks. Each rank gets its own copy instead.
         """
         self.objects: dict[Location, Any] = {}
         for path, entries in values.items():
@@ -54,7 +56,10 @@ class Originals:
         ]
 
     def refill(self, location: Location, value: Any) -> Any:
-        """Returns an object with the content of `value`, reusing originals wherever possible."""
+        """Returns an object with the content of the saved `value`: the original at `location`,
+        filled with it, or else `value` itself. Nested values are refilled first, which changes
+        `value`.
+        """
         if isinstance(value, CONTAINER_TYPES):
             # Refill the items first, and put those that are now originals into the container.
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}

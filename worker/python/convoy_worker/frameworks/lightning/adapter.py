@@ -51,6 +51,7 @@ class Adapter:
 
     def __init__(self, script: Script) -> None:
         self.script = script
+        # What the validation steps of this worker have logged and collected.
         self.records = Records()
         self.builders = self.find_builders()
         # The collate function for a plain dataset. A DataLoader keeps its own, which may wrap a
@@ -179,22 +180,24 @@ class Adapter:
             return torch.nn.SyncBatchNorm.convert_sync_batchnorm(module)
         return module
 
-    def find_split(self, source: Any, hook: str) -> Split | None:
-        """If `source` is a Dataset or DataLoader, returns its data. Otherwise calls `hook` on the
-        data module, or on the module if the data module lacks it.
+    def find_split(self, given: Any, hook: str) -> Split | None:
+        """If the script has `given` a Dataset or DataLoader, returns its data. Otherwise calls
+        `hook` on the data module, or on the module if the data module lacks it.
         """
-        if source is None or isinstance(source, hooks.data_module_types()):
+        if given is None or isinstance(given, hooks.data_module_types()):
             owner = self.source if overrides(self.source, hook) else self.module
-            source = loaders.call_loader_hook(owner, hook)
-        if source is None:
-            return None
-        if not isinstance(source, data.DataLoader):
+            loader = loaders.call_loader_hook(owner, hook)
+        elif isinstance(given, data.DataLoader):
+            loader = given
+        else:
             collate = self.collate if hook == TRAINING_HOOK else self.training_split.collate
-            return Split(source, collate)
-        loaders.require_batches(source, hook)
+            return Split(given, collate)
+        if loader is None:
+            return None
+        loaders.require_batches(loader, hook)
         if hook == TRAINING_HOOK:
-            self.read_training_loader(source)
-        return loaders.read_loader(self.script, source, hook)
+            self.read_training_loader(loader)
+        return loaders.read_loader(self.script, loader, hook)
 
     def read_training_loader(self, loader: Any) -> None:
         """Records the loader's batch size. `MainAdapter` also reads the Trainer's settings here."""
@@ -347,8 +350,10 @@ class Adapter:
         def step() -> None:
             call_step(model.validation_step, self.transfer(model, batch), 0)
 
-        # The check for changed attributes is slow, so it covers only each shard's first batch.
+        # The step may change no attributes that the final hook could read, since each worker sees
+        # only some batches. Checking that is slow, so it is done only for each shard's first batch.
         checks_attributes = starts_shard and overrides(model, "on_validation_epoch_end")
+        # What the step has appended to the module's lists, such as `self.outputs`.
         collected = run_validation_step(model, step, checks_attributes)
         logged = []
         for value in self.logs.validation_values:
@@ -364,13 +369,15 @@ class Adapter:
         has_hook = overrides(self.module, "on_validation_epoch_end")
         module = self.module
         if has_hook and self.script.has_ranks:
-            # The hook needs the trained weights. The rank is restored before its next step.
+            # Only the ranks' modules have the trained weights. What the hook changes in this one
+            # can't affect training, because the rank is restored before its next step.
             module = self.script.state_of_rank_zero()["model"]
         self.enter(module, progress, training=False)
         results = reduce_logged(self.records.logged_values(), self.module_metrics)
         if has_hook:
             tensors = {name: torch.as_tensor(value) for name, value in results.items()}
             module.trainer.callback_metrics = tensors
+            # This runs the hook, whose `self.log` calls go to `self.logs.validation_values`.
             changed = end_validation(module, self.records, self.module_metrics)
             self.script.warn_of(
                 "to track the best epoch, use training.best_by; these attributes set in "
