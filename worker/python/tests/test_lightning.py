@@ -130,6 +130,7 @@ def training_step(self, batch):
     factor = vars(self).pop('warm_up', 2) + vars(self).pop('first_scale', 3)
     return plain_step(self, batch * factor)
 Student.__init__, Student.training_step = initialize, training_step
+Student.on_train_epoch_start = lambda self: setattr(self, 'gain', 1.0)
 Student.on_train_epoch_end = lambda self: self.losses.clear()"""
     project.write("ranks/lightning_state.py", code).set(python={"form": "step"})
     assert_kills_change_nothing(project)
