@@ -81,6 +81,14 @@ def sampler(dataset):
     assert_contains(project.error(), "never reach the remaining samples")
 
 
+def test_sampler_without_a_length_may_begin_with_an_empty_batch(project):
+    code = """
+def sampler(dataset):
+    yield []
+    yield from torch.randperm(len(dataset)).view(-1, 4).tolist()"""
+    assert {len(shard) for shard in group_with(project, code).draws()} == {4}
+
+
 def test_batches_of_p_classes_by_k_images_stay_whole(project):
     code = """
 class Triples:

@@ -271,7 +271,8 @@ class Sampler:
             self.script.notes.append(
                 "sampler() has no length, so each epoch is limited to len(dataset) samples"
             )
-            samples_per_draw = len(first[0]) if is_batched else 1
+            # Empty batches are skipped later, and say nothing about the size of the others.
+            samples_per_draw = (len(first[0]) or self.shard_size) if is_batched else 1
             length = len(self.dataset) // parts // samples_per_draw
         if not is_batched:
             self.warn_if_batches_are_split(sampler)
