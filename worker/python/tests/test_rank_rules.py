@@ -30,6 +30,12 @@ plain_setup = setup
 def setup(device):
     state = plain_setup(device)
     return state | {'average': list(state['model'].state_dict().values())}""",
+    "the state entry tree contains itself": """
+plain_setup = setup
+def setup(device):
+    tree = {'children': []}
+    tree['children'].append({'parent': tree})
+    return plain_setup(device) | {'tree': tree}""",
     "into prior": """
 def factor(state, batch, progress):
     state['prior'] = object()

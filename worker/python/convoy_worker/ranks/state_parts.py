@@ -17,6 +17,7 @@ from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.attributes import MAX_ENTRIES, MODULE_INTERNALS
 from convoy_worker.script.importing import short_name
 
@@ -71,13 +72,23 @@ class StateParts:
             if has_own_state(value):
                 self.add_object(join(path, key), value)
                 continue
-            is_allowed = self.container_paths is None or join(path, key) in self.container_paths
-            if is_allowed and is_container(value):
+            if self.sorts_entries_of(join(path, key), value):
                 self.add_container(join(path, key), value)
             else:
                 values[key] = value
         self.containers[path] = entries
         self.values[path] = values
+
+    def sorts_entries_of(self, path: str, value: Any) -> bool:
+        if self.container_paths is not None and path not in self.container_paths:
+            return False
+        try:
+            return is_container(value)
+        except RecursionError:
+            raise ScriptError(
+                f"the state entry {path} contains itself, so it can't be saved; remove the "
+                "reference that leads back to it"
+            ) from None
 
     def add_object(self, path: str, value: Any) -> None:
         self.seen.add(id(value))
