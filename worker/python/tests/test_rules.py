@@ -106,6 +106,29 @@ def optimizer(model, steps):
     assert project.tiny(code).validate()["trained_values"] == 96
 
 
+@pytest.mark.parametrize(
+    ("start", "update", "is_named"),
+    [
+        ("1e10", ".fill_(0.37)", True),
+        ("torch.inf", "[0].fill_(0.37)", True),
+        ("torch.inf", ".fill_(0.37)", False),
+        ("1e10", ".mul_(0.5)", False),
+    ],
+    ids=["large", "partly infinite", "infinite", "stays large"],
+)
+def test_buffer_whose_mean_would_be_wrong_gets_a_warning(project, start, update, is_named):
+    code = f"""
+def model():
+    network = Network(0.2)
+    network.register_buffer('lowest', torch.full([2], {start}))
+    return network
+def factor(model, progress):
+    model.lowest{update}
+    return 1"""
+    warnings = project.tiny(SCALED_LOSS, code).warnings()
+    assert ("model.lowest starts" in warnings) == is_named
+
+
 def test_released_script_may_use_the_names_of_the_newer_functions(project):
     code = """
 def setup(): raise AssertionError

@@ -5,6 +5,8 @@ corrupts a buffer such as a queue of embeddings.
 
 There are two checks. At startup, `LossChecks` compares the `digests` after two different batches.
 During training, `compare_with_mean` catches buffers that only begin to differ later.
+
+`check_start_values` warns of the values from which the mean can't be computed well.
 """
 
 from collections.abc import Callable, Iterable
@@ -12,7 +14,7 @@ from collections.abc import Callable, Iterable
 import torch
 from torch import nn
 
-from convoy_worker.loss.buffers import Buffers
+from convoy_worker.loss.buffers import FRACTION_BITS, Buffers
 from convoy_worker.process.errors import list_names
 from convoy_worker.script.attributes import Snapshot
 from convoy_worker.tensors.packing import digest
@@ -24,6 +26,9 @@ CHECK_EVERY_STEPS = 17
 # The mean is computed in fixed point. This is far above its rounding error, so rounding alone
 # causes no warning.
 TOLERANCE = 1e-5
+# The rounding error is relative to a value's size before the step. It exceeds the tolerance if the
+# value shrinks by more than this factor.
+MAX_SHRINK_FACTOR = TOLERANCE * 2**FRACTION_BITS
 
 
 class BufferCheck:
@@ -40,6 +45,20 @@ class BufferCheck:
         """Hashes the current values of the watched buffers."""
         buffers = {name: module._buffers.get(key) for name, (module, key) in self.watched.items()}
         return {name: digest([buffer]) for name, buffer in buffers.items() if buffer is not None}
+
+    @torch.no_grad()
+    def check_start_values(self) -> None:
+        """Call this after a shard's pass, before its buffers are restored."""
+        for group in self.buffers.groups:
+            views = zip(group.slots.items(), group.start_views, group.live(), strict=True)
+            for (name, slot), start, own in views:
+                if not is_statistic(*slot) and has_inexact_mean(start.double(), own.double()):
+                    self.warn(
+                        f"the buffer model.{name} starts with huge or non-finite values, so Convoy "
+                        "can't compute the mean of the data shards' new values precisely. Start it "
+                        "nearer to those values, or set python.ranks = true, which gives each "
+                        "shard its own buffers"
+                    )
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
         """Warns of buffers whose value after this worker's last shard differs from the mean."""
@@ -72,6 +91,18 @@ class BufferCheck:
                 "queue or a memory bank. For those, set python.ranks = true, which gives each "
                 "shard its own buffers"
             )
+
+
+def has_inexact_mean(start: torch.Tensor, own: torch.Tensor) -> bool:
+    """`own` is a buffer after one shard's pass, and `start` is that buffer before it."""
+    was_finite = start.isfinite()
+    is_finite = own.isfinite()
+    limit = MAX_SHRINK_FACTOR * own.abs().clamp(min=1)
+    has_shrunk = was_finite & (start.abs() > limit)
+    # A shard that leaves a non-finite value unchanged counts as `NOT_FINITE_BASE` in the mean. That
+    # is to be expected if this shard has replaced only some of them.
+    is_partly_replaced = (~was_finite & is_finite).any() & (~was_finite & ~is_finite).any()
+    return bool(has_shrunk.any() | is_partly_replaced)
 
 
 def is_statistic(module: nn.Module, key: str) -> bool:

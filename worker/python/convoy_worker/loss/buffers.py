@@ -21,7 +21,8 @@ MAX_SUM = 2.0**62
 # The low bits of a float64, which hold its fraction. The exponent is stored above them.
 FLOAT64_FRACTION_BITS = 52
 # If a value is not finite at the start of a step, as a running minimum may be, its change is
-# measured from this base instead. No float32 equals the base, so such a change is never zero.
+# measured from this base instead. No float32 equals the base, so such a change is never zero,
+# which `apply` would take to mean that the value is unchanged.
 NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 

@@ -70,6 +70,7 @@ class LossChecks(Checks):
                 for parameter in replica.gradients.parameters
                 if parameter.grad is not None
             ]
+            replica.buffer_check.check_start_values()
             self.latest_passes.append(ProbedPass(bool(gradients), replica.buffer_check.digests()))
             return replica.digest([*gradients, *replica.model.buffers()])
 

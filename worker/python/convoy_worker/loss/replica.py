@@ -70,7 +70,7 @@ class LossReplica(Replica):
         """Returns the tensors that a step all-reduces: gradient buckets, then buffer changes."""
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
-        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn_once)
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
         self.state = State(
             plain,
