@@ -6,10 +6,10 @@ keeps its own hyperparameters and learning-rate schedules.
 from collections.abc import Callable
 from typing import Any
 
-from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+from torch.optim.lr_scheduler import LRScheduler
 
 from convoy_worker.ranks.state import RankState
-from convoy_worker.state.optimization import is_timm_scheduler
+from convoy_worker.state.schedules import follows_metric, is_timm_scheduler
 
 
 def load_with_own_schedules(
@@ -49,10 +49,6 @@ def load_with_own_schedules(
                 f"the scheduler {path!r} keeps the state and the settings that it had in the parent"
                 " job; only an LRScheduler can take new settings in a fork"
             )
-
-
-def follows_metric(scheduler: Any) -> bool:
-    return isinstance(scheduler, ReduceLROnPlateau)
 
 
 def advances_of(scheduler_state: dict[str, Any]) -> int:

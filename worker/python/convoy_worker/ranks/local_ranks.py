@@ -24,7 +24,6 @@ from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import ScriptError, noting
-from convoy_worker.ranks.fork import follows_metric
 from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
@@ -32,6 +31,7 @@ from convoy_worker.script.attributes import Attributes, global_ids
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import JSON_NAME, Encoder
+from convoy_worker.state.schedules import follows_metric
 from convoy_worker.tensors.packing import digest
 
 REPEATED_SETUP_NOTE = (

@@ -6,46 +6,16 @@ A *fork* is a new job that starts from another job's checkpoint, possibly with d
 
 import inspect
 import warnings
-from dataclasses import dataclass
 from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.optim import lr_scheduler
 
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
+from convoy_worker.state.schedules import parse_schedule
 
-# Scripts usually step these once per epoch, so stepping them per batch gets a warning.
-EPOCH_SCHEDULERS = (lr_scheduler.StepLR, lr_scheduler.MultiStepLR, lr_scheduler.ExponentialLR)
-SCHEDULER_FORM = (
-    '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
-)
 STEP_FORM_CURE = "define setup() and step() instead"
-
-
-@dataclass
-class Schedule:
-    """A scheduler, and when to step it: every `frequency` steps or epochs."""
-
-    scheduler: Any
-    interval: str = "step"
-    frequency: int = 1
-    # The name of the metric that is passed to the scheduler, as `ReduceLROnPlateau` needs.
-    monitor: str | None = None
-
-    def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
-        if interval != self.interval or completed % self.frequency:
-            return
-        if self.monitor:
-            self.scheduler.step(metrics[self.monitor])
-        elif is_timm_scheduler(self.scheduler):
-            if self.scheduler.t_in_epochs:
-                self.scheduler.step(completed)
-            else:
-                self.scheduler.step_update(completed)
-        else:
-            self.scheduler.step()
 
 
 class Optimization:
@@ -71,6 +41,11 @@ class Optimization:
                 f"once per step: {STEP_FORM_CURE}"
             )
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
+        if any(hasattr(entry, "param_groups") for entry in entries):
+            raise ScriptError(
+                "optimizer() returns two optimizers, but only one is supported: use parameter "
+                f"groups, or {STEP_FORM_CURE}"
+            )
         self.schedules = [
             parse_schedule(entry, steps, script) for entry in entries if entry is not None
         ]
@@ -169,58 +144,5 @@ def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
                 optimizer.state[parameter] = state["state"][index]
 
 
-def is_timm_scheduler(scheduler: Any) -> bool:
-    """timm's schedulers take the step or epoch as an argument instead of counting it themselves."""
-    return hasattr(scheduler, "step_update")
-
-
 def parameters_of(optimizer: Any) -> list[torch.Tensor]:
     return [parameter for group in optimizer.param_groups for parameter in group["params"]]
-
-
-def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
-    """`entry` is a scheduler, or a dict like `SCHEDULER_FORM`. `steps` is the job's length."""
-    options = entry if isinstance(entry, dict) else {"scheduler": entry}
-    scheduler = options.get("scheduler")
-    name = type(scheduler).__name__
-    if hasattr(scheduler, "param_groups"):
-        raise ScriptError(
-            "optimizer() returns two optimizers, but only one is supported: use parameter groups, "
-            f"or {STEP_FORM_CURE}"
-        )
-    is_valid = (
-        options.keys() <= Schedule.__annotations__.keys()
-        and options.get("interval", "step") in ("step", "epoch")
-        and options.get("frequency", 1) > 0
-    )
-    if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
-        raise ScriptError(
-            "the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). "
-            f"Return it directly or as {SCHEDULER_FORM}"
-        )
-    if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
-        monitor = options.get("monitor") or "loss"
-        if scheduler.mode == "max" and monitor == "loss":
-            raise ScriptError(
-                'ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler":'
-                ' scheduler, "monitor": NAME_OF_A_METRIC}'
-            )
-        return Schedule(**{**options, "interval": "epoch", "monitor": monitor})
-    if name == "PlateauLRScheduler":
-        raise ScriptError(
-            "timm's PlateauLRScheduler does not save its whole state: use "
-            "torch.optim.lr_scheduler.ReduceLROnPlateau"
-        )
-    # timm's schedulers say whether they count epochs. An explicit "interval" overrides that.
-    if getattr(scheduler, "t_in_epochs", False):
-        options = {"interval": "epoch", **options}
-    # A `T_max` far below the number of steps was probably meant in epochs.
-    if "interval" not in options and (
-        isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2
-    ):
-        script.warnings.append(
-            f'{name} advances after each step. If it counts epochs, return {{"scheduler": '
-            'scheduler, "interval": "epoch"}; otherwise set "interval": "step" to silence this '
-            "warning"
-        )
-    return Schedule(**{**options, "monitor": None})

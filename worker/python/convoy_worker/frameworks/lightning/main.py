@@ -13,7 +13,6 @@ import copy
 import dataclasses
 from typing import Any
 
-from torch.optim.lr_scheduler import ReduceLROnPlateau
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
@@ -130,27 +129,13 @@ class MainAdapter(Adapter):
         return module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
-        """Also converts each scheduler's interval from the Trainer's epochs to Convoy's."""
+        """Also converts intervals of passes into steps, if passes are not Convoy's epochs."""
         optimizer, schedulers = super().optimizer(model, steps)
-        steps_per_evaluation = self.script.provided["steps_per_epoch"]
-        steps_per_pass = self.steps_per_pass or steps_per_evaluation
         for options in schedulers:
-            # The number of steps between two updates of the scheduler.
-            period = options["frequency"]
-            if options["interval"] == "epoch":
-                period *= steps_per_pass
-            if isinstance(options["scheduler"], ReduceLROnPlateau):
-                # It needs a validation metric, so it can step only at the end of a Convoy epoch.
-                evaluations_per_update = max(round(period / steps_per_evaluation), 1)
-                options.update(interval="epoch", frequency=evaluations_per_update)
-                if period % steps_per_evaluation:
-                    actual = evaluations_per_update * steps_per_evaluation
-                    self.script.warn_once(
-                        "ReduceLROnPlateau steps only after an evaluation, so it advances every "
-                        f"{actual} steps instead of every {period}"
-                    )
-            elif self.steps_per_pass:
-                options.update(interval="step", frequency=period)
+            if self.steps_per_pass and options["interval"] == "epoch":
+                options["interval"] = "step"
+                options["frequency"] *= self.steps_per_pass
+                options["steps_per_trainer_epoch"] = self.steps_per_pass
         return optimizer, schedulers
 
 

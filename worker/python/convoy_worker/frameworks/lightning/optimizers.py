@@ -8,6 +8,7 @@ from convoy_worker.frameworks.lightning.hooks import as_list
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
+from convoy_worker.state.schedules import follows_metric
 
 ENTRY_KEYS = {"optimizer", "lr_scheduler", "monitor"}
 
@@ -41,7 +42,11 @@ def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str
         unknown_keys = sorted(given.keys() - options.keys())
         script.warn_of("these keys of lr_scheduler have no effect", unknown_keys)
         options = {key: given.get(key, default) for key, default in options.items()}
-    options["monitor"] = metric_name(options["monitor"] or "loss")
+    if follows_metric(options["scheduler"]):
+        options["monitor"] = metric_name(options["monitor"] or "loss")
+    else:
+        # Lightning ignores it too, and many scripts set it for every scheduler.
+        options["monitor"] = None
     return options
 
 

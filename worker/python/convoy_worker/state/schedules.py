@@ -1,0 +1,132 @@
+"""Decides when the learning-rate schedulers that a script's `optimizer()` returns are stepped."""
+
+import numbers
+from dataclasses import dataclass
+from typing import Any
+
+from torch.optim import lr_scheduler
+
+from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.script import Script
+
+# Scripts usually step these once per epoch, so stepping them per batch gets a warning.
+EPOCH_SCHEDULERS = (lr_scheduler.StepLR, lr_scheduler.MultiStepLR, lr_scheduler.ExponentialLR)
+SCHEDULER_FORM = (
+    '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
+)
+
+
+@dataclass
+class Schedule:
+    """A scheduler, and when to step it: every `frequency` steps or epochs."""
+
+    scheduler: Any
+    interval: str = "step"
+    frequency: int = 1
+    # The name of the metric that is passed to the scheduler, as `ReduceLROnPlateau` needs.
+    monitor: str | None = None
+    # An adapter sets this if it has converted an interval of its Trainer's epochs into steps.
+    # timm's schedulers must still be told the number of those epochs.
+    steps_per_trainer_epoch: int = 1
+
+    def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
+        if interval != self.interval or completed % self.frequency:
+            return
+        if self.monitor:
+            self.scheduler.step(metrics[self.monitor])
+        elif is_timm_scheduler(self.scheduler):
+            count = completed // self.steps_per_trainer_epoch
+            if self.scheduler.t_in_epochs:
+                self.scheduler.step(count)
+            else:
+                self.scheduler.step_update(count)
+        else:
+            self.scheduler.step()
+
+
+def is_timm_scheduler(scheduler: Any) -> bool:
+    """timm's schedulers take the step or epoch as an argument instead of counting it themselves."""
+    return hasattr(scheduler, "step_update")
+
+
+def follows_metric(scheduler: Any) -> bool:
+    return isinstance(scheduler, lr_scheduler.ReduceLROnPlateau)
+
+
+def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
+    """`entry` is a scheduler, or a dict like `SCHEDULER_FORM`. `steps` is the job's length."""
+    options = entry if isinstance(entry, dict) else {"scheduler": entry}
+    scheduler = options.get("scheduler")
+    name = type(scheduler).__name__
+    check_scheduler(scheduler)
+    check_options(options)
+    if follows_metric(scheduler):
+        return plateau_schedule(options, script)
+    if options.get("monitor"):
+        script.warnings.append(
+            f'"monitor" has no effect on {name}, because only ReduceLROnPlateau is given a metric;'
+            " derive the scheduler from that class, or remove the key"
+        )
+    # timm's schedulers say whether they count epochs. An explicit "interval" overrides that.
+    if getattr(scheduler, "t_in_epochs", False):
+        options = {"interval": "epoch", **options}
+    # A `T_max` far below the number of steps was probably meant in epochs.
+    if "interval" not in options and (
+        isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2
+    ):
+        script.warnings.append(
+            f'{name} advances after each step. If it counts epochs, return {{"scheduler": '
+            'scheduler, "interval": "epoch"}; otherwise set "interval": "step" to silence this '
+            "warning"
+        )
+    return Schedule(**{**options, "monitor": None})
+
+
+def check_scheduler(scheduler: Any) -> None:
+    if not (hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
+        raise ScriptError(
+            "the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). "
+            f"Return it directly or as {SCHEDULER_FORM}"
+        )
+    if type(scheduler).__name__ == "PlateauLRScheduler" and not follows_metric(scheduler):
+        raise ScriptError(
+            "timm's PlateauLRScheduler does not save its whole state: use "
+            "torch.optim.lr_scheduler.ReduceLROnPlateau"
+        )
+
+
+def check_options(options: dict[str, Any]) -> None:
+    subject = "the scheduler from optimizer()"
+    for key in options:
+        if key not in Schedule.__annotations__:
+            raise ScriptError(f"{subject} has the unknown key {key!r}; return {SCHEDULER_FORM}")
+    interval = options.get("interval", "step")
+    if interval not in ("step", "epoch"):
+        raise ScriptError(
+            f'the "interval" of {subject} must be "step" or "epoch", not {interval!r}'
+        )
+    frequency = options.get("frequency", 1)
+    if not isinstance(frequency, numbers.Real) or frequency <= 0:
+        raise ScriptError(f'the "frequency" of {subject} must be 1 or more, not {frequency!r}')
+
+
+def plateau_schedule(options: dict[str, Any], script: Script) -> Schedule:
+    """`ReduceLROnPlateau` needs a validation metric, so it can step only at the end of an epoch."""
+    scheduler = options["scheduler"]
+    monitor = options.get("monitor") or "loss"
+    if scheduler.mode == "max" and monitor == "loss":
+        raise ScriptError(
+            'ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler":'
+            ' scheduler, "monitor": NAME_OF_A_METRIC}'
+        )
+    frequency = options.get("frequency", 1)
+    if options.get("interval") != "step":
+        return Schedule(scheduler, "epoch", frequency, monitor)
+    steps_per_epoch = script.provided["steps_per_epoch"]
+    epochs = max(round(frequency / steps_per_epoch), 1)
+    if frequency % steps_per_epoch:
+        script.warn_once(
+            "ReduceLROnPlateau steps only after an evaluation, so it advances every "
+            f"{epochs * steps_per_epoch} steps instead of every {frequency}"
+        )
+    return Schedule(scheduler, "epoch", epochs, monitor)
