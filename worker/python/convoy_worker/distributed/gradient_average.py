@@ -7,10 +7,16 @@ header that precedes each collective. They then scale the gradients to integers 
 scales therefore don't depend on earlier steps, and the sums can't overflow.
 
 An *average* is a `GradientAverage`. Each rank has one per DDP module, but the ranks of a worker
-share one `BucketSums` for that module. `BucketAverage.perform` runs once per worker: it adds up the
-local ranks' gradients there, and starts the all-reduce. `EndOfBackward.perform` turns the sums into
-means, which each rank then copies. On a spare worker, `contributing(calls)` is empty, so it adds
-zeros.
+share one `BucketSums` for that module.
+
+Ranks communicate through a `Call`. Each rank creates one and calls `send`. When all of a worker's
+ranks have done so, `measure` and then `perform` run once, with the first rank's call as `self` and
+all the calls as `calls`. In between, the workers take the maximum of what `measure` returned. A
+backward pass makes two kinds of call:
+
+1. A `BucketAverage` for each bucket adds up the local ranks' gradients, and starts the all-reduce.
+   On a spare worker, `contributing(calls)` is empty, so it adds zeros.
+2. `EndOfBackward` waits for the sums and turns them into means, which each rank then copies.
 """
 
 import collections
@@ -65,7 +71,8 @@ class GradientAverage:
         ranks to use the same parameters. `ignored` names parameters and buffers to skip.
         """
         rank = Rank.current
-        if not rank.is_replica or rank.lockstep:
+        # Only `setup()` runs on a training rank (a replica) outside a step.
+        if not rank.is_replica or rank.is_in_step:
             raise ScriptError(
                 f"{calling_line(Rank.world.script)}: DistributedDataParallel must be created in "
                 "setup(), which runs once for each rank"
@@ -184,10 +191,11 @@ class GradientAverage:
             return
         flat = torch.cat([flat_bytes(buffer).to(buffers[0].device) for buffer in buffers])
         broadcast = Broadcast("the broadcast of DistributedDataParallel's buffers", flat, 0)
+        # An evaluation warns of the script's own collectives, but not of this one.
         broadcast.is_from_script = False
         received = broadcast.send()
         # During a step, rank 0 would only receive its own values back.
-        if Rank.current.index == 0 and Rank.current.lockstep:
+        if Rank.current.index == 0 and Rank.current.is_in_step:
             return
         parts = received.split([buffer.nbytes for buffer in buffers])
         for buffer, part in zip(buffers, parts, strict=True):
@@ -272,7 +280,7 @@ class BucketAverage(Call):
         }
         if not present:
             return
-        # Choose for each parameter the power of two that leaves room for the sum over all ranks.
+        # Choose for each parameter the power of two at which the sum over all ranks still fits.
         # That sum needs `rank_bits` more bits than one rank's value, and a magnitude is less than
         # 2 ** frexp(magnitude)[1].
         rank_bits = (Rank.world.size - 1).bit_length()
@@ -324,6 +332,7 @@ class EndOfBackward(Call):
         self.averages = averages
 
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> list[list[int]]:
+        # Wait for the all-reduces. This raises if a worker was lost meanwhile.
         peers.confirm()
         # `self` is the call of the worker's first rank, whose averages hold the `divisors`.
         for average in self.averages:
@@ -354,8 +363,9 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
         # Reentrant activation checkpointing nests backward passes.
         is_outermost = rank.backward_depth == 0
         if is_outermost:
-            # If an optimizer has already stepped, and its gradients were zeroed in place, this pass
-            # refills them. They must then be saved with the state; see `pending_gradients`.
+            # Gradients that an optimizer has used in this step are marked, so that they are not
+            # saved with the state. If they were zeroed in place since, this pass refills them with
+            # unused values, so remove their marks.
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
             stack.enter_context(

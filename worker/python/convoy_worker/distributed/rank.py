@@ -89,6 +89,11 @@ class Rank:
         # If set, this list receives a digest of what the rank contributes to each collective.
         self.trace: list[str] | None = None
 
+    @property
+    def is_in_step(self) -> bool:
+        """Whether the rank runs together with the others, as in a step or an evaluation."""
+        return self.lockstep is not None
+
     def note_learning_rate(self, optimizer: Any) -> None:
         if self.learning_rate is None:
             self.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)

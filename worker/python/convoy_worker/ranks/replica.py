@@ -323,10 +323,10 @@ class RankReplica(Replica):
         return parse_result(returned, work.samples, self.warning_log.warn_once)
 
     def before_update(self, optimizer: Any, *_: Any) -> None:
-        """A hook before every optimizer's `step()`. `rank.lockstep` is set while a task runs."""
+        """A hook before every optimizer's `step()`."""
         rank = Rank.current
         rank.note_learning_rate(optimizer)
-        if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
+        if rank.is_in_step and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
             cure = "if it is used across steps, add it to the dict that setup() returns"
             self.warning_log.warn_once(
@@ -383,7 +383,7 @@ class RankReplica(Replica):
 
 def after_update(optimizer: Any, *_: Any) -> None:
     pending_gradients.mark_as_used(optimizer)
-    if Rank.current.lockstep and optimizer not in Rank.current.updated:
+    if Rank.current.is_in_step and optimizer not in Rank.current.updated:
         Rank.current.updated.append(optimizer)
 
 

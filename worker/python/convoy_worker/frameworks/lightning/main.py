@@ -68,6 +68,7 @@ class MainAdapter(Adapter):
                 "torch.compile of the whole LightningModule has no effect: compile its submodules "
                 "instead, as in self.net.compile()"
             )
+        # `need` only records a setting, which `convoy new` then writes into the spec.
         if not module.automatic_optimization:
             need("python.form", "step")
         asks_for_sync = bool(self.call.options.get("sync_batchnorm"))
@@ -82,10 +83,13 @@ class MainAdapter(Adapter):
             # Each rank needs a module of its own, and the script has built only one.
             return copy.deepcopy(module) if self.script.has_ranks else module
 
-        training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
+        # `fit()` takes its training data from either of two arguments.
+        training_data = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
+        if training_data is None:
+            training_data = arguments.get("datamodule")
         return Builders(
             module=build_module,
-            data=lambda: arguments.get("datamodule") if training is None else training,
+            data=lambda: training_data,
             validation_data=lambda: only_loader(
                 arguments.get("val_dataloaders"), "val_dataloaders"
             ),
@@ -93,6 +97,9 @@ class MainAdapter(Adapter):
         )
 
     def read_training_loader(self, loader: Any) -> None:
+        """Also compares the Trainer's settings with the spec, which needs the loader's batch size.
+        That gives the length of a pass.
+        """
         super().read_training_loader(loader)
         module = uncompiled(self.call.arguments["model"])
         recipe = LightningRecipe(Recipe(self.script), self.call, module)
@@ -118,14 +125,16 @@ class MainAdapter(Adapter):
         )
 
     def model(self, steps_per_epoch: int) -> Any:
-        module = super().model(self.steps_per_pass or steps_per_epoch)
-        # `module.trainer` is `self.trainer`, or with ranks a copy of it. The call above has just
-        # set this count to the steps of a pass, but Lightning counts batches, several to a step.
-        module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
+        """Builds the module, and gives its stand-in trainer the counts that hooks expect."""
+        steps_per_pass = self.steps_per_pass or steps_per_epoch
+        module = super().model(steps_per_pass)
+        # This is `self.trainer`, or with ranks a copy of it.
+        trainer = module.trainer
+        # Lightning counts batches, of which a step may have several.
+        trainer.num_training_batches = steps_per_pass * trainer.accumulate_grad_batches
         if self.steps_per_pass:
-            # `Adapter.set_up` has stored the number of Convoy's epochs, but hooks expect that of
-            # passes.
-            module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
+            # Hooks expect the number of passes, not that of Convoy's epochs.
+            trainer.max_epochs = self.call.options.get("max_epochs", -1)
         return module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
