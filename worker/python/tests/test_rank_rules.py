@@ -102,6 +102,15 @@ def factor(state, batch, progress):
     assert project.linear(code).warnings() == ""
 
 
+def test_memory_is_measured_if_autograd_saves_a_tensor_without_storage(project):
+    code = """
+from torch.distributed._functional_collectives import AsyncCollectiveTensor
+def factor(state, batch, progress):
+    weight = state['model'].module[0].weight
+    return (weight * AsyncCollectiveTensor(torch.ones_like(weight))).sum()"""
+    assert project.linear(code).validate()["bytes_per_sample"]
+
+
 def test_long_collective_after_the_update_adds_no_memory(project):
     wide = """
 def setup(device):

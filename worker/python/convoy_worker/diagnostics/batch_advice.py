@@ -8,6 +8,7 @@ from torch import Tensor, nn
 from convoy_worker.data.samples import named_tensors
 from convoy_worker.diagnostics.inspection import Inspection
 from convoy_worker.tensors.compilation import without_compilation
+from convoy_worker.tensors.packing import storage_address
 
 # A layer without gradients saves nothing for the backward pass, but up to three activations are
 # assumed to exist at once: its input, its output, and an earlier one kept for a skip connection.
@@ -41,8 +42,9 @@ def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
     output_sizes = [0]
 
     def record(tensor: Tensor) -> Tensor:
-        storage = tensor.untyped_storage()
-        storages[storage.data_ptr()] = storage.nbytes()
+        address = storage_address(tensor)
+        if address is not None:
+            storages[address] = tensor.untyped_storage().nbytes()
         return tensor.detach()
 
     def record_output(_module: nn.Module, _inputs: object, output: object) -> None:

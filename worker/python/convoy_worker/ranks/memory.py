@@ -14,6 +14,7 @@ from torch import Tensor
 from convoy_worker.distributed.process_group import outside_graphs
 from convoy_worker.distributed.rank import Rank, RankObserver
 from convoy_worker.ranks.local_ranks import LocalRank
+from convoy_worker.tensors.packing import storage_address
 
 # The node's agent sets this variable to the worker's share of the node's memory; see
 # `convoy_data::MEMORY_VARIABLE`.
@@ -42,7 +43,7 @@ class Activations(RankObserver):
     """Tracks the bytes that autograd holds for backward passes, not counting weights."""
 
     def __init__(self, weights: Iterable[Tensor]) -> None:
-        self.weights = {weight.untyped_storage().data_ptr() for weight in weights}
+        self.weights = {storage_address(weight) for weight in weights}
         # How many saved tensors use each storage. Views share a storage, which counts only once.
         self.references: Counter[tuple[int, int]] = Counter()
         self.live_bytes = 0
@@ -56,9 +57,10 @@ class Activations(RankObserver):
 
     @outside_graphs
     def save(self, tensor: Tensor) -> SavedTensor:
-        if tensor.layout != torch.strided or tensor.untyped_storage().data_ptr() in self.weights:
+        address = storage_address(tensor)
+        if address is None or address in self.weights:
             return SavedTensor(tensor, lambda: None)
-        storage = (tensor.untyped_storage().data_ptr(), tensor.untyped_storage().nbytes())
+        storage = (address, tensor.untyped_storage().nbytes())
         self.count(storage, 1)
         return SavedTensor(tensor, lambda: self.count(storage, -1))
 

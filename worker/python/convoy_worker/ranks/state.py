@@ -26,7 +26,7 @@ from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
 from convoy_worker.state.optimization import load_optimizer, parameters_of
-from convoy_worker.tensors.packing import Tensors, is_expanded
+from convoy_worker.tensors.packing import Tensors, is_expanded, storage_address
 
 
 class Captured(NamedTuple):
@@ -365,5 +365,4 @@ def outermost(modules: dict[str, nn.Module]) -> dict[str, nn.Module]:
 
 
 def storage_of(value: Any) -> int | None:
-    has_storage = isinstance(value, Tensor) and value.layout == torch.strided and value.numel()
-    return value.untyped_storage().data_ptr() if has_storage else None
+    return storage_address(value) if isinstance(value, Tensor) and value.numel() else None

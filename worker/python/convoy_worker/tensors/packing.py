@@ -38,6 +38,16 @@ def flat_bytes(tensor: Tensor) -> Tensor:
     return dense.as_strided((dense.numel(),), (1,)).view(torch.uint8)
 
 
+def storage_address(tensor: Tensor) -> int | None:
+    """Identifies the memory that a tensor shares with its views. It is None for a sparse tensor,
+    and for a subclass that only wraps other tensors, such as a functional collective's result.
+    """
+    try:
+        return tensor.untyped_storage().data_ptr()
+    except RuntimeError:
+        return None
+
+
 def is_expanded(tensor: Tensor) -> bool:
     """Whether the tensor is the result of `expand`. It can't be written to, so it is a constant."""
     return any(
