@@ -1,5 +1,8 @@
 //! Tests of `convoy export`, which keeps an exported model only if its outputs match a worker's.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
 use convoy_common::spec::TaskName;
 use convoy_skip::report_skipped;
 use harness::TestBench;
@@ -37,6 +40,24 @@ fn classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
         COMPARISON_MESSAGE,
     );
     bench.expect("export tiny-1 -o a.onnx", 1, "already exists");
+}
+
+#[test]
+fn environment_without_a_library_is_told_to_install_it_without_replacing_torch() {
+    let Some(python) = python() else { return };
+    let bench = TestBench::new();
+    let bin = bench.folder.path().join("venv/bin");
+    fs::create_dir_all(&bin).unwrap();
+    fs::write(bin.join("timm.py"), "raise ImportError").unwrap();
+    let path = bin.display();
+    let wrapper = format!("#!/bin/sh\nPYTHONPATH={path}:$PYTHONPATH exec {python} \"$@\"\n");
+    fs::write(bin.join("python3"), wrapper).unwrap();
+    fs::set_permissions(bin.join("python3"), fs::Permissions::from_mode(0o755)).unwrap();
+    bench.expect(
+        "model export timm:resnet18 --untrained -o net.graph --python venv",
+        1,
+        "-m pip install torch==2.11.0 timm",
+    );
 }
 
 #[test]

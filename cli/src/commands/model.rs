@@ -10,6 +10,7 @@ use convoy_cli::formatting::printable;
 use convoy_common::spec::ModelName;
 use convoy_network::{NetworkError, NetworkFile, python_source, write_exporter};
 use convoy_output::print_line;
+use convoy_process::python::find_tool;
 
 use crate::arguments::NetworkArguments;
 
@@ -77,7 +78,10 @@ fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> an
 /// that of the active environment.
 pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::Result<Command> {
     write_exporter(folder).context("cannot write the export script to a temporary folder")?;
-    let mut command = Command::new(python.unwrap_or(Path::new("python3")));
+    let name = python.unwrap_or(Path::new("python3"));
+    // This also finds the Python in the folder of a virtual environment.
+    let program = find_tool(name, &[]).unwrap_or_else(|| name.to_path_buf());
+    let mut command = Command::new(program);
     command.arg("-B").arg(folder);
     Ok(command)
 }

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from torch import Tensor, nn
+from torch import Tensor, __version__, nn
 
 from .problems import Refused, explaining, refuse
 
@@ -157,8 +157,10 @@ def library(name: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         package = name.partition(".")[0]
+        # Without the version, pip may replace torch with one that the exporter refuses.
+        pinned_torch = f"torch=={__version__.partition('+')[0]}"
         refuse(
-            f"{package} is not installed for {sys.executable} ({error}); run `pip install {package}` with that Python, or choose another Python with --python"
+            f"{package} is not installed for {sys.executable} ({error}); run `{sys.executable} -m pip install {pinned_torch} {package}`, or choose another Python with --python"
         )
 
 
