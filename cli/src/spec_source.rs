@@ -1,5 +1,6 @@
 //! The command-line arguments that specify a job spec: a file and `--set` overrides.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -50,12 +51,26 @@ impl SpecSource {
         }
         let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)?;
         let settings = self.spares.added_to(&self.settings);
-        let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &settings)?;
+        let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &settings)
+            .map_err(|error| self.explain_if_script(error))?;
         resolve_init(&mut spec, &self.folder()?, locator)?;
         let text = decode_text(&bytes, &self.path.display().to_string())?;
         self.has_best_is
             .get_or_init(|| ranking::has_direction(&text, &settings));
         Ok(self.spec.get_or_init(|| spec).clone())
+    }
+
+    /// Replaces the syntax errors of a Python script that was given in place of its spec.
+    fn explain_if_script(&self, error: anyhow::Error) -> anyhow::Error {
+        if self.path.extension() != Some(OsStr::new("py")) {
+            return error;
+        }
+        let path = self.path.display();
+        let message = format!(
+            "{path} is a Python script, but this command needs a job spec; write one with \
+             `convoy new {path}`"
+        );
+        UsageError(message).into()
     }
 
     /// Like [`Self::read_any`], but rejects a spec with a `[command]` section.

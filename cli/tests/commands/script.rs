@@ -204,6 +204,14 @@ fn failed_check_is_shown_and_no_spec_is_written() {
 }
 
 #[test]
+fn script_in_place_of_its_spec_leads_to_the_command_that_writes_one() {
+    let project = Project::new(100);
+    for command in ["validate", "run --workers 1"] {
+        project.expect(&format!("{command} train.py"), 2, "`convoy new train.py`");
+    }
+}
+
+#[test]
 fn mistakes_are_refused_before_the_check() {
     let project = Project::new(100);
     project.expect("new other.py", 1, "there is no file other.py");

@@ -286,7 +286,10 @@ class Script:
             if name not in self.functions
         ]
         if missing:
-            cure = "see docs/reference/python.md"
+            cure = (
+                "see docs/how-to/port-a-ddp-script.md, or run the script unchanged with "
+                "`convoy torchrun`"
+            )
             for form, functions in TRAINING_FUNCTIONS.items():
                 if form != self.form and self.defines(functions):
                     cure = (
