@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use harness::python::{KILLS_MODULE, ScriptJob, assert_same_results};
+use harness::python::{KILLS_MODULE, SMALL_EXAMPLE, ScriptJob, assert_same_results};
 
 const SMALL_STEP_FORM: &str = "--set training.steps=4 --set training.evaluate_every_steps=4 \
      --set training.global_batch=4 --set python.parameters.width=8";
@@ -20,7 +20,6 @@ fn in_environment(job: Option<ScriptJob>, environment: &str) -> Option<ScriptJob
 
 fn check_example(name: &str, environment: &str) {
     if let Some(job) = in_environment(ScriptJob::example(name), environment) {
-        fs::create_dir(job.path("data")).unwrap();
         job.assert_kill_changes_nothing(2, 0, SMALL_STEP_FORM);
     }
 }
@@ -98,4 +97,13 @@ fn long_lightning_trainer_survives_a_kill_with_the_newest_versions() {
 #[ignore = "needs another Python"]
 fn long_hugging_face_trainer_survives_a_kill_with_the_newest_versions() {
     check_hugging_face("newest-versions");
+}
+
+#[test]
+#[ignore = "needs another Python"]
+fn long_lightning_example_survives_kills_with_the_newest_versions() {
+    let job = ScriptJob::example("lightning_classifier");
+    if let Some(job) = in_environment(job, "newest-versions") {
+        job.assert_faults_change_nothing(SMALL_EXAMPLE);
+    }
 }
