@@ -8,6 +8,8 @@ A shard's results are of three kinds:
 - *outputs*: raw predictions, for Hugging Face's `compute_metrics`; see `BatchOutputs`.
 """
 
+import numbers
+import re
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -19,6 +21,9 @@ from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.tensors.packing import digest, pack, unpack
+
+# The per-class results of mean average precision, which look like scalars with only one class.
+PER_CLASS_RESULT = re.compile(r"(classes|map_per_class|mar_\d+_per_class)$")
 
 
 class BatchOutputs(dict[str, Any]):
@@ -70,6 +75,19 @@ class Evaluation:
         self.shards: dict[int, Any] = {}
         self.shard: int | None = None
         self.reset()
+        self.warn_of_kept_states()
+
+    def warn_of_kept_states(self) -> None:
+        """`merge` would count a state that survives `reset()` once for each shard."""
+        for metric in self.modules_of_class("Metric"):
+            for name, state in metric.metric_state.items():
+                if not is_default(state, metric._defaults[name]):
+                    self.script.warn_once(
+                        f"{type(metric).__name__}.reset() keeps the state {name}, so the metric's "
+                        "results are wrong: Convoy adds up the states of all data shards in each "
+                        "evaluation. Let reset() clear it, as reset_real_features=True does, and "
+                        "add all data in evaluate()"
+                    )
 
     def reset(self) -> None:
         """Clears the results of the current shard."""
@@ -82,14 +100,19 @@ class Evaluation:
 
     def all_metrics(self) -> list[Any]:
         """Returns all torchmetrics metrics, including those inside collections and wrappers."""
-        modules = [module for metric in self.named.values() for module in metric.modules()]
-        for module in modules:
-            if isinstance(module, sys.modules["torchmetrics"].MetricCollection):
-                # Of metrics that share state (a "compute group"), a collection updates only one.
-                # Calling values() copies the state to the others.
-                module.values()
+        for collection in self.modules_of_class("MetricCollection"):
+            # Of metrics that share state (a "compute group"), a collection updates only one.
+            # Calling values() copies the state to the others.
+            collection.values()
+        return self.modules_of_class("Metric")
+
+    def modules_of_class(self, name: str) -> list[Any]:
+        """`name` is a class of torchmetrics, which is imported only if the script has metrics."""
         return [
-            module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)
+            module
+            for metric in self.named.values()
+            for module in metric.modules()
+            if isinstance(module, getattr(sys.modules["torchmetrics"], name))
         ]
 
     def add(self, results: Any, first_sample: int, samples: int) -> None:
@@ -173,13 +196,22 @@ class Evaluation:
                 results.update({prefix + key: item for key, item in value.items()})
             else:
                 results[name or type(metric).__name__] = value
-        # Exclude the per-class results of mean average precision by name, because they look like
-        # scalars if there is only one class.
         return {
             name: value
             for name, value in results.items()
-            if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))
+            if is_scalar(value) and not PER_CLASS_RESULT.search(name)
         }
+
+
+def is_scalar(value: Any) -> bool:
+    return isinstance(value, numbers.Real) or getattr(value, "ndim", None) == 0
+
+
+def is_default(state: Any, default: Any) -> bool:
+    """Whether a metric's state, which is a tensor or a list, is as a new metric has it."""
+    if not (isinstance(state, Tensor) and isinstance(default, Tensor)):
+        return isinstance(state, list) and not state
+    return digest([state]) == digest([default.to(state.dtype)])
 
 
 def standard_name(name: str) -> str:

@@ -1,0 +1,32 @@
+"""The metrics of a script are reported, or a warning says why they are wrong."""
+
+import pytest
+from support.projects import assert_contains
+
+pytestmark = pytest.mark.usefixtures("lightning")
+
+COUNT = """
+import torchmetrics
+class Count(torchmetrics.Metric):
+    def __init__(self):
+        super().__init__()
+        self.add_state('seen', torch.tensor(0), 'sum')
+    def update(self, labels):
+        self.seen += len(labels)
+    def compute(self):
+        return {'plain': float(self.seen), 'seen_per_class': self.seen, 'map_per_class': self.seen}
+def metrics():
+    return Count()
+def evaluate(model, batch, metrics):
+    metrics.update(batch[1])"""
+
+
+def test_long_every_scalar_of_a_metric_is_reported(project):
+    report = project.tiny(COUNT).validate()
+    assert report["metrics"] == ["plain", "seen_per_class"]
+    assert report["warnings"] == []
+
+
+def test_long_metric_that_keeps_its_state_gets_a_warning(project):
+    warnings = project.tiny(COUNT, "Count.reset = lambda self: None").warnings()
+    assert_contains(warnings, "Count.reset() keeps the state seen")
