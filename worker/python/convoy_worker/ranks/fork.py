@@ -9,6 +9,7 @@ from typing import Any
 from torch.optim.lr_scheduler import LRScheduler
 
 from convoy_worker.ranks.state import RankState
+from convoy_worker.state.optimization import with_own_settings
 from convoy_worker.state.schedules import follows_metric, is_timm_scheduler
 
 
@@ -32,10 +33,7 @@ def load_with_own_schedules(
         if has_same_optimizers and id(optimizer) not in scheduled:
             optimizer_states[path] = stored[path]
         else:
-            optimizer_states[path] = {
-                **stored[path],
-                "param_groups": optimizer.state_dict()["param_groups"],
-            }
+            optimizer_states[path] = with_own_settings(optimizer, stored[path])
     state.load_optimizers(optimizer_states)
     # Two kinds of scheduler stay as `setup()` built them: one that follows a metric, whose past
     # values are not stored, and timm's, which is given the step or epoch on each call.

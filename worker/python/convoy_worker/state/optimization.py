@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.state.schedules import parse_schedule
+from convoy_worker.tensors.packing import storage_address
 
 STEP_FORM_CURE = "define setup() and step() instead"
 
@@ -82,6 +83,22 @@ class Optimization:
     def update(self) -> None:
         self.prepare_gradients()
         self.optimizer.step()
+        # torch's own optimizers never keep a gradient, so they are spared the search.
+        if not type(self.optimizer).__module__.startswith("torch."):
+            self.copy_gradients_in_state()
+
+    def copy_gradients_in_state(self) -> None:
+        """An optimizer may keep a gradient for its next update, because a backward pass normally
+        creates a new tensor. Convoy reuses the memory instead, so give the optimizer a copy.
+        """
+        gradients = [weight.grad for weight in self.trained.values() if weight.grad is not None]
+        addresses = set(map(storage_address, gradients)) - {None}
+        for state in getattr(self.optimizer, "state", {}).values():
+            if not isinstance(state, dict):
+                continue
+            for key, value in state.items():
+                if isinstance(value, Tensor) and storage_address(value) in addresses:
+                    state[key] = value.clone()
 
     def prepare_gradients(self) -> None:
         if len(self.parameters()) != len(self.order):
@@ -118,10 +135,7 @@ class Optimization:
         """For a fork: takes the optimizer's moments from `state`, but keeps this job's own
         hyperparameters, and replays its schedule through the completed `steps` and `epochs`.
         """
-        load_optimizer(
-            self.optimizer,
-            {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]},
-        )
+        load_optimizer(self.optimizer, with_own_settings(self.optimizer, state["optimizer"]))
         # A scheduler that follows a metric starts anew, since the past metrics are not stored.
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
@@ -142,6 +156,16 @@ def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
         for index, parameter in enumerate(parameters_of(optimizer)):
             if index in state["state"]:
                 optimizer.state[parameter] = state["state"][index]
+
+
+def with_own_settings(optimizer: Any, stored: dict[str, Any]) -> dict[str, Any]:
+    """For a fork: the parent's `stored` state, with the hyperparameters of the new `optimizer`."""
+    groups = optimizer.state_dict()["param_groups"]
+    if len(groups) == len(stored["param_groups"]):
+        # Keep the entries that training adds to a group, such as the step count of timm's Lamb.
+        pairs = zip(stored["param_groups"], groups, strict=True)
+        groups = [stored_group | own_group for stored_group, own_group in pairs]
+    return {**stored, "param_groups": groups}
 
 
 def parameters_of(optimizer: Any) -> list[torch.Tensor]:
