@@ -76,6 +76,9 @@ BREACHES = {
     "del optimizer": "must define optimizer(model, steps)",
     "dataset = lambda: torch.utils.data.ChainDataset([])": "__getitem__ and __len__",
     "optimizer = lambda model, steps: torch.optim.LBFGS(model.parameters())": "needs a closure",
+    "model = lambda: (m := Network(0)).register_buffer('edges', torch.eye(2).to_sparse()) or m": (
+        "model.edges is sparse"
+    ),
     "factor = lambda *_: torch.ones(2)": "a scalar tensor",
     "evaluate = lambda model, batch: {'accuracy': 93}": "from 0 to 1",
     "torch.optim.SGD(model().parameters()).step()": "trains while it is imported",
@@ -127,6 +130,21 @@ def factor(model, progress):
     return 1"""
     warnings = project.tiny(SCALED_LOSS, code).warnings()
     assert ("model.lowest starts" in warnings) == is_named
+
+
+def test_torchscript_may_be_part_of_the_loss_and_of_the_model(project):
+    code = """
+@torch.jit.script
+def mixture(values):
+    share = values.sigmoid()
+    return (share * values.cos() + (1 - share) * values.tanh()).pow(2).sum()
+def factor(model, progress):
+    return mixture(model.layers[0].weight)
+def model():
+    network = Network(0.2)
+    network.layers[1] = torch.jit.script(network.layers[1])
+    return network"""
+    assert project.tiny(SCALED_LOSS, code).warnings() == ""
 
 
 def test_released_script_may_use_the_names_of_the_newer_functions(project):

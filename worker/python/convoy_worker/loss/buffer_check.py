@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 import torch
 from torch import nn
 
-from convoy_worker.loss.buffers import FRACTION_BITS, Buffers
+from convoy_worker.loss.buffers import FRACTION_BITS, Buffers, find_buffer
 from convoy_worker.process.errors import list_names
 from convoy_worker.script.attributes import Snapshot
 from convoy_worker.tensors.packing import digest
@@ -43,7 +43,7 @@ class BufferCheck:
 
     def digests(self) -> Snapshot:
         """Hashes the current values of the watched buffers."""
-        buffers = {name: module._buffers.get(key) for name, (module, key) in self.watched.items()}
+        buffers = {name: find_buffer(*slot) for name, slot in self.watched.items()}
         return {name: digest([buffer]) for name, buffer in buffers.items() if buffer is not None}
 
     @torch.no_grad()

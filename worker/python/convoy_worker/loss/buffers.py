@@ -26,6 +26,11 @@ FLOAT64_FRACTION_BITS = 52
 NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 
+def find_buffer(module: nn.Module, key: str) -> Tensor | None:
+    # The `_buffers` of a TorchScript module have no `get`.
+    return module._buffers[key] if key in module._buffers else None  # noqa: SIM401
+
+
 def views_like(vector: Tensor, buffers: list[Tensor]) -> list[Tensor]:
     """Splits `vector` into views with the shapes of `buffers`."""
     parts = vector.split([buffer.numel() for buffer in buffers])
@@ -60,7 +65,7 @@ class BufferGroup:
         """The model's current buffers. Looked up each time, because `forward` may reassign them."""
         buffers = []
         for (name, (module, key)), view in zip(self.slots.items(), self.start_views, strict=True):
-            buffer = module._buffers.get(key)
+            buffer = find_buffer(module, key)
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
                 raise ScriptError(
                     f"the buffer model.{name} changed its shape or type: keep both fixed, or use a "
@@ -132,10 +137,15 @@ class Buffers:
             for key, buffer in module._buffers.items():
                 if buffer is None or not buffer.numel() or buffer.is_complex():
                     continue
+                name = f"{path}.{key}".lstrip(".")
+                if buffer.layout != torch.strided:
+                    raise ScriptError(
+                        f"the buffer model.{name} is sparse, so it can't be saved; make it a plain "
+                        "attribute if it is constant, or else call to_dense()"
+                    )
                 if 0 in buffer.stride():
                     # An expanded tensor can't be written to.
                     module._buffers[key] = buffer.contiguous()
-                name = f"{path}.{key}".lstrip(".")
                 slots.setdefault(buffer.dtype, {})[name] = (module, key)
         self.groups = [BufferGroup(group, device) for group in slots.values()]
 

@@ -68,10 +68,6 @@ class RankReplica(Replica):
         warn = self.warning_log.warn
         join_world(World(self.data_shards, self.device, self.is_bitwise, script, warn))
         data_parallel.install()
-        if self.is_bitwise:
-            # Otherwise TorchScript would optimise a function after its first calls, changing its
-            # gradients.
-            torch._C._jit_set_profiling_mode(False)
 
     def adapt_script(self) -> None:
         # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.

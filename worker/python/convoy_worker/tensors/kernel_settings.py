@@ -48,6 +48,9 @@ class KernelSettings:
         torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         # Benchmarking chooses kernels by their timing, which differs between workers.
         torch.backends.cudnn.benchmark = False
+        # Otherwise TorchScript would optimise a function after its first calls, changing its
+        # gradients.
+        torch._C._jit_set_profiling_mode(False)
         if self.on_gpu:
             # cuBLAS is deterministic only with a fixed workspace.
             os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
