@@ -5,7 +5,7 @@ use std::fs;
 
 use harness::python::{KILLS_MODULE, SMALL_EXAMPLE, ScriptJob, assert_same_results};
 
-const SMALL_STEP_FORM: &str = "--set training.steps=4 --set training.evaluate_every_steps=4 \
+const SMALL_STEP_FORM: &str = "--set training.steps=6 --set training.evaluate_every_steps=6 \
      --set training.global_batch=4 --set python.parameters.width=8";
 
 /// Makes `job` use `environment`, and fail if it has another Python.
@@ -20,7 +20,8 @@ fn in_environment(job: Option<ScriptJob>, environment: &str) -> Option<ScriptJob
 
 fn check_example(name: &str, environment: &str) {
     if let Some(job) = in_environment(ScriptJob::example(name), environment) {
-        job.assert_kill_changes_nothing(2, 0, SMALL_STEP_FORM);
+        // In this step the kill falls on rank 1, and the examples have only two ranks.
+        job.assert_kill_changes_nothing(3, 0, SMALL_STEP_FORM);
     }
 }
 
