@@ -88,6 +88,13 @@ fn command_that_has_succeeded_never_runs_again() {
 }
 
 #[test]
+fn restart_waits_for_a_cut_off_node_although_all_workers_fit_on_another() {
+    let plan = (AGENT_RESTARTS.generate)(6_503_627_575_235_433_149);
+    let failure = run(plan, false).err();
+    assert_eq!(failure.map(|failure| failure.message), None);
+}
+
+#[test]
 fn lost_files_and_second_runs_are_found_with_old_agents() {
     let cases = [
         (Fault::SpotNotice, "is lost"),
