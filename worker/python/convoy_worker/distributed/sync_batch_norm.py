@@ -14,7 +14,7 @@ from convoy_worker.distributed.rank import Rank
 
 def forward(module: nn.SyncBatchNorm, features: Tensor) -> Tensor:
     module._check_input_dim(features)
-    # `lockstep` is set only while the ranks run together. Otherwise they can't communicate.
+    # Outside a step, the ranks can't communicate.
     if not (module.training and Rank.current.is_in_step and Rank.world.size > 1):
         return nn.modules.batchnorm._BatchNorm.forward(module, features)
     mean, variance, count = statistics_of_all_ranks(features.detach())
