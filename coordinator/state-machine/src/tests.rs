@@ -6,6 +6,8 @@ mod backups;
 mod causes;
 mod clients;
 mod codec;
+mod command_fixtures;
+mod command_restarts;
 mod continuations;
 mod elastic;
 mod fences;
