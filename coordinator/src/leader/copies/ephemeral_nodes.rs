@@ -70,8 +70,8 @@ impl<L: Log> Leader<L> {
             return;
         }
         // The node may also have the only copy of other files. Once it is not expected to return,
-        // remove it anyway: no job waits for those files, and keeping its record would not bring
-        // them back.
+        // remove it anyway: keeping its record would not bring them back, and a command would wait
+        // for them for ever.
         if let Some(files) = self.last_files_on(&node) {
             if may_return {
                 return;

@@ -75,8 +75,8 @@ pub(super) fn will_nodes_return(cluster: &Cluster, job: &Job) -> bool {
     nodes.all(|node| node.is_some_and(|node| !node.needs_evacuation()))
 }
 
-/// The node for whose files a queued command waits before it starts. That node is either
-/// unreachable or about to go away, in which case its bandwidth is needed for the drain's copy.
+/// The node for whose files a queued command waits before it starts. That node is unreachable, is
+/// shutting down, or is about to go away and needs its bandwidth for the drain's copy.
 pub(super) fn awaited_node<'a>(cluster: &Cluster, job: &'a Job) -> Option<&'a NodeId> {
     if !job.is_command() || job.phase != JobPhase::Waiting {
         return None;
@@ -86,7 +86,20 @@ pub(super) fn awaited_node<'a>(cluster: &Cluster, job: &'a Job) -> Option<&'a No
     let sources = ids.filter_map(|id| source(cluster, job, *id));
     let fetched = sources.filter(|source| is_moving || source.copy_holder.is_some());
     let mut holders = fetched.map(Source::holder);
-    holders.find(|holder| !is_ready(cluster, holder))
+    let unready_holder = holders.find(|holder| !is_ready(cluster, holder));
+    unready_holder.or_else(|| absent_node(cluster, job))
+}
+
+/// A node on which a worker last ran, and which is unreachable or shutting down but expected to
+/// return. It has the worker's files, and may know that the worker has succeeded.
+fn absent_node<'a>(cluster: &Cluster, job: &'a Job) -> Option<&'a NodeId> {
+    if job.may_change_nodes() {
+        return None;
+    }
+    let is_absent = |node: &Node| !node.is_in_service() && !node.needs_evacuation();
+    let starts = job.workers.keys().filter_map(|id| last_start(job, *id));
+    let mut nodes = starts.map(|start| start.node);
+    nodes.find(|id| cluster.node(id).is_some_and(is_absent))
 }
 
 /// Whether worker `id` needs files from a node that can't send them now.

@@ -114,16 +114,9 @@ impl<'a> NodeFilter<'a> {
             && node.offer.slots >= job.spec.slots_per_worker()
             && fits_in_message(job, node)
             && job.may_run_on(node)
-            && (!self.keeps_nodes || self.may_return_to(id))
+            && (!self.keeps_nodes || home_nodes(job).any(|home| home == id))
             && job.request.matches(&node.offer.labels)
             && self.kind.is_none_or(|own_kind| own_kind == kind(node))
-    }
-
-    /// Whether the command last ran on this node, and all its nodes are reachable. An unreachable
-    /// one has the files of its workers, and may know that they have succeeded.
-    fn may_return_to(&self, id: &NodeId) -> bool {
-        let is_reachable = |home| self.cluster.node(home).is_some_and(Node::is_alive);
-        home_nodes(self.job).any(|home| home == id) && home_nodes(self.job).all(is_reachable)
     }
 
     /// Whether a worker of the job may be placed on the node now.

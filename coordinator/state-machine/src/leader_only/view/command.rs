@@ -79,6 +79,12 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
 
 fn files_wait(cluster: &Cluster, job: &Job) -> Option<String> {
     let node = moved_commands::awaited_node(cluster, job)?;
+    let is_shutting_down = |node: &Node| node.is_alive() && !node.needs_evacuation();
+    if cluster.node(node).is_some_and(is_shutting_down) {
+        return Some(format!(
+            "waiting for node {node}, which has its files and whose agent is shutting down"
+        ));
+    }
     if cluster.node(node).is_some_and(Node::is_alive) {
         return Some(format!(
             "waiting for its files to be copied from node {node}"
