@@ -85,7 +85,7 @@ def read_at(file: int, offset: int, buffer: Any) -> Any:
     while rest:
         count = os.preadv(file, [rest], offset)
         if not count:
-            raise EOFError("internal error: a data loader process sent a truncated batch")
+            raise EOFError("a data loader process sent a truncated batch")
         rest = rest[count:]
         offset += count
     return buffer

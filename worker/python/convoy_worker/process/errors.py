@@ -3,17 +3,19 @@ the whole job (`ScriptError`) or only this worker (`NodeError`).
 """
 
 import contextlib
+import platform
 import re
 import sys
-import traceback
 from collections.abc import Iterable, Iterator
 
 from convoy_worker.process.pins import explain_missing
+from convoy_worker.process.tracebacks import Origin, describe_job_line, format_traceback, origin_of
 
 # The message is stored in the coordinators' state, so its size is limited. The worker's log gets
 # the whole text.
 MAX_CAUSE_BYTES = 4000
 MAX_SUMMARY_BYTES = 1500
+MAX_JOB_LINE_BYTES = 400
 MAX_SAMPLE_BYTES = 1000
 MAX_LISTED_NAMES = 5
 # The exception attribute that describes the sample that the dataset was reading.
@@ -21,6 +23,8 @@ SAMPLE_ATTRIBUTE = "convoy_sample"
 
 # Must match the marker in `common/src/script_failure.rs`.
 EXCEPTION_MARKER = "the script raised "
+# Stands in its place if the script is not at fault.
+BUG_OPENING = "internal error: Convoy raised "
 
 # Failures that might not happen on another node.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
@@ -79,19 +83,36 @@ class NodeError(ConvoyError):
 
 
 def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
-    """Wraps `error` in a ScriptError or NodeError, whose message has a summary line, any hint and
-    the traceback.
+    """Wraps `error` in a ScriptError or NodeError, whose message has a summary line, the script's
+    line, any hint and the traceback.
     """
     if isinstance(error, ConvoyError):
         return error
-    report = traceback.TracebackException.from_exception(error)
-    user_frames = [
-        frame
-        for frame in report.stack
-        if not frame.filename.startswith(("<convoy_worker", "<frozen", contextlib.__file__))
-    ]
-    report.stack[:] = user_frames or report.stack
-    summary = f"{EXCEPTION_MARKER}{type(error).__name__}: {error}".splitlines()[0]
+    message = f"{type(error).__name__}: {error}"
+    if LIBRARY_ERROR.search(message):
+        message += pending_gpu_error()
+    is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
+    is_node_error = isinstance(error, NODE_ERRORS) or is_device_fault
+    if not hint:
+        hint = next((text for part, text in HINTS.items() if part in message), None)
+    # An error with a known cause is no bug, wherever it surfaces.
+    origin = Origin.SCRIPT if hint or is_node_error else origin_of(error)
+
+    lines = [truncate(summarize(error, origin), MAX_SUMMARY_BYTES)]
+    if job_line := describe_job_line(error):
+        lines.append(truncate(job_line, MAX_JOB_LINE_BYTES))
+    if advice := hint or report_advice(origin):
+        lines.append(advice)
+    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
+        lines.append(truncate(f"While reading {sample}.", MAX_SAMPLE_BYTES))
+    kind = NodeError if is_node_error else ScriptError
+    return kind(with_end_of_traceback("\n".join(lines), format_traceback(error, origin)))
+
+
+def summarize(error: BaseException, origin: Origin) -> str:
+    """The first line of the message."""
+    opening = BUG_OPENING if origin is Origin.CONVOY else EXCEPTION_MARKER
+    summary = f"{opening}{type(error).__name__}: {error}".splitlines()[0]
     if isinstance(error, SystemExit):
         summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
     if type(error).__name__ == "BdbQuit":
@@ -102,27 +123,40 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
         summary += f"; {explanation}"
     elif isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
-    # The result is `head` (summary, hint and sample), followed by the end of the traceback.
-    head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
-    message = f"{type(error).__name__}: {error}"
-    if LIBRARY_ERROR.search(message):
-        message += pending_gpu_error()
-    if not hint:
-        hint = next((text for part, text in HINTS.items() if part in message), None)
-    if hint:
-        head += f"{hint}\n".encode()
-    sample = vars(error).get(SAMPLE_ATTRIBUTE)
-    if sample:
-        head += f"While reading {sample}.".encode(errors="replace")[:MAX_SAMPLE_BYTES] + b"\n"
-    whole = "".join(report.format()).rstrip().encode(errors="replace")
-    if len(head + whole) > MAX_CAUSE_BYTES:
-        print(whole.decode(), file=sys.stderr)
-    # Keep as much of the end of the traceback as fits.
-    available_bytes = MAX_CAUSE_BYTES - len(head)
-    tail = whole[-available_bytes:]
-    is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
-    kind = NodeError if isinstance(error, NODE_ERRORS) or is_device_fault else ScriptError
-    return kind((head + tail).decode(errors="ignore"))
+    return summary
+
+
+def report_advice(origin: Origin) -> str | None:
+    """Asks for a bug report, if Convoy may be at fault."""
+    torch_version = getattr(sys.modules.get("torch"), "__version__", "not imported")
+    request = (
+        "Please report it with this message, the output of `convoy --version` and, if you can, the "
+        f"script (Python {platform.python_version()}, torch {torch_version})."
+    )
+    match origin:
+        case Origin.SCRIPT:
+            return None
+        case Origin.CONVOY_CALLED_BY_SCRIPT:
+            return (
+                "That line called a function that Convoy replaces, so check its arguments. If it "
+                f"works without Convoy, this is a bug in Convoy. {request}"
+            )
+        case Origin.CONVOY:
+            return f"This is a bug in Convoy, even if the script triggers it. {request}"
+
+
+def truncate(text: str, max_bytes: int) -> str:
+    return text.encode(errors="replace")[:max_bytes].decode(errors="ignore")
+
+
+def with_end_of_traceback(head: str, whole_traceback: str) -> str:
+    """Appends as much of the traceback's end as fits. If it is cut, the log gets all of it."""
+    head_bytes = f"{head}\n".encode(errors="replace")
+    traceback_bytes = whole_traceback.encode(errors="replace")
+    available_bytes = MAX_CAUSE_BYTES - len(head_bytes)
+    if len(traceback_bytes) > available_bytes:
+        print(traceback_bytes.decode(), file=sys.stderr)
+    return (head_bytes + traceback_bytes[-available_bytes:]).decode(errors="ignore")
 
 
 def pending_gpu_error() -> str:

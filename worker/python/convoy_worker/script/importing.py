@@ -21,12 +21,8 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.lifecycle import START_FOLDER
 from convoy_worker.process.pins import COPY
+from convoy_worker.process.tracebacks import JobCodeLoader
 from convoy_worker.script.takeover import Takeover, TrainerCall
-
-
-class UncachedLoader(machinery.SourceFileLoader):
-    def set_data(self, *arguments: Any, **options: Any) -> None:
-        """Writes no .pyc files, since the pinned code is shared with other workers."""
 
 
 def import_script(
@@ -37,7 +33,7 @@ def import_script(
     unmodified Hugging Face or Lightning script up to that call.
     """
     name = module_name(path, is_main)
-    loader = UncachedLoader(name, str(path))
+    loader = JobCodeLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None
     sys.argv = argv
@@ -72,7 +68,7 @@ def finder_for_job_code(script: Path, entry: str) -> machinery.FileFinder:
     return machinery.FileFinder(
         folder,
         (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
-        (UncachedLoader, machinery.SOURCE_SUFFIXES),
+        (JobCodeLoader, machinery.SOURCE_SUFFIXES),
     )
 
 

@@ -20,6 +20,10 @@ from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.process.errors import ScriptError
 
 
+class UnsupportedAttribute(AttributeError):
+    """The script reads an attribute of the Trainer that the stand-in lacks."""
+
+
 class Trainer(SimpleNamespace):
     """A stand-in for Lightning's Trainer, which hooks see as `self.trainer`. Nothing in it depends
     on the number of workers. It reports one device, unless the script sets the number of devices or
@@ -46,7 +50,7 @@ class Trainer(SimpleNamespace):
                 f"{name} is unknown while data is being loaded; to get the epoch, add a "
                 "set_epoch(epoch) method to the dataset"
             )
-        raise AttributeError(
+        raise UnsupportedAttribute(
             f"self.trainer.{name} is not available here, since Convoy runs no Trainer; pass the "
             "value to your class's constructor"
         )
