@@ -200,7 +200,10 @@ class Sampler:
         """Lists as many batches as the first pass had, since all passes must be equally long."""
         batches = self.list_pass(epoch)
         if not batches:
-            raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")
+            raise ScriptError(
+                f"sampler() draws too few samples for a step in epoch {epoch}: a step needs "
+                f"{self.shard_size * self.data_shards}. Draw more, or lower training.global_batch"
+            )
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
             self.script.warnings.append(
                 "the length of sampler() varies: each epoch is truncated or padded with repeats to "
