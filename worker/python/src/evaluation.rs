@@ -79,8 +79,14 @@ impl ScriptEngine {
         let training = &self.spec.training;
         let count = names.iter().filter(|name| !is_reserved(name)).count();
         if count > MAX_METRICS {
+            let has_trainer = self.spec.python.as_ref().is_some_and(|python| python.main);
+            let cure = if has_trainer {
+                "log fewer in validation, or return fewer from compute_metrics"
+            } else {
+                "return a subset from summarize(metrics)"
+            };
             return Err(format!(
-                "the script reports {count} metrics, but at most {MAX_METRICS} are supported: return a subset from summarize(metrics)"
+                "the script reports {count} metrics, but at most {MAX_METRICS} are supported: {cure}"
             ));
         }
         if let Some(name) = names

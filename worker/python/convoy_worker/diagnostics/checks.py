@@ -66,6 +66,7 @@ class Checks(ABC):
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.attributes = replica.attributes
+        self.terms = replica.script.terms
         # The attributes that a warning has already named.
         self.named: set[str] = set()
         # Set by each probe, for `choose_attention`: whether its autograd graph may contain a fused
@@ -206,8 +207,8 @@ class Checks(ABC):
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
             raise ScriptError(
-                f"{function} changes {list_names(changed)}, which would make the workers diverge; "
-                "move the change to model() or after_step()"
+                f"{self.terms.name_of(function)} changes {list_names(changed)}, which would make "
+                f"the workers diverge; {self.terms.changed_model_cure}"
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
@@ -233,7 +234,7 @@ class Checks(ABC):
         """
         is_data = not all_equal(probe.get("batch") for probe in probes)
         if is_data:
-            subject = "the samples of dataset()"
+            subject = f"the samples of {self.terms.name_of('dataset()')}"
         elif "result" in probes[0]:
             subject = self.result
         else:

@@ -195,8 +195,8 @@ class Trial:
             )
         if self.is_validation_random():
             script.warnings.append(
-                "validation batches are augmented at random: check their transforms, and define "
-                "validation_collate() if collate() applies MixUp or CutMix"
+                "validation batches are augmented at random: check their transforms, and "
+                f"{script.terms.random_collate_cure}"
             )
         if extra := self.replica.extra_state_names():
             script.warnings.append(

@@ -34,17 +34,12 @@ class ProbedPass(NamedTuple):
 
 
 class LossChecks(Checks):
-    # Phrases for the base class's error messages. A *cure* is the advice that ends a message.
-    function = "loss()"
-    result = "the gradients of loss()"
-    model_cure = (
-        "Compute such values from `progress`. Or update them in after_step(), and save them in a "
-        "buffer or with get_extra_state() and set_extra_state()."
-    )
-
     def __init__(self, replica: LossReplica) -> None:
         super().__init__(replica)
         self.loss_replica = replica
+        self.function = self.terms.name_of("loss()")
+        self.result = f"the gradients of {self.function}"
+        self.model_cure = self.terms.unsaved_value_cure
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
@@ -54,8 +49,8 @@ class LossChecks(Checks):
             loss = replica.forward(batch, step, shard)
             if any(parameter.grad is not None for parameter in replica.gradients.parameters):
                 raise ScriptError(
-                    "loss() calls backward(), but Convoy runs the backward pass itself: remove the "
-                    "call and return the loss"
+                    f"{self.function} calls backward(), but Convoy runs the backward pass itself: "
+                    "remove the call and return the loss"
                 )
             # The base class's `choose_attention` reads this result of the probe.
             if replica.kernels.is_strict:
@@ -82,7 +77,7 @@ class LossChecks(Checks):
         if not (first.has_gradients or other.has_gradients):
             raise ScriptError(
                 "the loss has no gradient for any parameter of the optimizer: look for detach(), "
-                "item() and no_grad() in loss()"
+                f"item() and no_grad() in {self.function}"
             )
 
     def backward_with_digests(

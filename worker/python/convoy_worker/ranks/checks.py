@@ -21,6 +21,7 @@ from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
 from convoy_worker.process.errors import ConvoyError, ScriptError, list_names, noting
+from convoy_worker.ranks.cures import GLOBAL_CURE, evaluation_cure, model_cure
 from convoy_worker.ranks.inspection import RankInspection
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.memory import Activations, plan_memory
@@ -40,19 +41,6 @@ from convoy_worker.state.format import MODEL_PREFIX
 
 # The two ranks that are used to test running several ranks on one worker.
 PAIR = (0, 1)
-MODULE_CURE = (
-    "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and "
-    "set_extra_state()."
-)
-STATE_CURE = (
-    "Keep everything that a step changes in the dict that setup() returns; a module saves only its "
-    "parameters, buffers and extra state."
-)
-GLOBAL_CURE = (
-    "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that "
-    "each rank gets its own copy."
-)
-EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 # A batch and its number of samples.
@@ -74,11 +62,12 @@ class RankChecks(Checks):
         self.rank_replica = replica
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
-        self.function = "loss()" if replica.shorthand else "step()"
+        self.function = self.terms.name_of("loss()" if replica.shorthand else "step()")
         # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
         # supplies it for the shorthand, and for Lightning, whose adapter sets `saved_attributes`.
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
-        self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
+        self.model_cure = model_cure(replica.script, self.has_own_setup)
+        self.evaluation_cure = evaluation_cure(replica.script)
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
         # them.
         self.harmless_drift: set[str] = set()
@@ -362,7 +351,7 @@ class RankChecks(Checks):
                 f"the results of evaluate() differ {when}. The affected metrics are "
                 f"{list_names(changed_metrics)}. The likely cause is that these values vary but "
                 "are not saved with the job's state: "
-                f"{list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+                f"{list_names(map(container_of, drift))}\n{self.evaluation_cure}"
             )
         self.harmless_drift.update(map(container_of, drift))
 
@@ -374,7 +363,7 @@ class RankChecks(Checks):
         self.ranks.build(0)
         with noting(
             "This evaluation passed after a step but fails on a new rank, which lacks attributes "
-            f"set during training. {EVALUATION_CURE}"
+            f"set during training. {self.evaluation_cure}"
         ):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)

@@ -42,6 +42,7 @@ from convoy_worker.script.importing import (
     trains_at_import,
 )
 from convoy_worker.script.takeover import starts_a_trainer
+from convoy_worker.script.terms import terms_for
 
 # A script must define those of these functions that are in its contract.
 REQUIRED_FUNCTIONS = ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report")
@@ -96,6 +97,7 @@ class Script:
         self.module, self.trainer_call = import_script(
             path, self.command_line, self.is_main, on_gpu=provided["device"].type != "cpu"
         )
+        self.terms = terms_for(self.trainer_call)
         self.functions = self.find_functions()
         self.check_trainer()
         self.note_unused_functions()

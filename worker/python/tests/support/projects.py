@@ -64,6 +64,11 @@ class Project:
         Path("train.py").write_text("\n".join([read_script(script), *additions, ""]))
         return self
 
+    def insert_before(self, line, code):
+        script = Path("train.py")
+        script.write_text(script.read_text().replace(line, f"{code}\n{line}"))
+        return self
+
     def tiny(self, *additions):
         """A script in the "loss" form."""
         return self.write("tiny.py", *additions).set(python={"clip_norm": 0.5})

@@ -96,7 +96,7 @@ class Adapter:
     def set_up(self, owner: Any) -> None:
         """Runs `prepare_data` and `setup` of a module or data module. Warns of unused hooks."""
         name = type(owner).__name__
-        unsupported = hooks.unsupported_hooks(owner, self.script.form)
+        unsupported = hooks.unsupported_hooks(owner, self.script)
         self.script.warn_of(f"these hooks of {name} are not run", unsupported)
         self.trainer.max_epochs = self.script.provided["epochs"]
         owner.trainer = self.trainer

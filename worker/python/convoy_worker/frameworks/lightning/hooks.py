@@ -11,6 +11,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from convoy_worker.script.script import Script
+
 PACKAGE_NAMES = ("lightning.pytorch", "pytorch_lightning")
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 SUPPORTED_HOOKS = (
@@ -43,8 +45,9 @@ REPLACEMENTS = {
     "gradient_clip_val|configure_gradient_clipping": "python.clip_norm",
     "sync_batchnorm": "python.ranks",
     "on_fit_start|on_train_start": "setup()",
-    "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
 }
+# A ported script can move the code of these hooks to `after_step`. One with a Trainer can't.
+STEP_HOOK_NAME = re.compile(r"on_train_(batch|epoch)_(start|end)")
 
 
 def imported_packages() -> list[ModuleType]:
@@ -74,14 +77,18 @@ def overrides(owner: Any, hook: str) -> bool:
     return False
 
 
-def unsupported_hooks(owner: Any, form: str) -> list[str]:
+def unsupported_hooks(owner: Any, script: Script) -> list[str]:
     """The hooks of `owner` that Convoy does not run, each with what to use instead."""
     supported: tuple[str, ...] = SUPPORTED_HOOKS
-    if form == "step":  # This is `python.form` for manual optimization.
+    if script.form == "step":  # This is `python.form` for manual optimization.
         supported += TRAINING_HOOKS
     hooks = []
     for name in dir(type(owner)):
-        if HOOK_NAME.fullmatch(name) and name not in supported and overrides(owner, name):
+        if not HOOK_NAME.fullmatch(name) or name in supported or not overrides(owner, name):
+            continue
+        if STEP_HOOK_NAME.fullmatch(name) and not script.is_main:
+            hooks.append(f"{name} (use after_step(model, progress))")
+        else:
             hooks.append(with_replacement(name, text=name))
     return hooks
 

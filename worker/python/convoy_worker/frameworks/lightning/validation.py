@@ -133,8 +133,8 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
         child.training = mode
     if summarize_state(module) != state:
         raise ScriptError(
-            "on_validation_epoch_end must not change the model or the learning rate; use "
-            "after_step(model, progress) or a scheduler"
+            "on_validation_epoch_end must not change the model or the learning rate. Change the "
+            "rate with a scheduler, and the model in training_step() with python.ranks = true"
         )
     changed = differences(attributes, own_attributes(module))
     for path, metric in metrics.items():
