@@ -62,7 +62,7 @@ test('a logarithmic axis has a few round ticks for any range', () => {
 test('a smoothed curve also shows its raw value, and the setting applies to other pages', async (t) => {
   const { page, troubles } = await openJob(t, [4, 1]);
   await waitForTexts(page, 'Loss', ['Step', 'Loss']);
-  await waitForTexts(page, 'Throughput', ['Step', 'Images/s']);
+  await waitForTexts(page, 'Throughput', ['Step', 'Samples/s']);
   await page.getByRole('slider', { name: 'Smoothing' }).fill('0.5');
   await page.getByText('training 1.000 (smoothed 2.000)').waitFor();
   const evaluations = await page.locator('.chart-value', { hasText: 'test' }).allTextContents();

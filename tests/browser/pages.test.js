@@ -44,7 +44,7 @@ test('two detectors are compared by their own metrics and test loss', async () =
   await page.goto('/compare?a=detector-114&b=detector-116');
   await page.getByRole('row', { name: /Test map 0\.4\d\d 0\.2\d\d/ }).waitFor();
   const charts = await page.locator('.chart-field').evaluateAll((all) => all.map((one) => one.ariaLabel.split(':')[0]));
-  assert.deepEqual(charts, ['Test map', 'Test loss', 'Test map50', 'Training loss', 'Learning rate', 'Images/s']);
+  assert.deepEqual(charts, ['Test map', 'Test loss', 'Test map50', 'Training loss', 'Learning rate', 'Samples/s']);
   await page.goto('/jobs/detector-116');
   await page.locator('#checkpoints').getByText('best kept', { exact: true }).waitFor();
   await page.locator('#checkpoints').getByText('checkpoints.keep_best').waitFor();

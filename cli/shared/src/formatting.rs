@@ -46,10 +46,10 @@ pub fn whole_percent(share: f64) -> String {
     format!("{:.0}%", 100.0 * share)
 }
 
-/// Images per second, rounded to an integer.
-pub fn rate(images_per_second: f64) -> String {
+/// Samples per second, rounded to an integer.
+pub fn rate(samples_per_second: f64) -> String {
     // Casts saturate, and NaN becomes 0.
-    format!("{} images/s", grouped(images_per_second.round() as u64))
+    format!("{} samples/s", grouped(samples_per_second.round() as u64))
 }
 
 /// Used and total memory: `12.0/64.0 GiB`.

@@ -308,7 +308,7 @@ pub(super) fn format_locations(checkpoint: &Checkpoint) -> String {
 }
 
 /// Formats a line such as `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3%, 2,104
-/// images/s`.
+/// samples/s`.
 pub(crate) fn format_progress(progress: &Progress) -> String {
     let mut line = format!(
         "step {} of {}, epoch {} of {}",

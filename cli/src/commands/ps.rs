@@ -240,9 +240,9 @@ mod tests {
         assert_eq!(
             render(vec![training_job(), waiting], false),
             [
-                " JOB     STATE     WORKERS  STEP         SPEED           AGE     REASON",
-                " tiny-1  training  2/2      1,200/5,000  2,104 images/s  59 min  training with 2 workers: step 1200 of 5000",
-                " tiny-2  waiting   0/1      -            -               -       waits for 1 more worker slot\u{fffd}[2J",
+                " JOB     STATE     WORKERS  STEP         SPEED            AGE     REASON",
+                " tiny-1  training  2/2      1,200/5,000  2,104 samples/s  59 min  training with 2 workers: step 1200 of 5000",
+                " tiny-2  waiting   0/1      -            -                -       waits for 1 more worker slot\u{fffd}[2J",
             ]
         );
     }

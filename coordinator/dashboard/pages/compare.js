@@ -125,7 +125,7 @@ function curves(sides) {
     metricNames(sides.map(({ job }) => job)).map((name) => metricChart(`Test ${name}`, name, all(`test ${name}`, ({ job }) => metricPoints(job.evaluations, name), { dots: true }))),
     ['loss', 'accuracy'].map((name) => metricChart(`Training ${name}`, name, all(name, ofCurve(name), { isNoisy: true }))),
     metricChart('Learning rate', 'rate', all('rate', ofCurve('learning_rate')), learningRate),
-    chart({ ...common, name: 'Images/s', yTitle: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second'), { isNoisy: true }), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
+    chart({ ...common, name: 'Samples/s', yTitle: 'Samples/s', fromZero: true, series: all('speed', ofCurve('images_per_second'), { isNoisy: true }), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
 }
 
 function outcomes(sides) {
@@ -136,7 +136,7 @@ function outcomes(sides) {
     ...metricNames(sides.map(({ job }) => job)).map((name) => [`Test ${name}`, (job) => metric(name, metricOf(job.evaluations.at(-1), name))]),
     ['Best evaluation', (job) => best(bestEvaluation(job))],
     ['Training loss, last batch', ({ progress }) => loss(progress?.loss)],
-    ['Average images/s', ({ progress }, { fork }) => number(progress?.step_seconds > 0 ? (progress.samples * (1 - (fork?.step ?? 0) / progress.step)) / progress.step_seconds : null)],
+    ['Average samples/s', ({ progress }, { fork }) => number(progress?.step_seconds > 0 ? (progress.samples * (1 - (fork?.step ?? 0) / progress.step)) / progress.step_seconds : null)],
     ['Wall time', ({ goodput }) => duration(goodput && 1_000 * goodput.wall_seconds)],
     ['Goodput', ({ goodput }) => percent(goodput?.share)],
     ['Workers', ({ workers_wanted: wanted }) => number(wanted)],

@@ -173,7 +173,7 @@ function summary(job) {
     ['Loss', loss(known?.loss), 'latest step'],
     ...results.slice(0, 2).map(({ name, test }) => [`Test ${name}`, metric(name, test), best ? `best epoch: ${metric(name, metricOf(best, name))}` : 'latest evaluation']),
     Number.isFinite(first?.validation) && [`Validation ${first.name}`, metric(first.name, first.validation), 'latest evaluation'],
-    ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'across all workers'],
+    ['Samples/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'across all workers'],
     ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
     ['Workers', isOver(job) ? number(wanted) : `${members} of ${wanted}`, `generation ${number(job.generation)}`],
     capacity && ['Capacity', percent(capacity.speed, 0), `${percent(capacity.speed_after_loss, 0)} if a worker is lost`],

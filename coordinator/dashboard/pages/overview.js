@@ -66,7 +66,7 @@ function counts(cluster, { jobs, next }, { nodes, next: nextNode }) {
   const sum = (rows, amount) => rows.reduce((total, row) => total + amount(row), 0);
   return [
     ['Active jobs', `${jobs.length}${next === null ? '' : '+'}`, `${training.length} training`],
-    ['Images/s', number(sum(training, (job) => job.images_per_second ?? 0)), 'across all jobs'],
+    ['Samples/s', number(sum(training, (job) => job.images_per_second ?? 0)), 'across all jobs'],
     ['Nodes', `${alive.length} of ${nodes.length}${more}`, 'available'],
     ['Slots', `${sum(alive, (node) => node.used.length)} of ${sum(alive, (node) => node.slots)}${more}`, 'in use'],
     ['Leader', h('a', { href: '/cluster' }, cluster.leader === null ? 'none' : `coordinator ${cluster.leader}`),

@@ -44,7 +44,7 @@ function afterLoss({ speed_after_loss: share }) {
   return h('small', { class: 'metric soft' }, `${percent(share, 0)} capacity if one is lost`);
 }
 
-export const speed = { name: 'Images/s', class: 'cell-number', cell: (row) => number(shownState(row) === 'training' ? row.images_per_second : null) };
+export const speed = { name: 'Samples/s', class: 'cell-number', cell: (row) => number(shownState(row) === 'training' ? row.images_per_second : null) };
 export const lossNow = { name: 'Loss', class: 'cell-number', cell: (row) => loss(row.loss) };
 export const tested = {
   name: 'Test',

@@ -96,7 +96,7 @@ pub(crate) fn waits_for_inputs(view: &v1::JobView) -> bool {
     view.staging.is_some() || view.data_wait.iter().any(|wait| wait.reason.is_some())
 }
 
-/// `epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3%  5,120 images/s  1 min 12 s left`
+/// `epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3%  5,120 samples/s  1 min 12 s left`
 fn line(progress: &v1::Progress) -> String {
     let StepCount { steps, total } = step_count(progress);
     // At the end of the last epoch there is no next one.
@@ -208,7 +208,7 @@ mod tests {
     fn line_shows_position_metrics_speed_and_time_left() {
         assert_eq!(
             line(&progress(600)),
-            "epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3%  5,120 images/s  1 min 09 s left"
+            "epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3%  5,120 samples/s  1 min 09 s left"
         );
     }
 

@@ -232,7 +232,7 @@ mod tests {
 │ skipped steps ┆ 1,000: 401, 402, 403, 404, 405, ...          │
 │ test metrics  ┆ accuracy 87.31%, loss 0.2500, f1 0.8123      │
 │ wall time     ┆ 1 min 05 s                                   │
-│ speed         ┆ 5,120 images/s                               │
+│ speed         ┆ 5,120 samples/s                              │
 │ goodput       ┆ 97.5% of 1 min 00 s: steps 97.5%             │
 │ workers       ┆ 2                                            │
 │ logs          ┆ logs/worker-0.log                            │

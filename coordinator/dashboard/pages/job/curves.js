@@ -39,7 +39,7 @@ export function makeCurves(refresh) {
     series = {
       metrics: [...names].map((name) => ({ name, splits: splits(name) })).filter((one) => one.splits.length > 0),
       rate: [{ name: 'learning rate', color: 'series-1', points: rates.filter(([, value]) => Number.isFinite(value)) }],
-      speed: [{ name: 'images/s', color: 'series-3', isNoisy: true, points: of('images_per_second') }],
+      speed: [{ name: 'samples/s', color: 'series-3', isNoisy: true, points: of('images_per_second') }],
     };
     return series;
   };
@@ -80,7 +80,7 @@ export function makeCurves(refresh) {
       return [curveControls(refresh), h('div', { class: 'charts' },
         metrics.map(({ name, splits }) => chart({ ...titled(TITLES.get(name) ?? name), series: splits, words: (value, isTick) => metric(name, value, isTick) })),
         rate[0].points.length > 0 && chart({ ...titled('Learning rate'), fromZero: true, series: rate, words: learningRate }),
-        chart({ ...common, name: 'Throughput', yTitle: 'Images/s', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
+        chart({ ...common, name: 'Throughput', yTitle: 'Samples/s', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
       marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines mark new generations, such as after a worker joined or left.')];
     },
   };
