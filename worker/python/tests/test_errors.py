@@ -65,10 +65,44 @@ def test_exception_that_the_script_raises_itself_gets_only_its_traceback(project
     "mistake",
     [
         "Module.training_step = lambda self, batch, index, optimizer_index: None",
-        "Module.training_step = lambda self, batch, index: self.trainer.strategy.reduce(batch)",
+        "Module.training_step = lambda self, batch, index: self.trainer.no_such_attribute",
     ],
 )
 def test_long_mistake_of_the_script_is_no_bug_although_convoy_raises_it(project, mistake):
     output = project.write("lightning_hooks.py", mistake).error()
     assert EXCEPTION_MARKER in output
     assert BUG not in output
+
+
+UNUSABLE_VALUES = {
+    "While reading training sample": "def dataset():\n    return {f'id{n}': n for n in range(80)}",
+    "as an int": """
+class Halved(list):
+    def __len__(self):
+        return 40.5
+def dataset():
+    return Halved()""",
+    "must be picklable": "def collate(samples):\n    return (sample for sample in samples)",
+    "summarize() must return a dict": """
+def metrics():
+    return {}
+def summarize(metrics):
+    return 0.5""",
+}
+
+
+@pytest.mark.parametrize("phrase", UNUSABLE_VALUES)
+def test_unusable_value_of_the_script_is_no_bug(project, phrase):
+    output = project.tiny(UNUSABLE_VALUES[phrase]).error()
+    assert_contains(output, phrase)
+    assert BUG not in output
+
+
+@pytest.mark.usefixtures("lightning")
+@pytest.mark.parametrize(
+    ("result", "phrase"),
+    [("None", "add a return"), ("{'optim': torch.optim.SGD(self.parameters())}", '"optimizer"')],
+)
+def test_long_result_of_configure_optimizers_without_an_optimizer_is_named(project, result, phrase):
+    code = f"Module.configure_optimizers = lambda self: {result}"
+    assert_contains(project.write("lightning_hooks.py", code).error(), phrase)

@@ -15,8 +15,13 @@ from typing import Any, BinaryIO
 import torch
 from torch import Tensor
 
+from convoy_worker.process.errors import requiring
 from convoy_worker.process.memfd import memfd_create
 
+PICKLE_RULE = (
+    "A batch must be picklable, since a loader process sends it to the worker. Build it from "
+    "tensors, lists, dicts and classes that are defined at the top level of a module."
+)
 LENGTH_BYTES = 8
 
 
@@ -111,7 +116,8 @@ def write_batch(batch: Any) -> int:
     descriptor = memfd_create("convoy-batch")
     with open(descriptor, "wb", closefd=False) as file:
         writer = Writer(file)
-        writer.dump(batch)
+        with requiring(PICKLE_RULE):
+            writer.dump(batch)
         length = file.write(writer.rest.getbuffer())
         file.write(length.to_bytes(LENGTH_BYTES, "little"))
     return descriptor

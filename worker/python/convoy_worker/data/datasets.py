@@ -15,7 +15,7 @@ from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset,
 from convoy_worker.data.batch_file import should_pin
 from convoy_worker.data.loading import Request
 from convoy_worker.data.samples import Image, file_of, find_images, innermost
-from convoy_worker.process.errors import SAMPLE_ATTRIBUTE, ScriptError, explaining_sizes
+from convoy_worker.process.errors import SAMPLE_ATTRIBUTE, ScriptError, explaining_sizes, requiring
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 
@@ -50,6 +50,7 @@ class Datasets:
         dataset = self.script.call(name)
         if dataset is None and name != "dataset":
             return None
+        subject = "the training dataset" if name == "dataset" else "the validation dataset"
         if isinstance(dataset, DataLoader):
             raise ScriptError(
                 f"{name}() returns a DataLoader: return its dataset instead, and move any "
@@ -59,12 +60,14 @@ class Datasets:
             hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")
         ):
             raise ScriptError(
-                f"{name}() returns {type(dataset).__name__}, but workers load samples by index: "
-                "return a Dataset with __getitem__ and __len__"
+                f"{subject} is of type {type(dataset).__name__}, but workers load samples by "
+                "index: use a Dataset with __getitem__ and __len__"
             )
-        if not len(dataset):
+        with requiring(f"__len__ of {subject} must return its number of samples, as an int."):
+            samples = len(dataset)
+        if not samples:
             raise ScriptError(
-                f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}"
+                f"{subject} has no samples: check its paths, which are relative to {os.getcwd()}"
             )
         return dataset
 

@@ -3,6 +3,7 @@ the whole job (`ScriptError`) or only this worker (`NodeError`).
 """
 
 import contextlib
+import pickle
 import platform
 import re
 import sys
@@ -96,14 +97,15 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     if not hint:
         hint = next((text for part, text in HINTS.items() if part in message), None)
     # An error with a known cause is no bug, wherever it surfaces.
-    origin = Origin.SCRIPT if hint or is_node_error else origin_of(error)
+    sample = vars(error).get(SAMPLE_ATTRIBUTE)
+    origin = Origin.SCRIPT if hint or sample or is_node_error else origin_of(error)
 
     lines = [truncate(summarize(error, origin), MAX_SUMMARY_BYTES)]
     if job_line := describe_job_line(error):
         lines.append(truncate(job_line, MAX_JOB_LINE_BYTES))
     if advice := hint or report_advice(origin):
         lines.append(advice)
-    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
+    if sample:
         lines.append(truncate(f"While reading {sample}.", MAX_SAMPLE_BYTES))
     kind = NodeError if is_node_error else ScriptError
     return kind(with_end_of_traceback("\n".join(lines), format_traceback(error, origin)))
@@ -179,6 +181,17 @@ def noting(note: str | None) -> Iterator[None]:
         if note and hasattr(error, "add_note"):
             error.add_note(note)
         raise
+
+
+@contextlib.contextmanager
+def requiring(rule: str) -> Iterator[None]:
+    """Wraps Convoy's use of a value from the script, so that an exception blames that value and
+    names the `rule` that it must follow.
+    """
+    try:
+        yield
+    except (AttributeError, TypeError, ValueError, pickle.PicklingError) as error:
+        raise classify(error, rule) from None
 
 
 @contextlib.contextmanager

@@ -1,4 +1,6 @@
-"""Tells the job's own code, Convoy's code and libraries apart in the traceback of an exception."""
+"""Tells the job's own code, Convoy's code and libraries apart in the traceback of an exception.
+The job's modules are recognised by the loader that imports them.
+"""
 
 import contextlib
 import enum

@@ -175,6 +175,10 @@ class Evaluation:
             merge_states(metric, metric_states)
         if "summarize" in self.script.functions:
             summary = self.script.call("summarize", self.metrics)
+            if not isinstance(summary, Mapping):
+                raise ScriptError(
+                    f"summarize() must return a dict of numbers, not {type(summary).__name__}"
+                )
         else:
             summary = self.scalars()
         # Only the Hugging Face adapter has outputs, and it has no metric objects, so replacing the

@@ -219,6 +219,10 @@ class Adapter:
                 predictions=predictions.get_arrays(), label_ids=labels.get_arrays()
             )
         )
+        if not isinstance(metrics, Mapping):
+            raise ScriptError(
+                f"compute_metrics must return a dict of numbers, not {type(metrics).__name__}"
+            )
         numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
         others = [name for name, value in metrics.items() if not is_number(value)]
         if others:

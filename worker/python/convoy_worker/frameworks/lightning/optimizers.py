@@ -19,12 +19,16 @@ def parse_automatic(script: Script, configured: Any) -> tuple[Any, list[dict[str
     if is_pair_of_lists(entries):
         optimizers, schedulers = entries
         entries = [{"optimizer": optimizer, "lr_scheduler": schedulers} for optimizer in optimizers]
-    if len(entries) != 1:
+    if not entries:
+        raise ScriptError("configure_optimizers() returns no optimizer: add a return statement")
+    if len(entries) > 1:
         raise ScriptError(
             f"configure_optimizers() returns {len(entries)} optimizers, which needs "
             "`self.automatic_optimization = False`"
         )
     entry = entries[0] if isinstance(entries[0], dict) else {"optimizer": entries[0]}
+    if "optimizer" not in entry:
+        raise ScriptError('the dict that configure_optimizers() returns needs the key "optimizer"')
     unknown_keys = sorted(entry.keys() - ENTRY_KEYS)
     script.warn_of("these keys of configure_optimizers() have no effect", unknown_keys)
     schedules = []
