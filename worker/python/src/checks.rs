@@ -183,7 +183,7 @@ impl ScriptEngine {
     pub(crate) fn require_loss_keeps_state(&self, step: StepIndex) -> Result<(), EngineError> {
         let state = self.checks.state_digests()?;
         self.probe_latest(step)?;
-        self.checks.require_unchanged(state, "loss()")
+        self.checks.require_unchanged(state, "loss")
     }
 
     /// Has all members compute the same shard and compare results. This detects values that the

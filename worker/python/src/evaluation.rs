@@ -40,7 +40,7 @@ impl ScriptEngine {
                 }
                 results => results?,
             };
-            self.checks.require_unchanged(state, "evaluate()")?;
+            self.checks.require_unchanged(state, "evaluate")?;
         }
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
         accuracy(&results)?;
@@ -104,7 +104,7 @@ impl ScriptEngine {
         // `uses_ranking` means that the job acts on which epoch is best. The first name is the
         // metric that ranks epochs by default; there is none if the script has no validation data.
         match names.first() {
-            None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: define validation_dataset()".to_owned()),
+            None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: give the script validation data, in validation_dataset() or as an argument of its Trainer".to_owned()),
             None => Ok(()),
             // The default would be a custom metric (not accuracy or loss), for which we can't tell
             // whether higher or lower is better.

@@ -264,7 +264,7 @@ def test_changes_in_place_are_refused():
         assert_refused(
             [list(ones()), ones()], lambda self, index: erase(self.data[1][index]), is_bitwise=False
         )
-    assert_refused(ones(), scale, "the samples of validation_dataset() differ", is_training=False)
+    assert_refused(ones(), scale, "the validation samples differ", is_training=False)
     assert_refused(
         ones(),
         lambda self, index: self.data[index],

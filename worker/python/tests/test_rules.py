@@ -39,7 +39,7 @@ def next_sample(self, index):
     self.loaded += 1
     return plain_sample(self, self.loaded % len(self))
 Points.__getitem__ = next_sample""",
-        ["the samples of dataset()", "dataset.loaded"],
+        ["the training samples differ", "dataset.loaded"],
     ),
     "set_epoch that can't go back": (
         """

@@ -64,7 +64,7 @@ def evaluate(state, batch, progress, sets_gain=False):
     return {'loss': getattr(state['model'].module, 'gain', 1), 'time': time.time()}";
     if let Some(job) = ScriptJob::linear(code) {
         let phrases = [
-            "results of evaluate() differ",
+            "results of the evaluation differ",
             "The affected metrics are loss.",
             "model.gain",
         ];

@@ -43,8 +43,8 @@ MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
 IN_PLACE_CURE = (
-    "If __getitem__ or collate() changes stored data in place, copy the data first with clone(), "
-    "copy() or copy.deepcopy()."
+    "If __getitem__ or the collate function changes stored data in place, copy the data first with "
+    "clone(), copy() or copy.deepcopy()."
 )
 OPT_OUT_HINT = "To make this only a warning, set checks.recompute_every_steps = 0."
 
@@ -196,8 +196,8 @@ class SampleCheck:
 
 
 def describe_fault(request: Request, mutated_paths: list[str]) -> str:
-    function = "dataset()" if request.is_training else "validation_dataset()"
-    fault = f"the samples of {function} differ when they are read again with the same seed"
+    split = "training" if request.is_training else "validation"
+    fault = f"the {split} samples differ when they are read again with the same seed"
     if not mutated_paths:
         return fault
     # Strip trailing indexes and keys, so that `dataset.cache['a'][0]` becomes `dataset.cache`.

@@ -34,9 +34,10 @@ CACHED_PASSES = 2
 # but is unlikely to during all.
 MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
-    "sampler() yields single indexes, not batches, so Convoy groups them into micro-batches itself."
-    " This may separate samples that must share a batch, such as several images of each class for a"
-    " triplet loss. To keep them together, return BatchSampler(sampler, SIZE, drop_last=True)"
+    "the sampler yields single indexes, not batches, so Convoy groups them into micro-batches "
+    "itself. This may separate samples that must share a batch, such as several images of each "
+    "class for a triplet loss. To keep them together, use BatchSampler(sampler, SIZE, "
+    "drop_last=True)"
 )
 
 # The dataset keys (usually indexes) of one data shard.
@@ -70,7 +71,7 @@ class Sampler:
         if len(first_pass) < data_shards:
             drawn = sum(map(len, first_pass))
             raise ScriptError(
-                f"sampler() draws {drawn} samples in full batches, too few for a step: lower "
+                f"the sampler draws {drawn} samples in full batches, too few for a step: lower "
                 "training.global_batch or training.data_shards"
             )
         # The data shards in each pass, rounded down to whole steps.
@@ -90,9 +91,9 @@ class Sampler:
         # `first_pass` was not cached, so this lists pass 0 a second time.
         if self.batches(0) != planned:
             raise ScriptError(
-                "sampler() draws different samples when it is asked for the same epoch again; its "
-                "order must depend only on set_epoch() and on random numbers from torch, random, "
-                "np.random or its own generator"
+                "the sampler draws different samples when it is asked for the same epoch again; "
+                "its order must depend only on set_epoch() and on random numbers from torch, "
+                "random, np.random or its own generator"
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
@@ -160,7 +161,7 @@ class Sampler:
     def report_repeated_order(self, batches: list[Keys]) -> None:
         """Warns that all epochs are equal, or fails if that and the cut-off leave samples out."""
         problem = (
-            f"sampler() repeats the same {self.draws:,} draws in every epoch, because Convoy "
+            f"the sampler repeats the same {self.draws:,} draws in every epoch, because Convoy "
             "recreates it each time"
         )
         cure = (
@@ -201,13 +202,13 @@ class Sampler:
         batches = self.list_pass(epoch)
         if not batches:
             raise ScriptError(
-                f"sampler() draws too few samples for a step in epoch {epoch}: a step needs "
+                f"the sampler draws too few samples for a step in epoch {epoch}: a step needs "
                 f"{self.shard_size * self.data_shards}. Draw more, or lower training.global_batch"
             )
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
             self.script.warnings.append(
-                "the length of sampler() varies: each epoch is truncated or padded with repeats to "
-                "match the first"
+                "the length of the sampler varies: each epoch is truncated or padded with repeats "
+                "to match the first"
             )
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
@@ -232,9 +233,9 @@ class Sampler:
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
             self.script.warnings.append(
-                "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all "
-                "ranks. To draw independently, seed its generator with random.getrandbits(31) + "
-                "get_rank()"
+                "the sampler gives ranks 0 and 1 the same samples, since it has the same seed on "
+                "all ranks. To draw independently, seed its generator with random.getrandbits(31) "
+                "+ get_rank()"
             )
         # Interleave the ranks' lists, so that each step has one batch of each rank.
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
@@ -272,7 +273,7 @@ class Sampler:
         length = length_of(sampler)
         if length is None:
             self.script.notes.append(
-                "sampler() has no length, so each epoch is limited to len(dataset) samples"
+                "the sampler has no length, so each epoch is limited to len(dataset) samples"
             )
             # Empty batches are skipped later, and say nothing about the size of the others.
             samples_per_draw = (len(first[0]) or self.shard_size) if is_batched else 1
@@ -317,7 +318,7 @@ class Sampler:
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
             self.script.notes.append(
-                "the batches of sampler() differ in size, but the loss, `convoy audit` and "
+                "the batches of the sampler differ in size, but the loss, `convoy audit` and "
                 "throughput figures treat them as the same size"
             )
             return batches
@@ -325,8 +326,8 @@ class Sampler:
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             raise ScriptError(
-                f"each batch of sampler() has {size} samples, but must match the data shard size of"
-                f" {self.shard_size}; set training.global_batch = {size * self.data_shards}"
+                f"each batch of the sampler has {size} samples, but must match the data shard size "
+                f"of {self.shard_size}; set training.global_batch = {size * self.data_shards}"
             )
         return batches if len(batches[-1]) == size else batches[:-1]
 

@@ -120,7 +120,7 @@ class Checks(ABC):
         after_other = self.attribute_snapshot()
         repeated = self.probe(again, step, 0)
         self.baseline = self.attribute_snapshot()
-        self.require_unchanged(state, self.function)
+        self.require_unchanged(state, "loss")
         # Attributes that differ although the same batch was just computed, such as call counters.
         counters = differences(after_first, self.baseline)
         self.recorded = set(differences(after_first, after_other)) - set(counters)
@@ -205,9 +205,11 @@ class Checks(ABC):
                 )
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
+        """`function` is "loss" or "evaluate": the one that has run since `state` was taken."""
+        name = {"loss": self.function, "evaluate": self.terms.evaluate}[function]
         if changed := differences(state, self.state_digests()):
             raise ScriptError(
-                f"{self.terms.name_of(function)} changes {list_names(changed)}, which would make "
+                f"{name} changes {list_names(changed)}, which would make "
                 f"the workers diverge; {self.terms.changed_model_cure}"
             )
 
@@ -234,7 +236,7 @@ class Checks(ABC):
         """
         is_data = not all_equal(probe.get("batch") for probe in probes)
         if is_data:
-            subject = f"the samples of {self.terms.name_of('dataset()')}"
+            subject = "the training samples"
         elif "result" in probes[0]:
             subject = self.result
         else:

@@ -37,7 +37,7 @@ class LossChecks(Checks):
     def __init__(self, replica: LossReplica) -> None:
         super().__init__(replica)
         self.loss_replica = replica
-        self.function = self.terms.name_of("loss()")
+        self.function = self.terms.loss
         self.result = f"the gradients of {self.function}"
         self.model_cure = self.terms.unsaved_value_cure
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)

@@ -62,10 +62,10 @@ class RankChecks(Checks):
         self.rank_replica = replica
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
-        self.function = self.terms.name_of("loss()" if replica.shorthand else "step()")
         # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
         # supplies it for the shorthand, and for Lightning, whose adapter sets `saved_attributes`.
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
+        self.function = "step()" if self.has_own_setup else self.terms.loss
         self.model_cure = model_cure(replica.script, self.has_own_setup)
         self.evaluation_cure = evaluation_cure(replica.script)
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
@@ -348,7 +348,7 @@ class RankChecks(Checks):
             raise self.fault(when, [trained, rebuilt], drift)
         if changed_metrics:
             raise ScriptError(
-                f"the results of evaluate() differ {when}. The affected metrics are "
+                f"the results of the evaluation differ {when}. The affected metrics are "
                 f"{list_names(changed_metrics)}. The likely cause is that these values vary but "
                 "are not saved with the job's state: "
                 f"{list_names(map(container_of, drift))}\n{self.evaluation_cure}"

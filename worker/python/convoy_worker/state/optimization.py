@@ -16,8 +16,6 @@ from convoy_worker.script.script import Script
 from convoy_worker.state.schedules import parse_schedule
 from convoy_worker.tensors.packing import storage_address
 
-STEP_FORM_CURE = "define setup() and step() instead"
-
 
 class Optimization:
     """The optimizer and its schedulers, for a script whose weights Convoy updates. `steps` is the
@@ -39,13 +37,13 @@ class Optimization:
         if closure and closure.default is closure.empty:
             raise ScriptError(
                 f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss "
-                f"once per step: {STEP_FORM_CURE}"
+                f"once per step: {script.terms.own_update_cure}"
             )
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
         if any(hasattr(entry, "param_groups") for entry in entries):
             raise ScriptError(
                 "optimizer() returns two optimizers, but only one is supported: use parameter "
-                f"groups, or {STEP_FORM_CURE}"
+                f"groups, or {script.terms.own_update_cure}"
             )
         self.schedules = [
             parse_schedule(entry, steps, script) for entry in entries if entry is not None

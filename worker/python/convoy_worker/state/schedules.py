@@ -85,7 +85,7 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
 def check_scheduler(scheduler: Any) -> None:
     if not (hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
         raise ScriptError(
-            "the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). "
+            "the scheduler needs step(), state_dict() and load_state_dict(). "
             f"Return it directly or as {SCHEDULER_FORM}"
         )
     if type(scheduler).__name__ == "PlateauLRScheduler" and not follows_metric(scheduler):
@@ -96,18 +96,17 @@ def check_scheduler(scheduler: Any) -> None:
 
 
 def check_options(options: dict[str, Any]) -> None:
-    subject = "the scheduler from optimizer()"
     for key in options:
         if key not in Schedule.__annotations__:
-            raise ScriptError(f"{subject} has the unknown key {key!r}; return {SCHEDULER_FORM}")
+            raise ScriptError(f"the scheduler has the unknown key {key!r}; return {SCHEDULER_FORM}")
     interval = options.get("interval", "step")
     if interval not in ("step", "epoch"):
         raise ScriptError(
-            f'the "interval" of {subject} must be "step" or "epoch", not {interval!r}'
+            f'the "interval" of the scheduler must be "step" or "epoch", not {interval!r}'
         )
     frequency = options.get("frequency", 1)
     if not isinstance(frequency, numbers.Real) or frequency <= 0:
-        raise ScriptError(f'the "frequency" of {subject} must be 1 or more, not {frequency!r}')
+        raise ScriptError(f'the "frequency" of the scheduler must be 1 or more, not {frequency!r}')
 
 
 def plateau_schedule(options: dict[str, Any], script: Script) -> Schedule:

@@ -208,8 +208,8 @@ class Adapter:
         split = self.find_split(self.source, TRAINING_HOOK)
         if split is None:
             raise ScriptError(
-                "the script has no data: define a LightningDataModule, train_dataloader() in the "
-                "module, or dataset()"
+                "the script has no data: define a LightningDataModule, or train_dataloader() in "
+                "the module"
             )
         return split
 
@@ -235,7 +235,7 @@ class Adapter:
         if self.has_evaluate:
             self.warn_of_validation_hooks("the script defines evaluate()")
         elif not self.script.has_data and self.validation_split is None:
-            self.warn_of_validation_hooks("there is no val_dataloader() or validation_dataset()")
+            self.warn_of_validation_hooks("there is no validation data, such as a val_dataloader()")
         return self.module_for_rank() if self.script.has_ranks else self.module
 
     def warn_of_validation_hooks(self, reason: str) -> None:
