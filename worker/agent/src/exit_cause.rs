@@ -10,6 +10,8 @@ use crate::limits::Violation;
 /// What the agent knows about a process's exit.
 pub(crate) struct ExitEvidence<'a> {
     pub(crate) exit: &'a ExitDescription,
+    /// Whether the process ran a command instead of a training job.
+    pub(crate) is_command: bool,
     /// The limit of this node that the process exceeded, if any.
     pub(crate) violation: Option<Violation>,
     /// Whether the kernel's OOM killer ran just before the exit.
@@ -23,7 +25,11 @@ impl ExitEvidence<'_> {
     pub(crate) fn explain(&self) -> (ExitCause, String) {
         let (cause, description) = (self.cause(), &self.exit.message);
         if let Some(violation) = &self.violation {
-            return (cause, format!("{violation}: {description}"));
+            let advice = match violation.training_key() {
+                Some(key) if !self.is_command => format!(" (a lower {key} may help)"),
+                Some(_) | None => String::new(),
+            };
+            return (cause, format!("{violation}{advice}: {description}"));
         }
         let reason = match cause.memory_limit() {
             None | Some(MemoryLimit::Agent) => return (cause, description.clone()),
@@ -72,6 +78,7 @@ mod tests {
     fn cause(wait_status: i32, follows_oom_kill: bool, last_line: &str) -> ExitCause {
         let evidence = ExitEvidence {
             exit: &ExitStatus::from_raw(wait_status).into(),
+            is_command: false,
             violation: None,
             follows_oom_kill,
             last_lines: &[last_line.to_owned()],
@@ -97,5 +104,25 @@ mod tests {
         assert_eq!(cause(abort, false, "assertion failed"), ExitCause::Crashed);
         let line = "memory allocation of 64 bytes failed";
         assert_eq!(cause(abort, false, line), memory(MemoryLimit::Allocation));
+    }
+
+    #[test]
+    fn only_a_training_job_is_advised_to_change_its_spec() {
+        let describe = |is_command| {
+            let evidence = ExitEvidence {
+                exit: &ExitStatus::from_raw(Signal::KILL.as_raw()).into(),
+                is_command,
+                violation: Some(Violation::Disk {
+                    folder: "/jobs".into(),
+                    grown_mb: 900,
+                    free_mb: 100,
+                }),
+                follows_oom_kill: false,
+                last_lines: &[],
+            };
+            evidence.explain().1
+        };
+        assert!(describe(false).contains("checkpoints.keep_last"));
+        assert!(!describe(true).contains("checkpoints"));
     }
 }

@@ -60,13 +60,12 @@ pub(crate) enum Violation {
     )]
     Memory { limit_mib: u64 },
     #[error(
-        "it needed more than the {limit} processes and threads that this node allows; start fewer, for example with a lower training.data_threads, or raise the agent's worker_process_limit"
+        "it needed more than the {limit} processes and threads that this node allows; start fewer, or raise the agent's worker_process_limit"
     )]
     Processes { limit: u64 },
     #[error(
         "it was filling the disk of {}. Its files and logs grew by {grown_mb} MB, leaving only \
-         {free_mb} MB free; write less, keep fewer checkpoints (checkpoints.keep_last), or free \
-         up disk space",
+         {free_mb} MB free; write less, or free up disk space",
         folder.display()
     )]
     Disk {
@@ -86,6 +85,15 @@ impl Violation {
             }
             Self::Processes { .. } | Self::Disk { .. } => ExitCause::OverLimit,
             Self::GpuFault(_) => ExitCause::Killed,
+        }
+    }
+
+    /// The key of a training job's spec that lowers what it used. Commands have no such keys.
+    pub(crate) fn training_key(&self) -> Option<&'static str> {
+        match self {
+            Self::Processes { .. } => Some("training.data_threads"),
+            Self::Disk { .. } => Some("checkpoints.keep_last"),
+            Self::PolledMemory { .. } | Self::Memory { .. } | Self::GpuFault(_) => None,
         }
     }
 }

@@ -197,6 +197,7 @@ async fn report_exit(
     if let Some(sandbox) = running.sandbox {
         sandbox.finish(context.store.clone()).await;
     }
+    let is_command = running.supervised.is_some();
     let recorded = match running.supervised {
         Some(supervised) => run_on_thread(|| supervised.finish()).await,
         None => None,
@@ -209,6 +210,7 @@ async fn report_exit(
     let last_lines = running.log.last_lines();
     let evidence = ExitEvidence {
         exit: &exit,
+        is_command,
         // A limit that was reached does not matter if the worker succeeded anyway.
         violation: violation.filter(|_| !exit.success),
         follows_oom_kill: oom_kills.explains_kill(Instant::now()),
