@@ -56,7 +56,7 @@ pub enum Rejection {
     Range(InvalidRange),
     #[error("the job requires {labels} labels, but a node can have at most {MAX_LABELS}")]
     TooManyRequirements { labels: usize },
-    #[error("job {job} was not resized because it changed in the meantime; its size is {size}")]
+    #[error("job {job} changed in the meantime, so its workers stay as they are (size {size})")]
     StaleResize { job: JobId, size: u32 },
     #[error("request {given} from client {client_id} is older than its latest request ({newest})")]
     StaleSequence {
