@@ -9,6 +9,7 @@ pub mod address;
 pub mod balance;
 pub mod best;
 pub mod bucket;
+pub mod bug;
 pub mod command;
 pub mod config;
 pub mod confinement;

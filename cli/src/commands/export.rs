@@ -14,6 +14,7 @@ use convoy_cli::formatting::{printable, size};
 use convoy_cli::result_file;
 use convoy_cli::settings::spec_text;
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_common::bug::InternalError;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::FieldKind;
@@ -93,7 +94,7 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
     let mut messages = exporter
         .stderr
         .take()
-        .context("internal error: Python's stderr was not captured")?;
+        .with_context(|| InternalError::new("Python's stderr was not captured"))?;
     thread::scope(|scope| {
         scope.spawn(move || {
             // Sanitise the messages: they may quote the network, which another user may have

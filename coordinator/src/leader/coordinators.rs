@@ -7,6 +7,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 
+use convoy_common::bug::InternalError;
 use convoy_consensus::{MembershipChange, ProposalError, ReplicaId, Replicas};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
@@ -243,10 +244,8 @@ pub(super) fn on_command_applied(
     proposals: &mut Proposals,
 ) {
     let CoordinatorStep::RecordAddress { replica, reply } = step else {
-        return tracing::error!(
-            ?step,
-            "internal error: unexpected state while adding or removing a coordinator"
-        );
+        let bug = InternalError::new("unexpected state while adding or removing a coordinator");
+        return tracing::error!(?step, "{bug}");
     };
     match expect_done(result) {
         Ok(()) => {

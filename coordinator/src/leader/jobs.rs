@@ -39,6 +39,7 @@ mod stragglers;
 mod switch;
 mod workers;
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::WorkerRef;
 use convoy_state_machine::backups::{COPIES, healthy_holders};
 use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
@@ -273,9 +274,10 @@ impl LiveJob {
         self.restart_forming();
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
-            let text = format!(
-                "internal error: the coordinator's update to the job was refused twice: {rejection}"
-            );
+            let text = InternalError::new(format!(
+                "the coordinator's update to the job was refused twice: {rejection}"
+            ))
+            .to_string();
             self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 
+use convoy_common::bug::InternalError;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -33,9 +34,8 @@ impl FatalErrorHandler {
         let fatal_error_handler = self.clone();
         tokio::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-                fatal_error_handler.fail(&format!(
-                    "the coordinator's {task_name} panicked, which is a bug in Convoy"
-                ));
+                let bug = InternalError::new(format!("the coordinator's {task_name} panicked"));
+                fatal_error_handler.fail(&bug.to_string());
             }
         })
     }

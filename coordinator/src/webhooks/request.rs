@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use convoy_common::bug::InternalError;
 use convoy_common::config::WebhookConfig;
 use convoy_stores::{PostError, post_json};
 use ring::hmac;
@@ -46,7 +47,7 @@ pub(super) async fn send(config: &WebhookConfig, message: &Message) -> Result<()
     thread.map_err(|error| PostError::NoResponse(format!("cannot start a thread: {error}")))?;
     let panicked = |_| {
         Err(PostError::NoResponse(
-            "internal error: the request panicked".to_owned(),
+            InternalError::new("the request panicked").to_string(),
         ))
     };
     result.await.unwrap_or_else(panicked)

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::{JobId, WorkerRef};
 use convoy_process::{Child, Signal, force_exit};
 use convoy_proto::v1;
@@ -60,7 +61,10 @@ pub(crate) enum ChaosError {
     Process(#[from] ProcessError),
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("internal error: the thread that injects the disk fault failed: {0}")]
+    #[error(
+        "{}",
+        InternalError::new(format!("the thread that injects the disk fault failed: {}", .0))
+    )]
     Thread(#[from] JoinError),
 }
 

@@ -15,6 +15,7 @@ use std::{env, fs};
 
 use anyhow::Context;
 use convoy_cleanup::OpenFolder;
+use convoy_common::bug::InternalError;
 use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, WorkerId, WorkerRef};
@@ -102,8 +103,8 @@ impl SupervisedCommand {
     ) -> anyhow::Result<Self> {
         let worker = &assignment.worker;
         let rendezvous = assignment.rendezvous.clone();
-        let rendezvous =
-            rendezvous.context("internal error: the coordinator sent no rendezvous settings")?;
+        let rendezvous = rendezvous
+            .with_context(|| InternalError::new("the coordinator sent no rendezvous settings"))?;
         let mut plan = Plan {
             worker: worker.clone(),
             rendezvous,

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::Rank;
 use convoy_common::listen::ExposedListenerError;
 
@@ -154,21 +155,24 @@ pub enum Failure {
     #[error("too many collective operations are in flight (limit: {limit})")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
-    #[error(
-        "internal error: waited for unknown collective operation {ticket} ({submitted} submitted)"
-    )]
+    #[error("{}", InternalError::new(format!(
+        "waited for unknown collective operation {ticket} ({submitted} submitted)"
+    )))]
     ForeignTicket {
         ticket: u64,
         /// The number of tickets issued so far.
         submitted: u64,
     },
     /// The source ranks of a copy are empty or not all in the group. The collective stays usable.
-    #[error(
-        "internal error: cannot broadcast from ranks {holders:?} at world size {world}: the source ranks must be a non-empty subset of the group"
-    )]
+    #[error("{}", InternalError::new(format!(
+        "cannot broadcast from ranks {holders:?} at world size {world}: the source ranks must be \
+         a non-empty subset of the group"
+    )))]
     InvalidHolders { holders: Vec<Rank>, world: u32 },
     /// A buffer violated the contract of `SharedBuffer`.
-    #[error("internal error: the buffer of {operation} {message}")]
+    #[error("{}", InternalError::new(format!(
+        "the buffer of {operation} {message}"
+    )))]
     InvalidBuffer {
         operation: String,
         /// A description of the violation.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use convoy_common::bug::InternalError;
 use convoy_common::redaction::redacted_path;
 
 use crate::dataset::ImageShape;
@@ -163,8 +164,8 @@ pub enum DataError {
     },
     /// A data thread panicked. Reported as an error so that the consumer does not hang.
     #[error(
-        "a data loader thread panicked while {doing}: {message}; this is a bug in Convoy, please \
-         report it"
+        "{}",
+        InternalError::new(format!("a data loader thread panicked while {doing}: {message}"))
     )]
     Panicked {
         /// What the thread was doing.

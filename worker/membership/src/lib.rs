@@ -34,6 +34,7 @@ pub use messages::{
     Input, Member, MemberList, NextGroup, Output, Report, RingEncryption, StartPoint, StateSource,
 };
 
+use convoy_common::bug::InternalError;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex, WorkerRef};
 
@@ -188,10 +189,11 @@ impl Membership {
         }
         let Some(own_index) = members.index_of(&self.worker) else {
             self.phase = Phase::Broken;
-            let reason = format!(
-                "internal error: the worker group of attempt {attempt} (size {}) does not include {}",
+            let reason = InternalError::new(format!(
+                "the worker group of attempt {attempt} (size {}) does not include {}",
                 members.world_size, self.worker
-            );
+            ))
+            .to_string();
             return vec![Output::Report(Report::Broken {
                 attempt,
                 generation: Generation::default(),

@@ -11,6 +11,7 @@
 //! **Invariant:** until the switch, the new attempt is not adopted and the running group is
 //! untouched. A `Stop` cancels the switch; a newer plan can't replace it once it is committed.
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex};
 
 use crate::phase::Phase;
@@ -64,10 +65,12 @@ impl Membership {
         }
         let own_index = next.members.index_of(&self.worker);
         if own_index.is_none() && !self.phase.has_group() {
-            let reason = format!(
-                "internal error: the next worker group (attempt {attempt}, size {}) does not include {}, which is not in the current group either",
+            let reason = InternalError::new(format!(
+                "the next worker group (attempt {attempt}, size {}) does not include {}, which is \
+                 not in the current group either",
                 next.members.world_size, self.worker
-            );
+            ))
+            .to_string();
             return self.report_next_broken(attempt, reason, Vec::new());
         }
         self.next = Some(PlannedSwitch {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_collective::{HostBuffer, ReduceOp};
+use convoy_common::bug::InternalError;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
@@ -245,9 +246,9 @@ impl Engine for ScriptEngine {
 
     fn finish_profile(&mut self, trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
         let Some(profiler) = self.profiler.take() else {
-            return Err(EngineError::fatal(
-                "internal error: the profiler was not started",
-            ));
+            return Err(EngineError::fatal(InternalError::new(
+                "the profiler was not started",
+            )));
         };
         let rows = profiler.finish(trace.as_os_str())?;
         let cost = |(name, calls, cpu_us, gpu_us)| OperatorCost {

@@ -18,6 +18,7 @@ use anyhow::{Context, bail};
 use convoy_checkpoint::{CheckpointError, Manifest};
 use convoy_client::{Link, LinkEvent, Reporter, WorkerSide};
 use convoy_collective::RingListener;
+use convoy_common::bug::InternalError;
 use convoy_common::stacks::ProcessStack;
 use convoy_engine::EngineLoader;
 use convoy_membership::Membership;
@@ -159,7 +160,9 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
         }
         LinkEvent::Lost { reason } | LinkEvent::Failed { reason } => bail!(reason),
         LinkEvent::Directive(_) => {
-            bail!("internal error: the coordinator sent a request before the session was open")
+            bail!(InternalError::new(
+                "the coordinator sent a request before the session was open"
+            ))
         }
     }
 }

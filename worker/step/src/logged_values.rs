@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** the sums are integers, so no mean depends on which member has which shard.
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::ShardIndex;
 use convoy_common::logged_values::MAX_LOGGED_NAMES;
 
@@ -120,7 +121,8 @@ impl LoggedNames {
         let lengths = all_reduce(lengths)?;
         let Some(first) = lengths.iter().position(|length| *length > 0) else {
             return Err(ReduceError(
-                "internal error: a worker logged new metrics but did not send their names".into(),
+                InternalError::new("a worker logged new metrics but did not send their names")
+                    .to_string(),
             ));
         };
         // Then the member that has shard `first` sends the bytes, and all others add zeros.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use convoy_common::bug::InternalError;
 use convoy_common::ids::{Generation, Rank, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -188,9 +189,11 @@ impl LiveJob {
         };
         let reported_rank = report.slice.rank;
         if rank != reported_rank {
-            let text = format!(
-                "internal error: {worker} reported a checkpoint slice of rank {reported_rank}, but its rank is {rank}"
-            );
+            let text = InternalError::new(format!(
+                "{worker} reported a checkpoint slice of rank {reported_rank}, but its rank is \
+                 {rank}"
+            ))
+            .to_string();
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         // Agents will verify, copy and delete the contents of this folder, so a sandboxed job may

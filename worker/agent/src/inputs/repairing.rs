@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
+use convoy_common::bug::InternalError;
 use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputKind, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
@@ -89,11 +90,11 @@ impl Inputs {
             RepairSubject::JobFiles { job, node } => {
                 let order = repair
                     .job_files
-                    .context("internal error: the copy request has no job spec")?;
+                    .with_context(|| InternalError::new("the copy request has no job spec"))?;
                 let source = repair
                     .sources
                     .first()
-                    .context("internal error: the copy request has no source node")?;
+                    .with_context(|| InternalError::new("the copy request has no source node"))?;
                 let report_cost = |measured| {
                     cost.get_or_init(|| measured);
                     self.changed.notify_one();

@@ -17,6 +17,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use convoy_checkpoint::probe::StorageMode;
 use convoy_checkpoint::{INHERITABLE_KEY, SliceIdentity, checkpoint_folder, write_slice};
 use convoy_collective::{AbortHandle, CollectiveError};
+use convoy_common::bug::InternalError;
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
 use convoy_engine::EngineError;
 use convoy_membership::DueCheckpoint;
@@ -34,7 +35,10 @@ use crate::write_retry::WriteRetry;
 pub(super) enum SaveError {
     #[error("could not start the thread that writes checkpoints: {0}")]
     NoThread(#[from] std::io::Error),
-    #[error("internal error: the thread that writes checkpoints panicked")]
+    #[error(
+        "{}",
+        InternalError::new("the thread that writes checkpoints panicked")
+    )]
     Panicked,
     /// The group was aborted during the wait for a checkpoint, which is still being written.
     #[error(transparent)]

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use convoy_common::bug::InternalError;
 use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, Generation, Position, Rank};
 use convoy_engine::EngineError;
@@ -280,9 +281,10 @@ impl Training {
 fn missing_group_event(attempt: Attempt, generation: Generation) -> Event {
     Event::Membership(Input::CollectiveFailed {
         attempt,
-        reason: format!(
-            "internal error: asked to train generation {generation} before joining a worker group"
-        ),
+        reason: InternalError::new(format!(
+            "asked to train generation {generation} before joining a worker group"
+        ))
+        .to_string(),
         unreachable: Vec::new(),
         is_peer_closed: false,
     })

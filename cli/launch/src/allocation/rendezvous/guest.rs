@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use convoy_access::{Access, Role};
+use convoy_common::bug::InternalError;
 use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -36,7 +37,9 @@ pub(super) async fn try_join(
             ),
         ),
         RendezvousPoint::SingleNode => {
-            bail!("internal error: a single-node run tried to join a rendezvous")
+            bail!(InternalError::new(
+                "a single-node run tried to join a rendezvous"
+            ))
         }
     };
     for endpoint in endpoints {

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
+use convoy_common::bug::InternalError;
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::spec::JobSpec;
 use convoy_data::MEMORY_VARIABLE;
@@ -67,7 +68,7 @@ impl Program {
         let code = staged
             .code
             .as_ref()
-            .context("internal error: the job's code was not copied to this node")?;
+            .with_context(|| InternalError::new("the job's code was not copied to this node"))?;
         let executable = python.executable.clone();
         let supervised =
             SupervisedCommand::prepare(context, inputs, assignment, folders, code, executable)
