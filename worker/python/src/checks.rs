@@ -174,7 +174,7 @@ impl ScriptEngine {
             return Ok(());
         }
         Err(EngineError::Script(format!(
-            "sampler() draws different samples on different workers in epoch {pass}: make it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
+            "the sampler draws different samples on different workers in epoch {pass}: make it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
         )))
     }
 

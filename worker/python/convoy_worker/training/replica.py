@@ -370,7 +370,7 @@ class Replica(ABC):
                 if names:
                     cure = f'set its "monitor" to one of {", ".join(names)}'
                 else:
-                    cure = "define validation_dataset()"
+                    cure = "give the script validation data"
                 raise ScriptError(
                     f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}"
                 )
