@@ -203,8 +203,11 @@ fn long_path_that_is_too_long_costs_no_other_file() {
 
     metadata.give_notice();
     reclaim(&site, "spot", agent);
-    assert_eq!(fetch(&site, "deep-1", "out.txt"), "result\n");
-    let note = fs::read_to_string(site.laptop().join("deep-1/INCOMPLETE-COPY.txt")).unwrap();
+    let error = site.convoy("fetch deep-1 --out after").unwrap_err();
+    assert!(error.contains("after/INCOMPLETE-COPY.txt"), "{error}");
+    let read = |name| fs::read_to_string(site.laptop().join("after").join(name)).unwrap();
+    assert_eq!(read("out.txt"), "result\n");
+    let note = read("INCOMPLETE-COPY.txt");
     assert!(note.contains("longer than 900 bytes"), "{note}");
 }
 

@@ -38,7 +38,6 @@ pub(crate) use earlier_files::{Restoration, Restored};
 pub(crate) use job_files::copy_job_files;
 pub(crate) use job_folder::find as find_job_folder;
 pub(crate) use serving::CheckpointServer;
-pub(crate) use transfer::INCOMPLETE_COPY_FILE;
 pub(crate) use verification::verify;
 
 /// Serializes operations on copies, since concurrent copies of one checkpoint would conflict.

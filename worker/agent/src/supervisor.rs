@@ -18,6 +18,7 @@ use std::sync::mpsc;
 use std::{env, fs};
 
 use anyhow::Context;
+use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_common::bug::InternalError;
 use convoy_common::command::{RankFailure, Rendezvous, WORKING_FOLDER};
 use convoy_common::ids::WorkerRef;
@@ -30,7 +31,6 @@ use ranks::{Outcome, Ranks};
 pub(crate) use success_markers::has_worker_succeeded;
 pub(crate) use working_folder::fill as fill_working_folder;
 
-use crate::copies::INCOMPLETE_COPY_FILE;
 use crate::tied_process;
 
 /// The first argument of a supervisor. The second is its [`Plan`] as JSON.

@@ -25,6 +25,8 @@ pub const INPUTS_FOLDER: &str = ".inputs";
 pub const AGENT_LOG: &str = "agent.log";
 /// Among the logs: what uv wrote while it installed the job's packages.
 pub const PACKAGES_LOG: &str = "worker-packages.log";
+/// Among a script's files, if a copy from another node lacks some of them: the reason.
+pub const INCOMPLETE_COPY_FILE: &str = "INCOMPLETE-COPY.txt";
 
 pub(crate) fn is_log(name: &str) -> bool {
     // A multi-node `convoy run` adds the node's name to agent and coordinator log names.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use convoy_cleanup::OpenFolder;
+use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_cli::display::TransferBar;
 use convoy_cli::formatting::{count, one_line, size};
 use convoy_common::command::WORKING_FOLDER;
@@ -30,7 +31,7 @@ const MODEL_FILE: &str = "model.safetensors";
 const MAX_MESSAGES: u64 = 10;
 
 /// Saves every file that can be read. Fails afterwards if a file on a reachable node could not be
-/// read.
+/// read, or if files were lost when they were copied between nodes.
 pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
     let default_folder = || PathBuf::from(format!("{}-files", job.id));
     let out = arguments.out.clone().unwrap_or_else(default_folder);
@@ -260,6 +261,14 @@ impl Destination {
             "none of the script's files were saved in {folder}, because all nodes of the job are \
              offline; when a node is back, run the command again with --force"
         );
+        let mut paths = listing.files.keys();
+        if let Some(note) = paths.find(|path| path.ends_with(INCOMPLETE_COPY_FILE)) {
+            bail!(
+                "{folder} is incomplete, because some files were left out when the job's files \
+                 were copied between nodes; {:?} has the reason",
+                self.path.join(note)
+            );
+        }
         Ok(())
     }
 }

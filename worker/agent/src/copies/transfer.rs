@@ -12,12 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_cleanup::{OpenFolder, is_unchanged_code};
 use convoy_files::CreateOutcome;
 use convoy_proto::v1;
 
-/// Stands among the files of a copy that lacks some, and says why.
-pub(crate) const INCOMPLETE_COPY_FILE: &str = "INCOMPLETE-COPY.txt";
 /// A renamed file keeps this much of its name, so that the suffix fits into the limit of 255 bytes.
 const MAX_KEPT_NAME_BYTES: usize = 200;
 
