@@ -24,8 +24,8 @@ SAMPLE_ATTRIBUTE = "convoy_sample"
 
 # Must match the marker in `common/src/script_failure.rs`.
 EXCEPTION_MARKER = "the script raised "
-# Stands in its place if the script is not at fault.
-BUG_OPENING = "internal error: Convoy raised "
+# Replaces the marker if the script is not at fault.
+BUG_PREFIX = "internal error: Convoy raised "
 
 # Failures that might not happen on another node.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
@@ -96,14 +96,14 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     is_node_error = isinstance(error, NODE_ERRORS) or is_device_fault
     if not hint:
         hint = next((text for part, text in HINTS.items() if part in message), None)
-    # An error with a known cause is no bug, wherever it surfaces.
     sample = vars(error).get(SAMPLE_ATTRIBUTE)
+    # An error with a known cause is not a bug in Convoy, wherever it was raised.
     origin = Origin.SCRIPT if hint or sample or is_node_error else origin_of(error)
 
-    lines = [truncate(summarize(error, origin), MAX_SUMMARY_BYTES)]
+    lines = [truncate(summary_line(error, origin), MAX_SUMMARY_BYTES)]
     if job_line := describe_job_line(error):
         lines.append(truncate(job_line, MAX_JOB_LINE_BYTES))
-    if advice := hint or report_advice(origin):
+    if advice := hint or bug_report_hint(origin):
         lines.append(advice)
     if sample:
         lines.append(truncate(f"While reading {sample}.", MAX_SAMPLE_BYTES))
@@ -111,10 +111,9 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     return kind(with_end_of_traceback("\n".join(lines), format_traceback(error, origin)))
 
 
-def summarize(error: BaseException, origin: Origin) -> str:
-    """The first line of the message."""
-    opening = BUG_OPENING if origin is Origin.CONVOY else EXCEPTION_MARKER
-    summary = f"{opening}{type(error).__name__}: {error}".splitlines()[0]
+def summary_line(error: BaseException, origin: Origin) -> str:
+    prefix = BUG_PREFIX if origin is Origin.CONVOY else EXCEPTION_MARKER
+    summary = f"{prefix}{type(error).__name__}: {error}".splitlines()[0]
     if isinstance(error, SystemExit):
         summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
     if type(error).__name__ == "BdbQuit":
@@ -128,7 +127,7 @@ def summarize(error: BaseException, origin: Origin) -> str:
     return summary
 
 
-def report_advice(origin: Origin) -> str | None:
+def bug_report_hint(origin: Origin) -> str | None:
     """Asks for a bug report, if Convoy may be at fault."""
     torch_version = getattr(sys.modules.get("torch"), "__version__", "not imported")
     request = (

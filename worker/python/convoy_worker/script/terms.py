@@ -1,5 +1,5 @@
-"""The words in which messages speak of a script. A script that starts a Trainer has none of
-Convoy's functions, so a message must not name them or send the user to them.
+"""The function names and advice that error messages use for each kind of script. A script that
+starts a Trainer has none of Convoy's functions, so its messages must not mention them.
 """
 
 from typing import NamedTuple
