@@ -267,11 +267,15 @@ impl LiveJob {
     }
 
     /// Handles a decision that the state machine rejected. Normally the state changed between
-    /// decision and commit, and the leader decides again. The same rejection twice is a bug, and is
-    /// recorded as a fault to avoid an endless loop.
+    /// decision and commit, and the leader decides again. The same rejection of two decisions is a
+    /// bug, and is recorded as a fault to avoid an endless loop.
     pub(super) fn on_decision_rejected(&mut self, cx: &mut JobContext<'_>, rejection: &Rejection) {
         tracing::warn!(job = %cx.job.id, refusal = %rejection, "an update to a job was rejected because it conflicts with the cluster's current state");
         self.restart_forming();
+        // The commands of one decision may all be rejected for the same reason. They count once.
+        if cx.proposals.is_deciding(&cx.job.id) {
+            return;
+        }
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
             let text = InternalError::new(format!(

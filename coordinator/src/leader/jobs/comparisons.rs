@@ -76,6 +76,12 @@ impl Comparisons {
         self.pending_rollback = None;
     }
 
+    /// Workers train on until a rollback is committed, and keep reporting the mismatch that caused
+    /// it. Such reports are not new faults: the rollback discards their steps.
+    fn is_rolling_back(&self) -> bool {
+        self.pending_rollback.is_some()
+    }
+
     /// All members reported the same digest. Records the verified step, at a limited rate.
     fn on_agreement(
         &mut self,
@@ -184,6 +190,9 @@ impl LiveJob {
         else {
             return;
         };
+        if self.comparisons.is_rolling_back() {
+            return;
+        }
         let subject = format!("the result for data shard {shard} in step {step}");
         let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
         let mismatch = find_mismatch(cx.job, subject, digests);
@@ -249,6 +258,9 @@ impl LiveJob {
 
     /// Handles members whose states differ: rolls back, excluding any minority, or fails the job.
     pub(super) fn resolve_mismatch(&mut self, cx: &mut JobContext<'_>, mismatch: &DigestMismatch) {
+        if self.comparisons.is_rolling_back() {
+            return;
+        }
         let faulty = mismatch.minority();
         // `lacked_majority` is about the previous mismatch. A second one in a row without a
         // majority fails the job.

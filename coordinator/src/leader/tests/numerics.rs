@@ -11,6 +11,7 @@ use super::fixture::{
     Fixture, checkpoint, dataset, digest, job_id, numerics_class, position, progress,
 };
 use crate::command_log::InMemoryLog;
+use crate::leader::proposals::Waiter;
 use crate::leader::{
     ShardDigestReport, StateDigestReport, SwitchReport, WorkerDirective, WorkerReport,
 };
@@ -287,6 +288,51 @@ fn tie_rolls_back_once_and_fails_the_job_if_it_recurs() {
         "state after step 10",
         "no result has a majority",
     ]);
+}
+
+#[test]
+fn mismatches_that_arrive_before_the_rollback_is_committed_are_not_new_faults() {
+    for (count, digests) in [(2, &[1, 2][..]), (3, &[1, 1, 2])] {
+        let workers = Vec::from_iter(0..count);
+        let mut fixture = training(count);
+        let matching = vec![1; digests.len()];
+        save_checkpoint(&mut fixture, 8, &matching);
+        report_state_digests(&mut fixture, 10, &matching);
+
+        fixture.leader.proposals.log.is_stalled = true;
+        for step in [15, 20, 25] {
+            report_state_digests(&mut fixture, step, digests);
+        }
+        fixture.leader.proposals.log.is_stalled = false;
+        fixture.advance_ms(200, &workers);
+
+        assert!(!job(&fixture).phase.is_over(), "{}", fixture.reason());
+        assert_eq!(rollback(&fixture).0, 8);
+    }
+}
+
+#[test]
+fn only_a_repeated_decision_that_is_rejected_again_fails_the_job() {
+    let mut fixture = training(2);
+    let decide_on_an_old_generation = |fixture: &mut Fixture<InMemoryLog>| {
+        let command = Command::RestoreFrom {
+            job: job_id("talk-1"),
+            current: Generation(0),
+            attempt: fixture.generation().attempt,
+            checkpoint: None,
+            reason: String::new(),
+        };
+        // One decision may have several commands.
+        for _ in 0..2 {
+            let waiter = Waiter::Decision(job_id("talk-1"));
+            fixture.leader.proposals.propose(command.clone(), waiter);
+        }
+        fixture.advance_ms(100, &[0, 1]);
+    };
+    decide_on_an_old_generation(&mut fixture);
+    assert!(!job(&fixture).phase.is_over(), "{}", fixture.reason());
+    decide_on_an_old_generation(&mut fixture);
+    assert!(job(&fixture).phase.is_over());
 }
 
 #[test]
