@@ -11,11 +11,13 @@ use convoy_cli::formatting::printable;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::bucket::is_bucket;
 use convoy_common::ids::{InvalidId, JobId};
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, PORTING_HINT};
 use convoy_launch::archive::{self, Archive};
 use convoy_launch::live::{self, LiveRun};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
+use convoy_status::JobViewKind;
 
 use crate::not_found::explain_job_error;
 
@@ -208,12 +210,13 @@ impl LocatedJob {
     /// Fails if the job is a command (an arbitrary program), whose training steps Convoy can't see.
     pub(crate) fn require_steps(&self) -> anyhow::Result<()> {
         let id = &self.id;
-        anyhow::ensure!(
-            self.view.command.is_none(),
-            "job {id} is a plain command, but this feature only works when Convoy runs the \
-             training loop; {PORTING_HINT}"
-        );
-        Ok(())
+        match self.view.kind() {
+            JobKind::Training => Ok(()),
+            JobKind::Command(_) => Err(anyhow::anyhow!(
+                "job {id} is a plain command, but this feature only works when Convoy runs the \
+                 training loop; {PORTING_HINT}"
+            )),
+        }
     }
 
     /// Whether this is a local run whose process has ended or is about to. The job won't change any

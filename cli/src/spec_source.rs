@@ -8,6 +8,7 @@ use clap::Args;
 use convoy_cli::failure::UsageError;
 use convoy_cli::settings::{Setting, SparesFlag, parse_spec};
 use convoy_common::document::decode_text;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 
 use crate::checkpoints::resolve_init;
@@ -76,13 +77,15 @@ impl SpecSource {
     /// Like [`Self::read_any`], but rejects a spec with a `[command]` section.
     pub(crate) fn read(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
         let spec = self.read_any(locator)?;
-        if spec.command.is_some() {
-            let path = self.path.display();
-            let reason =
-                format!("{path} has a [command] section, which only `convoy submit` supports");
-            return Err(UsageError(reason).into());
+        match spec.kind() {
+            JobKind::Training => Ok(spec),
+            JobKind::Command(_) => {
+                let path = self.path.display();
+                let reason =
+                    format!("{path} has a [command] section, which only `convoy submit` supports");
+                Err(UsageError(reason).into())
+            }
         }
-        Ok(spec)
     }
 
     /// Warns if the spec that was read ranks epochs by a script's own metric, but does not say

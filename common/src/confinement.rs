@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::document::quoted;
+use crate::job_kind::JobKind;
 use crate::spec::{JobSpec, WeightsSource, is_remote};
 
 /// Request extension that marks the caller as a member.
@@ -118,11 +119,15 @@ pub enum MemberSpecError {
 /// # Errors
 /// If it has a variable in `[env]` whose name or value is not allowed.
 pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
-    // A command job (an arbitrary program) may set any variable: the agent downloads nothing for
-    // it, and only the program's processes get the variables, inside the sandbox.
-    if spec.command.is_some() {
-        return Ok(());
+    match spec.kind() {
+        JobKind::Training => check_training_variables(spec),
+        // A command may set any variable: the agent downloads nothing for it, and only the
+        // program's processes get the variables, inside the sandbox.
+        JobKind::Command(_) => Ok(()),
     }
+}
+
+fn check_training_variables(spec: &JobSpec) -> Result<(), MemberSpecError> {
     let is_for_script = |name: &str| {
         spec.python.is_some() && SCRIPT_PREFIXES.iter().any(|start| name.starts_with(start))
     };

@@ -19,6 +19,7 @@ pub mod exit;
 pub mod goodput;
 pub mod ids;
 pub mod inputs;
+pub mod job_kind;
 pub mod ledger;
 pub mod limits;
 pub mod listen;

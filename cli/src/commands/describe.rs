@@ -18,6 +18,7 @@ use convoy_cli::goodput;
 use convoy_cli::timestamps::{age, now_unix_ms, utc};
 use convoy_common::bucket::is_bucket;
 use convoy_common::ids::StepIndex;
+use convoy_common::job_kind::JobKind;
 use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
 use convoy_output::print_line;
@@ -122,12 +123,12 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         ("state", job.state.to_string()),
         ("reason", printable_lines(&job.reason)),
     ];
-    rows.push(match job.command {
-        Some(command) => (
+    rows.push(match job.kind() {
+        JobKind::Training => ("generation", job.generation.to_string()),
+        JobKind::Command(command) => (
             "restarts",
             format!("{} of {}", command.restarts, command.max_restarts),
         ),
-        None => ("generation", job.generation.to_string()),
     });
     rows.extend(job.owner.as_deref().map(|owner| ("owner", one_line(owner))));
     rows.extend(format_scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
@@ -238,9 +239,12 @@ fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
         format!("workers: {workers}"),
         format!("{} priority", scheduling.priority),
     ];
-    if let Some(command) = job.command {
-        parts.insert(1, format!("slots per worker: {}", command.slots_per_worker));
-        parts.extend(command.resumable.then(|| "resumable".to_owned()));
+    match job.kind() {
+        JobKind::Training => {}
+        JobKind::Command(command) => {
+            parts.insert(1, format!("slots per worker: {}", command.slots_per_worker));
+            parts.extend(command.resumable.then(|| "resumable".to_owned()));
+        }
     }
     let limit = scheduling
         .time_limit_seconds
@@ -279,11 +283,9 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
             .or(job.ended_unix_ms)
             .unwrap_or(now_unix_ms);
         let trained = duration_ms(until.saturating_sub(started).saturating_sub(job.idle_ms));
-        // A command job runs an arbitrary program, so it is not said to train.
-        let verb = if job.command.is_some() {
-            "ran"
-        } else {
-            "trained"
+        let verb = match job.kind() {
+            JobKind::Training => "trained",
+            JobKind::Command(_) => "ran",
         };
         let _ = write!(line, "; started after {waited}, {verb} for {trained}");
     }

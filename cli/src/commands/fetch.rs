@@ -11,7 +11,9 @@ use convoy_checkpoint::CheckpointError;
 use convoy_cli::failure::UsageError;
 use convoy_cli::result_file;
 use convoy_common::ids::JobId;
+use convoy_common::job_kind::JobKind;
 use convoy_output::print_line;
+use convoy_status::JobViewKind;
 
 use super::block_on;
 use super::checkpoint::{export_summary, warn_about_extension};
@@ -27,11 +29,9 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
             UsageError(hint.to_owned())
         );
     }
-    let fetch = async |job: &LocatedJob| {
-        if arguments.files || job.view.command.is_some() {
-            return files::fetch(job, arguments).await;
-        }
-        fetch_model(job, arguments).await
+    let fetch = async |job: &LocatedJob| match job.view.kind() {
+        JobKind::Training if !arguments.files => fetch_model(job, arguments).await,
+        JobKind::Training | JobKind::Command(_) => files::fetch(job, arguments).await,
     };
     block_on(arguments.locator.with_source(&arguments.job, fetch))?;
     Ok(ExitCode::SUCCESS)

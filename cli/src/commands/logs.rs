@@ -15,9 +15,10 @@ use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::failure::{EXIT_FAILURE, ignore_broken_pipe};
 use convoy_client::{ClientError, JobsClient, LogFrom};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
-use convoy_status::JobState;
+use convoy_status::{JobState, JobViewKind};
 use tokio::time::{Instant, sleep};
 
 use self::outage::Outage;
@@ -152,9 +153,13 @@ impl<'a> JobLogReader<'a> {
     /// Starts tracking the logs of workers that are new in `view`.
     fn add_new_workers(&mut self, view: &v1::JobView) -> Result<(), String> {
         for selected in self.selector.select(view)? {
-            // Until the worker has started, its agent would serve the log of an earlier run.
-            // A `pid` of 0 means that it has not started.
-            if view.command.is_some() && selected.pid == 0 {
+            let is_readable = match view.kind() {
+                JobKind::Training => true,
+                // Until the worker has started, its agent would serve the log of an earlier run.
+                // A `pid` of 0 means that it has not started.
+                JobKind::Command(_) => selected.pid != 0,
+            };
+            if !is_readable {
                 continue;
             }
             let worker = WorkerRef {
@@ -181,13 +186,14 @@ impl<'a> JobLogReader<'a> {
         let mut printer = None;
         let mut status = command_status::CommandStatus::default();
         // A command job may restart or end within seconds, so its state is checked more often.
-        let refresh_interval = match view.command {
-            Some(_) => LOG_POLL_INTERVAL,
-            None => JOB_POLL_INTERVAL,
+        let refresh_interval = match view.kind() {
+            JobKind::Training => JOB_POLL_INTERVAL,
+            JobKind::Command(_) => LOG_POLL_INTERVAL,
         };
         loop {
-            if view.command.is_some() {
-                status.print_changes(&view);
+            match view.kind() {
+                JobKind::Training => {}
+                JobKind::Command(_) => status.print_changes(&view),
             }
             // The local run that hosts the job may stop although the job is unfinished.
             let has_stopped = self.located.has_stopped();
@@ -241,8 +247,12 @@ impl<'a> JobLogReader<'a> {
         let Err(reason) = self.add_new_workers(view) else {
             return Ok(());
         };
-        // The command's status has already said why it is waiting.
-        if view.command.is_some() && view.workers.is_empty() {
+        let is_explained = match view.kind() {
+            JobKind::Training => false,
+            // The command's status has already said why it is waiting.
+            JobKind::Command(_) => view.workers.is_empty(),
+        };
+        if is_explained {
             return Ok(());
         }
         anyhow::ensure!(!JobState::from(view.state()).has_ended(), reason);
@@ -263,7 +273,10 @@ impl<'a> JobLogReader<'a> {
             return Ok(false);
         }
         // Whether lines get a worker prefix is decided once, when the first workers appear.
-        let follows_all = view.command.is_some() && self.selector == WorkerSelector::All;
+        let follows_all = match view.kind() {
+            JobKind::Training => false,
+            JobKind::Command(_) => self.selector == WorkerSelector::All,
+        };
         let prefix_lines = self.logs.len() > 1 || (follows_all && view.workers.len() > 1);
         let printer = printer.get_or_insert_with(|| Printer::for_stdout(prefix_lines));
         let mut has_grown = false;

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
+use convoy_common::job_kind::JobKind;
 use convoy_output::print_line;
-use convoy_status::{Job, JobState};
+use convoy_status::{Job, JobState, JobViewKind};
 
 use super::block_on;
 use super::queue::for_each_job;
@@ -25,9 +26,9 @@ pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
             Ok(jobs.describe(job).await.unwrap_or_default())
         };
         let view = arguments.control.with_client(job, pause).await?;
-        let effect = match view.command {
-            Some(_) => "its processes will receive SIGTERM",
-            None => "its workers will save a checkpoint and exit",
+        let effect = match view.kind() {
+            JobKind::Training => "its workers will save a checkpoint and exit",
+            JobKind::Command(_) => "its processes will receive SIGTERM",
         };
         Ok(format!(
             "pausing job {job}: {effect}; resume with `convoy resume {job}{flag}`"
@@ -47,14 +48,14 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     }))?;
     let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
     super::print_warnings(&view.warnings);
-    print_line(match from_start {
-        _ if view.command.is_some() => format!("restarting job {job} with its existing files"),
-        true => format!("restarting job {job} from its first step"),
+    print_line(match view.kind() {
+        JobKind::Training if *from_start => format!("restarting job {job} from its first step"),
         // No checkpoint is left to continue from, so print the job's own explanation.
-        false if has_lost_checkpoints && view.checkpoints.is_empty() => {
+        JobKind::Training if has_lost_checkpoints && view.checkpoints.is_empty() => {
             format!("job {job}: {}", one_line(&view.reason))
         }
-        false => format!("resuming job {job}{}", starting_point(&Job::from(view))),
+        JobKind::Training => format!("resuming job {job}{}", starting_point(&Job::from(view))),
+        JobKind::Command(_) => format!("restarting job {job} with its existing files"),
     });
     Ok(ExitCode::SUCCESS)
 }

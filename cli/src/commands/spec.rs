@@ -9,6 +9,7 @@ use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::{starting_weights, streaming};
+use convoy_common::job_kind::JobKind;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_launch::run::hash_local_data;
@@ -30,27 +31,36 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         spec.check_workers(workers)?;
         check_message_size(&spec.to_json()?, workers)?;
     }
-    if spec.command.is_some() {
-        // Only a check that the command's files can be listed.
-        convoy_cli::inputs::code_files(&spec)?;
-        print_line(format_args!(
-            "{} is valid; its command was not run",
-            arguments.spec.path.display()
-        ));
-        return Ok(ExitCode::SUCCESS);
+    match spec.kind() {
+        JobKind::Training if spec.python.is_some() && !arguments.no_data => {
+            validate_script(arguments, &spec)
+        }
+        JobKind::Training => validate_training(arguments, &spec),
+        JobKind::Command(_) => validate_command(arguments, &spec),
     }
-    if spec.python.is_some() && !arguments.no_data {
-        return validate_script(arguments, &spec);
-    }
+}
+
+/// Checks only that the command's files can be listed.
+fn validate_command(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
+    convoy_cli::inputs::code_files(spec)?;
+    print_line(format_args!(
+        "{} is valid; its command was not run",
+        arguments.spec.path.display()
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks a training job without running a script.
+fn validate_training(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
     let (workload, summary) = if arguments.no_data {
-        starting_weights::check_built_in_metric(&spec, &spec.model)?;
+        starting_weights::check_built_in_metric(spec, &spec.model)?;
         (None, Vec::new())
     } else {
-        let (workload, summary) = check_inputs(&spec, work_dir)?;
+        let (workload, summary) = check_inputs(spec, &arguments.work_dir)?;
         (Some(workload), summary)
     };
     // Judge the shard size for `--workers`, or else for the most workers that the batch allows.
-    let max_workers = TargetWorkers::max_for_batch(&spec, arguments.gpus);
+    let max_workers = TargetWorkers::max_for_batch(spec, arguments.gpus);
     let workers = arguments
         .workers
         .map_or(max_workers, |count| TargetWorkers {
@@ -58,19 +68,19 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
             ..max_workers
         });
     let shard_context = workload.as_ref().map_or_else(
-        || ShardContext::without_data(&spec),
+        || ShardContext::without_data(spec),
         ShardContext::from_workload,
     );
-    let warning = shards::warning(&spec, shard_context, workers);
+    let warning = shards::warning(spec, shard_context, workers);
     warning.iter().for_each(eprint_line);
     let memory = workload
         .as_ref()
-        .map(|workload| memory::check(arguments, &spec, workload));
+        .map(|workload| memory::check(arguments, spec, workload));
     let memory = memory.transpose()?;
     let sizes = workload
         .as_ref()
         .map(|workload| (workload.plan, workload.describe_splits()));
-    print_verdict(arguments, &spec, sizes);
+    print_verdict(arguments, spec, sizes);
     if let Some(workload) = workload.filter(|workload| workload.class_names.len() > 1) {
         print_line(found_classes(&workload));
     }

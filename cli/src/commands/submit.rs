@@ -12,6 +12,7 @@ use convoy_cli::inputs::InputUploader;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{DataFiles, JobSpec, PORTING_HINT};
 use convoy_data::{DataSource, Files};
 use convoy_output::eprint_line;
@@ -29,9 +30,13 @@ use crate::shards::{self, ShardContext, TargetWorkers};
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let locator = JobLocator::cluster(&arguments.coordinators);
     let spec = arguments.spec.read_any(&locator)?;
-    if spec.command.is_some() {
-        return submit_command(arguments, spec);
+    match spec.kind() {
+        JobKind::Training => submit_training(arguments),
+        JobKind::Command(_) => submit_command(arguments, spec),
     }
+}
+
+fn submit_training(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let exporter = arguments.track.map(Exporter::for_cluster);
     exporter.iter().try_for_each(Exporter::check)?;
     let result = submit_with(arguments, exporter.as_ref());

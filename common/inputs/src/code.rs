@@ -21,6 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_common::units::{short_list, size};
 use convoy_files::FileError;
@@ -116,9 +117,10 @@ impl CodeFiles {
         // `others` are the paths that may lie in the folder but are not code.
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
-        // For a command, `checkpoints` may be an input folder, so it is not excluded.
-        if spec.command.is_none() {
-            others.push(spec.checkpoints.folder.clone());
+        match spec.kind() {
+            JobKind::Training => others.push(spec.checkpoints.folder.clone()),
+            // For a command, `checkpoints` may be an input folder, so it is not excluded.
+            JobKind::Command(_) => {}
         }
         others.extend(spec.logging.tensorboard.clone());
         if let Some(WeightsSource::File(weights)) = &spec.model.init {

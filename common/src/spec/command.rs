@@ -11,6 +11,7 @@ use super::python::MAX_ARGUMENTS;
 use super::training::one;
 use super::{CheckpointSpec, JobSpec, TrainingSpec};
 use crate::document::file_path;
+use crate::job_kind::JobKind;
 use crate::limits::MAX_SLOTS;
 
 /// Appended to every error about a feature that commands don't support.
@@ -113,19 +114,28 @@ impl CommandSpec {
 }
 
 impl JobSpec {
+    /// Match on this before reading [`Self::training`], which is only a placeholder for a command.
+    #[must_use]
+    pub fn kind(&self) -> JobKind<&CommandSpec> {
+        self.command.as_ref().into()
+    }
+
     /// The slots that each worker takes on its node.
     #[must_use]
     pub fn slots_per_worker(&self) -> u32 {
-        match &self.command {
-            Some(command) => command.slots,
-            None => self.training.gpus_per_worker(),
+        match self.kind() {
+            JobKind::Training => self.training.gpus_per_worker(),
+            JobKind::Command(command) => command.slots,
         }
     }
 
     /// Whether the job runs a user's own code, which is one of its inputs.
     #[must_use]
     pub fn has_code(&self) -> bool {
-        self.python.is_some() || self.command.is_some()
+        match self.kind() {
+            JobKind::Training => self.python.is_some(),
+            JobKind::Command(_) => true,
+        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Converts the job spec to and from JSON, its wire format between processes.
 
 use super::command::TRAINING_KEYS;
-use super::{JobSpec, SpecErrors};
+use super::{CommandSpec, JobSpec, SpecErrors};
 use crate::document;
+use crate::job_kind::JobKind;
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::redaction::MASK;
 
@@ -15,9 +16,9 @@ impl JobSpec {
     /// # Errors
     /// If a path is not UTF-8, which [`JobSpec::resolve_paths`] can cause.
     pub fn to_json(&self) -> Result<String, SpecErrors> {
-        let json = match self.command {
-            Some(_) => self.command_json(),
-            None => serde_json::to_string(self),
+        let json = match self.kind() {
+            JobKind::Training => serde_json::to_string(self),
+            JobKind::Command(_) => self.command_json(),
         };
         json.map_err(|error| SpecErrors::whole_file(ORIGIN, error.to_string()))
     }
@@ -77,8 +78,7 @@ impl JobSpec {
         let mut spec: Self = serde_json::from_str(json).map_err(parse_error)?;
         // Parse again as plain JSON, because the struct does not show which keys were present.
         let raw: serde_json::Value = serde_json::from_str(json).map_err(parse_error)?;
-        check_keys(&raw, spec.command.is_some())
-            .map_err(|reason| SpecErrors::whole_file(ORIGIN, reason))?;
+        check_keys(&raw, spec.kind()).map_err(|reason| SpecErrors::whole_file(ORIGIN, reason))?;
         document::Document::derive_defaults(&mut spec, |table, key| !raw[table][key].is_null());
         Ok(spec)
     }
@@ -101,7 +101,7 @@ impl JobSpec {
 }
 
 /// Checks which keys are present, as the schema does for TOML.
-fn check_keys(json: &serde_json::Value, is_command: bool) -> Result<(), String> {
+fn check_keys(json: &serde_json::Value, kind: JobKind<&CommandSpec>) -> Result<(), String> {
     let has_key = |key: &&str| {
         json.pointer(&format!("/{}", key.replace('.', "/")))
             .is_some()
@@ -110,14 +110,17 @@ fn check_keys(json: &serde_json::Value, is_command: bool) -> Result<(), String> 
     if !json.is_object() {
         return Err("it must be an object".to_owned());
     }
-    let problem = if is_command {
-        let conflict = TRAINING_KEYS.into_iter().find(has_key);
-        conflict.map(|key| format!("`{key}` has no effect with `command`; remove it"))
-    } else {
-        let missing = ["training", "checkpoints"]
-            .into_iter()
-            .find(|key| !has_key(key));
-        missing.map(|key| format!("missing field `{key}`"))
+    let problem = match kind {
+        JobKind::Command(_) => {
+            let conflict = TRAINING_KEYS.into_iter().find(has_key);
+            conflict.map(|key| format!("`{key}` has no effect with `command`; remove it"))
+        }
+        JobKind::Training => {
+            let missing = ["training", "checkpoints"]
+                .into_iter()
+                .find(|key| !has_key(key));
+            missing.map(|key| format!("missing field `{key}`"))
+        }
     };
     problem.map_or(Ok(()), Err)
 }

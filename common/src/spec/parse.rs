@@ -6,6 +6,7 @@ use super::command::TRAINING_KEYS;
 use super::rules::{check_rules, command, python};
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
+use crate::job_kind::JobKind;
 
 impl Document for JobSpec {
     const KIND: &'static str = "job spec";
@@ -80,13 +81,13 @@ impl JobSpec {
     /// defaults.
     #[must_use]
     pub fn unused_keys(&self) -> Vec<&'static str> {
-        if self.command.is_some() {
-            return TRAINING_KEYS.to_vec();
+        match self.kind() {
+            JobKind::Training if self.python.is_some() => {
+                python::REPLACED_BY_SCRIPT.map(|(key, _)| key).to_vec()
+            }
+            JobKind::Training => Vec::new(),
+            JobKind::Command(_) => TRAINING_KEYS.to_vec(),
         }
-        if self.python.is_some() {
-            return python::REPLACED_BY_SCRIPT.map(|(key, _)| key).to_vec();
-        }
-        Vec::new()
     }
 
     /// Parses and validates TOML. `file_name` is only for messages.

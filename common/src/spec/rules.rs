@@ -15,6 +15,7 @@ use std::fmt::Display;
 use super::{DataSpec, Freeze, JobSpec, ModelName, Stem};
 use crate::document::{Finding, KeyPath, quoted};
 use crate::ids::is_id;
+use crate::job_kind::JobKind;
 use crate::limits::MAX_ENV_VARIABLE_BYTES;
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::redaction::MASK;
@@ -31,9 +32,9 @@ const RESERVED: [(&str, &str); 3] = [
 
 /// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
-    let mut findings = match &spec.command {
-        Some(command) => command::check(spec, command),
-        None => check_training_job(spec),
+    let mut findings = match spec.kind() {
+        JobKind::Training => check_training_job(spec),
+        JobKind::Command(command) => command::check(spec, command),
     };
     findings.extend(packages::check(spec));
     for (name, value) in &spec.env {

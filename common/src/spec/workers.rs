@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
+use crate::job_kind::JobKind;
 use crate::limits::MAX_DATA_SHARDS;
 
 /// A spec's limits on the number of workers.
@@ -86,18 +87,18 @@ impl JobSpec {
     /// The spec's limits on the number of workers.
     #[must_use]
     pub fn worker_bounds(&self) -> WorkerBounds {
-        // A command has no data shards or `[elastic]` table, so only the global limit applies.
-        if self.command.is_some() {
-            return WorkerBounds {
+        match self.kind() {
+            JobKind::Training => WorkerBounds {
+                data_shards: self.data_shards(),
+                min_workers: self.elastic.min_workers,
+                max_workers: self.elastic.max_workers,
+            },
+            // A command has no data shards or `[elastic]` table, so only the global limit applies.
+            JobKind::Command(_) => WorkerBounds {
                 data_shards: MAX_DATA_SHARDS,
                 min_workers: 1,
                 max_workers: MAX_DATA_SHARDS,
-            };
-        }
-        WorkerBounds {
-            data_shards: self.data_shards(),
-            min_workers: self.elastic.min_workers,
-            max_workers: self.elastic.max_workers,
+            },
         }
     }
 

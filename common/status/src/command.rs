@@ -1,6 +1,7 @@
 //! The status API type for *commands*: jobs that run an arbitrary program instead of Convoy's
 //! training steps.
 
+use convoy_common::job_kind::JobKind;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -19,6 +20,18 @@ pub struct CommandStatus {
     /// The exit code of the first process that failed, 0 on success, or 124 at the time limit;
     /// otherwise null.
     pub exit_code: Option<u32>,
+}
+
+/// Gives the protobuf view of a job the method `kind`, since `convoy-proto` has only types.
+pub trait JobViewKind {
+    #[must_use]
+    fn kind(&self) -> JobKind<CommandStatus>;
+}
+
+impl JobViewKind for v1::JobView {
+    fn kind(&self) -> JobKind<CommandStatus> {
+        self.command.map(CommandStatus::from).into()
+    }
 }
 
 impl From<v1::CommandView> for CommandStatus {

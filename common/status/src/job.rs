@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::job_kind::JobKind;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -205,6 +206,13 @@ pub struct BarredNode {
     pub node: String,
     /// Why it is excluded.
     pub reason: String,
+}
+
+impl Job {
+    #[must_use]
+    pub fn kind(&self) -> JobKind<CommandStatus> {
+        self.command.into()
+    }
 }
 
 impl From<v1::JobView> for Job {

@@ -36,7 +36,7 @@ mod worker;
 
 pub use capacity::Capacity;
 pub use checkpoint::Checkpoint;
-pub use command::CommandStatus;
+pub use command::{CommandStatus, JobViewKind};
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use copy::Copy;
 pub use curve::{Curve, CurvePoint, LoggedValue, ValueCurve, ValuePoint};

@@ -133,11 +133,7 @@ fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
     nodes.retain(|node| job.may_have_files_on(node));
     let is_alive = |node: &NodeId| cluster.node(node).is_some_and(Node::is_alive);
     let are_all_away = !nodes.iter().any(|node| is_alive(node));
-    let names_shared_folder = job
-        .spec
-        .command()
-        .is_some_and(|policy| policy.names_shared_folder);
-    let is_shared = names_shared_folder || job.has_shared_folder();
+    let is_shared = job.names_shared_folder() || job.has_shared_folder();
     // Ask every live node if the job's record of its nodes is incomplete, or if its own nodes are
     // all down but the files are in a shared folder that other nodes can read.
     if job.has_unrecorded_nodes() || (are_all_away && is_shared) {

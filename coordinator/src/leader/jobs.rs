@@ -41,6 +41,7 @@ mod workers;
 
 use convoy_common::bug::InternalError;
 use convoy_common::ids::WorkerRef;
+use convoy_common::job_kind::JobKind;
 use convoy_state_machine::backups::{COPIES, healthy_holders};
 use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
 use convoy_state_machine::job::{HangCount, Job, JobPhase};
@@ -126,9 +127,13 @@ pub(super) struct LiveJob {
 impl LiveJob {
     /// Decides what the job needs now.
     pub(super) fn decide(&mut self, cx: &mut JobContext<'_>) {
-        if cx.job.is_command() {
-            return self.decide_run(cx);
+        match cx.job.kind() {
+            JobKind::Training => self.decide_training(cx),
+            JobKind::Command(_) => self.decide_run(cx),
         }
+    }
+
+    fn decide_training(&mut self, cx: &mut JobContext<'_>) {
         if let Some(command) = enforce_time_limit(cx.job, cx.proposals.unix_ms()) {
             return cx.propose_decision(command);
         }

@@ -22,6 +22,7 @@ use convoy_common::accounts::Actor;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::inputs::Pins;
+use convoy_common::job_kind::JobKind;
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::owner::OwnerToken;
 use convoy_common::scheduling::JobRequest;
@@ -240,12 +241,14 @@ impl Job {
     /// The minimum size of a generation.
     #[must_use]
     pub fn min_members(&self) -> u32 {
-        if self.is_command() {
-            return self.max_workers;
+        match self.kind() {
+            JobKind::Training => {
+                let min = self.spec.bounds().min_workers;
+                min.clamp(1, self.max_workers.max(1))
+                    .max(self.min_workers_for_memory())
+            }
+            JobKind::Command(_) => self.max_workers,
         }
-        let min = self.spec.bounds().min_workers;
-        min.clamp(1, self.max_workers.max(1))
-            .max(self.min_workers_for_memory())
     }
 
     #[must_use]
@@ -353,9 +356,13 @@ impl Job {
     /// The epochs in the spec or, for a finished job, those it trained, which may be fewer.
     #[must_use]
     pub fn epochs(&self) -> u32 {
-        if self.is_command() {
-            return 0;
+        match self.kind() {
+            JobKind::Training => self.training_epochs(),
+            JobKind::Command(_) => 0,
         }
+    }
+
+    fn training_epochs(&self) -> u32 {
         // The final checkpoint (`key.last`) records the number of trained epochs. If it is gone,
         // that number is in its lost copy, or in the record of the job's removal.
         let lost = self.lost_copies.last().map(|lost| &lost.checkpoint);

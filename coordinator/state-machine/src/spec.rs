@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use convoy_common::inputs::Pins;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, SpecErrors, WorkerBounds};
 use serde::{Deserialize, Serialize};
 
@@ -158,11 +159,9 @@ impl StoredSpec {
         self.has_bucket
     }
 
-    /// The restart policy; `None` unless the job runs an arbitrary command instead of training
-    /// steps.
     #[must_use]
-    pub fn command(&self) -> Option<RestartPolicy> {
-        self.command
+    pub fn kind(&self) -> JobKind<RestartPolicy> {
+        self.command.into()
     }
 
     /// Passes over the training split.

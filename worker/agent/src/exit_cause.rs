@@ -3,6 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 
 use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_common::job_kind::JobKind;
 use convoy_process::{ExitDescription, Signal};
 
 use crate::limits::Violation;
@@ -10,8 +11,7 @@ use crate::limits::Violation;
 /// What the agent knows about a process's exit.
 pub(crate) struct ExitEvidence<'a> {
     pub(crate) exit: &'a ExitDescription,
-    /// Whether the process ran a command instead of a training job.
-    pub(crate) is_command: bool,
+    pub(crate) kind: JobKind<()>,
     /// The limit of this node that the process exceeded, if any.
     pub(crate) violation: Option<Violation>,
     /// Whether the kernel's OOM killer ran just before the exit.
@@ -25,9 +25,9 @@ impl ExitEvidence<'_> {
     pub(crate) fn explain(&self) -> (ExitCause, String) {
         let (cause, description) = (self.cause(), &self.exit.message);
         if let Some(violation) = &self.violation {
-            let advice = match violation.training_key() {
-                Some(key) if !self.is_command => format!(" (a lower {key} may help)"),
-                Some(_) | None => String::new(),
+            let advice = match (self.kind, violation.training_key()) {
+                (JobKind::Training, Some(key)) => format!(" (a lower {key} may help)"),
+                (JobKind::Training, None) | (JobKind::Command(()), _) => String::new(),
             };
             return (cause, format!("{violation}{advice}: {description}"));
         }
@@ -78,7 +78,7 @@ mod tests {
     fn cause(wait_status: i32, follows_oom_kill: bool, last_line: &str) -> ExitCause {
         let evidence = ExitEvidence {
             exit: &ExitStatus::from_raw(wait_status).into(),
-            is_command: false,
+            kind: JobKind::Training,
             violation: None,
             follows_oom_kill,
             last_lines: &[last_line.to_owned()],
@@ -108,10 +108,10 @@ mod tests {
 
     #[test]
     fn only_a_training_job_is_advised_to_change_its_spec() {
-        let describe = |is_command| {
+        let describe = |kind: JobKind<()>| {
             let evidence = ExitEvidence {
                 exit: &ExitStatus::from_raw(Signal::KILL.as_raw()).into(),
-                is_command,
+                kind,
                 violation: Some(Violation::Disk {
                     folder: "/jobs".into(),
                     grown_mb: 900,
@@ -122,7 +122,7 @@ mod tests {
             };
             evidence.explain().1
         };
-        assert!(describe(false).contains("checkpoints.keep_last"));
-        assert!(!describe(true).contains("checkpoints"));
+        assert!(describe(JobKind::Training).contains("checkpoints.keep_last"));
+        assert!(!describe(JobKind::Command(())).contains("checkpoints"));
     }
 }

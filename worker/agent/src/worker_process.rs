@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use convoy_client::Endpoints;
 use convoy_client::inputs::run_on_thread;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_inputs::Store;
 use convoy_process::python::find_python;
@@ -197,7 +198,7 @@ async fn report_exit(
     if let Some(sandbox) = running.sandbox {
         sandbox.finish(context.store.clone()).await;
     }
-    let is_command = running.supervised.is_some();
+    let kind = JobKind::from(running.supervised.as_ref().map(|_| ()));
     let recorded = match running.supervised {
         Some(supervised) => run_on_thread(|| supervised.finish()).await,
         None => None,
@@ -210,7 +211,7 @@ async fn report_exit(
     let last_lines = running.log.last_lines();
     let evidence = ExitEvidence {
         exit: &exit,
-        is_command,
+        kind,
         // A limit that was reached does not matter if the worker succeeded anyway.
         violation: violation.filter(|_| !exit.success),
         follows_oom_kill: oom_kills.explains_kill(Instant::now()),

@@ -3,6 +3,7 @@
 
 use anyhow::Context;
 use convoy_common::ids::{Attempt, EpochIndex, JobId, Phase, Position, Rank, StepIndex, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_common::partition::owned_shards;
 use convoy_state_machine::Command;
 use convoy_state_machine::command::{Fence, Formation};
@@ -21,7 +22,7 @@ impl ModelCluster {
     pub fn advance(&mut self, elapsed_ms: u64) -> anyhow::Result<Vec<(JobId, u64)>> {
         let (mut ended, mut commands) = (Vec::new(), Vec::new());
         let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
-        for job in self.state.started_jobs().filter(|job| !job.is_command()) {
+        for job in self.state.started_jobs().filter(|job| has_steps(job)) {
             let run = self
                 .runs
                 .get_mut(&job.id)
@@ -79,7 +80,7 @@ impl ModelCluster {
         let exiting = self
             .state
             .slot_holders()
-            .filter(|(_, _, worker)| !self.state.job(&worker.job).is_some_and(Job::is_command))
+            .filter(|(_, _, worker)| self.state.job(&worker.job).is_none_or(has_steps))
             .filter(|(node, _, worker)| self.must_exit(worker) && is_alive(node));
         let exiting = Vec::from_iter(exiting.map(|(_, _, worker)| worker.clone()));
         exiting
@@ -88,7 +89,7 @@ impl ModelCluster {
         let formations = self
             .state
             .started_jobs()
-            .filter(|job| !job.is_command())
+            .filter(|job| has_steps(job))
             .filter_map(|job| self.next_formation(job));
         for formation in Vec::from_iter(formations) {
             if let Some(run) = self.runs.get_mut(&formation.job) {
@@ -241,4 +242,12 @@ fn progress(job: &Job, run: &JobRun) -> Option<Command> {
         time: None,
     };
     Some(Command::RecordProgress { by, progress })
+}
+
+/// Whether the job has training steps, which these workers simulate.
+fn has_steps(job: &Job) -> bool {
+    match job.kind() {
+        JobKind::Training => true,
+        JobKind::Command(_) => false,
+    }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_common::units::short_list;
 use convoy_inputs::{CodeFiles, FileList, PinnedFiles, Progress, Store};
@@ -16,9 +17,9 @@ use tempfile::TempDir;
 /// # Errors
 /// If the script is missing, or its folder is too large.
 pub fn code_files(spec: &JobSpec) -> anyhow::Result<CodeFiles> {
-    let subject = match spec.command {
-        Some(_) => "the command's folder",
-        None => "python.script",
+    let subject = match spec.kind() {
+        JobKind::Training => "python.script",
+        JobKind::Command(_) => "the command's folder",
     };
     CodeFiles::find(spec, &[Store::for_user().folder()])
         .with_context(|| format!("{subject} can't be used"))
@@ -51,9 +52,12 @@ pub(crate) fn copy_code(
     let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);
     let (list, _) = code.import(&store, &Progress::default())?;
-    if spec.command.is_some() {
-        for note in omission_notes(&list) {
-            print_line(&note);
+    match spec.kind() {
+        JobKind::Training => {}
+        JobKind::Command(_) => {
+            for note in omission_notes(&list) {
+                print_line(&note);
+            }
         }
     }
     Ok((PinnedFiles::new(list, store, folder.into()), temporary))

@@ -4,6 +4,7 @@
 
 use convoy_cli::formatting::printable;
 use convoy_cli::script_failure;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_setup::commands::shell_quote;
 
@@ -18,12 +19,16 @@ pub(super) async fn read(job: &LocatedJob) -> Vec<String> {
     let Some(spec) = spec else {
         return Vec::new();
     };
-    if let Some(command) = &spec.command {
-        let words = Vec::from_iter(command.arguments.iter().map(|word| shell_quote(word)));
-        return vec![format!("command: {}", printable(&words.join(" ")))];
+    match spec.kind() {
+        JobKind::Training => {
+            let history = job_code::history_lines(&job.view, spec.fork.as_ref());
+            let hint = script_failure::hint(&job.view, &spec, job.work_dir.is_some());
+            let history = history.into_iter().map(|line| format!("code {line}"));
+            history.chain(hint).collect()
+        }
+        JobKind::Command(command) => {
+            let words = Vec::from_iter(command.arguments.iter().map(|word| shell_quote(word)));
+            vec![format!("command: {}", printable(&words.join(" ")))]
+        }
     }
-    let history = job_code::history_lines(&job.view, spec.fork.as_ref());
-    let hint = script_failure::hint(&job.view, &spec, job.work_dir.is_some());
-    let history = history.into_iter().map(|line| format!("code {line}"));
-    history.chain(hint).collect()
 }

@@ -13,10 +13,12 @@ use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_cli::display::TransferBar;
 use convoy_cli::formatting::{count, one_line, size};
 use convoy_common::command::WORKING_FOLDER;
+use convoy_common::job_kind::JobKind;
 use convoy_files::{CreateOutcome, FileError};
 use convoy_inputs::Progress;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
+use convoy_status::JobViewKind;
 
 use super::layout::{self, PlannedFile};
 use crate::arguments::FetchArguments;
@@ -36,13 +38,17 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     let default_folder = || PathBuf::from(format!("{}-files", job.id));
     let out = arguments.out.clone().unwrap_or_else(default_folder);
     let mut listing = Listing::read(job, None).await?;
-    if job.view.command.is_some() {
-        enter_working_folder(&mut listing);
-        // A single worker took its files along, so the node on which it finished has the result.
-        if job.view.state() == v1::JobState::Finished
-            && let [worker] = &job.view.workers[..]
-        {
-            listing.prefer(&worker.node_id);
+    match job.view.kind() {
+        JobKind::Training => {}
+        JobKind::Command(_) => {
+            enter_working_folder(&mut listing);
+            // A single worker took its files along, so the node on which it finished has the
+            // result.
+            if job.view.state() == v1::JobState::Finished
+                && let [worker] = &job.view.workers[..]
+            {
+                listing.prefer(&worker.node_id);
+            }
         }
     }
     let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
@@ -69,11 +75,14 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
             print_line(export_summary(&report));
         }
         Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
-        Err(_) if job.view.command.is_some() => {}
-        Err(_) => eprint_line(format_args!(
-            "note: job {} has no checkpoint, so only the files that its script wrote are fetched",
-            job.id
-        )),
+        Err(_) => match job.view.kind() {
+            JobKind::Training => eprint_line(format_args!(
+                "note: job {} has no checkpoint, so only the files that its script wrote are \
+                 fetched",
+                job.id
+            )),
+            JobKind::Command(_) => {}
+        },
     }
     for error in &listing.errors {
         folder.fail(error);

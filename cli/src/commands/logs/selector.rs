@@ -1,7 +1,9 @@
 //! Selects the workers whose logs `convoy logs` prints.
 
 use convoy_cli::formatting::one_line;
+use convoy_common::job_kind::JobKind;
 use convoy_proto::v1;
+use convoy_status::JobViewKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerSelector {
@@ -29,20 +31,24 @@ impl WorkerSelector {
         let workers = view.workers.iter();
         let (selected, name): (Vec<_>, String) = match self {
             Self::All => (workers.collect(), "worker".to_owned()),
-            Self::Rank(_) if view.command.is_some() => {
-                return Err(format!(
-                    "job {job} has one log per worker, not per rank: select a worker with --worker"
-                ));
-            }
-            Self::Rank(_) if view.generation == 0 => {
-                return Err(format!(
-                    "the workers of job {job} have no ranks until training starts: select a worker with --worker"
-                ));
-            }
-            Self::Rank(rank) => (
-                workers.filter(|worker| worker.rank == rank).collect(),
-                format!("rank {rank}"),
-            ),
+            Self::Rank(rank) => match view.kind() {
+                JobKind::Training if view.generation == 0 => {
+                    return Err(format!(
+                        "the workers of job {job} have no ranks until training starts: select a \
+                         worker with --worker"
+                    ));
+                }
+                JobKind::Training => (
+                    workers.filter(|worker| worker.rank == rank).collect(),
+                    format!("rank {rank}"),
+                ),
+                JobKind::Command(_) => {
+                    return Err(format!(
+                        "job {job} has one log per worker, not per rank: select a worker with \
+                         --worker"
+                    ));
+                }
+            },
             Self::Worker(id) => (
                 workers.filter(|worker| worker.worker_id == id).collect(),
                 format!("worker {id}"),

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, PythonSpec};
 use convoy_files::FileError;
 
@@ -18,9 +19,13 @@ pub(super) struct Script {
 /// Returns the folder of a job's code, and its script. A job that runs a plain command has no
 /// script.
 pub(super) fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), InputError> {
-    if let Some(command) = &spec.command {
-        return Ok((real_path(&command.folder.join("."))?, None));
+    match spec.kind() {
+        JobKind::Training => locate_script(spec).map(|(folder, script)| (folder, Some(script))),
+        JobKind::Command(command) => Ok((real_path(&command.folder.join("."))?, None)),
     }
+}
+
+fn locate_script(spec: &JobSpec) -> Result<(PathBuf, Script), InputError> {
     let no_script = InputError::Malformed("the spec does not set python.script");
     let python = spec.python.as_ref().ok_or(no_script)?;
     let metadata = regular_file_metadata(&python.script);
@@ -30,7 +35,7 @@ pub(super) fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), I
         name: script_name(python, &folder)?,
         bytes: metadata.len(),
     };
-    Ok((folder, Some(script)))
+    Ok((folder, script))
 }
 
 /// Returns the script's path relative to `folder`, whose symlinks must already be resolved.

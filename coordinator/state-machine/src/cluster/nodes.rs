@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_common::limits::MAX_SLOTS;
 
 use super::Cluster;
@@ -63,7 +64,10 @@ impl Cluster {
         let holders = self.holders_on(id).map(|(_, worker)| worker);
         holders.filter(|worker| {
             let job = self.jobs.get(&worker.job);
-            job.is_some_and(|job| job.is_command() || (!job.phase.is_over() && job.is_live(worker)))
+            job.is_some_and(|job| match job.kind() {
+                JobKind::Training => !job.phase.is_over() && job.is_live(worker),
+                JobKind::Command(_) => true,
+            })
         })
     }
 

@@ -2,6 +2,7 @@
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex, WorkerId};
+use convoy_common::job_kind::JobKind;
 
 use super::Cluster;
 use super::generation_checks::check_attempt;
@@ -35,10 +36,9 @@ impl Cluster {
         let job = self.job_mut(id)?;
         job.paused = Some(truncate_reason(reason));
         if evicts_untrained_job && job.phase == JobPhase::Forming {
-            let reason = if job.is_command() {
-                "the job was paused"
-            } else {
-                "the job was paused before it began to train"
+            let reason = match job.kind() {
+                JobKind::Training => "the job was paused before it began to train",
+                JobKind::Command(_) => "the job was paused",
             };
             job.evict_all(reason);
             self.jobs.set_phase(id, JobPhase::Waiting);

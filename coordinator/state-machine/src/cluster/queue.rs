@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use convoy_common::accounts::AccountError;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, UserName, WorkerId};
+use convoy_common::job_kind::JobKind;
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +82,7 @@ impl Cluster {
         priority: Option<Priority>,
     ) -> CommandResult {
         let job = self.open_job(id)?;
-        if job.is_command() && workers.is_some() {
+        if workers.is_some() && !is_resizable(&job.spec) {
             return Err(Rejection::CommandNotResizable);
         }
         let (old_workers, old_priority) = (job.requested_range(), job.request.priority);
@@ -322,7 +323,7 @@ pub(super) fn check_request(
 
 fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection> {
     workers.validated().map_err(Rejection::Range)?;
-    if spec.command().is_some() && workers.min.is_some() {
+    if workers.min.is_some() && !is_resizable(spec) {
         return Err(Rejection::CommandNotResizable);
     }
     let check = |count| spec.bounds().check(count);
@@ -332,6 +333,13 @@ fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection>
             name: spec.name().to_owned(),
             reason,
         })
+}
+
+fn is_resizable(spec: &StoredSpec) -> bool {
+    match spec.kind() {
+        JobKind::Training => true,
+        JobKind::Command(_) => false,
+    }
 }
 
 /// Rejects an invalid resize as stale, since it must have been planned from an older state.

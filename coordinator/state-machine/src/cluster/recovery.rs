@@ -8,6 +8,7 @@
 use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
 };
+use convoy_common::job_kind::JobKind;
 use convoy_common::ledger::RECOVERY_REASON;
 use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
@@ -120,8 +121,9 @@ impl Cluster {
         let Some(job) = job.filter(|job| !matches!(job.phase, JobPhase::Finished { .. })) else {
             return;
         };
-        if job.is_command() {
-            return self.fail_recovered_command(id);
+        match job.kind() {
+            JobKind::Training => {}
+            JobKind::Command(_) => return self.fail_recovered_command(id),
         }
         // A job that has trained continues from its checkpoints.
         if !job.generations.is_empty() {

@@ -3,6 +3,7 @@
 
 use convoy_common::accounts::{AccountError, Actor, Role};
 use convoy_common::ids::UserName;
+use convoy_common::job_kind::JobKind;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::user_limits::UserLimits;
 use serde::{Deserialize, Serialize};
@@ -85,11 +86,13 @@ impl Cluster {
 
     pub(super) fn add_default_time_limit(&self, command: &mut Command, actor: Option<&Actor>) {
         if let Command::SubmitJob { spec, request, .. } = command
-            && spec.command().is_some()
             && request.time_limit_s.is_none()
         {
             let limits = self.limits(actor.map(|actor| &actor.name));
-            request.time_limit_s = limits.command_time_limit().map(|limit| limit.as_secs());
+            request.time_limit_s = match spec.kind() {
+                JobKind::Training => None,
+                JobKind::Command(_) => limits.command_time_limit().map(|limit| limit.as_secs()),
+            };
         }
     }
 }

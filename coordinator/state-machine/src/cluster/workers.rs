@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 
 use super::Cluster;
 use super::numerics::check_not_excluded;
@@ -33,8 +34,9 @@ impl Cluster {
         self.check_placement(id, slots)?;
         let version = self.version;
         let job = self.job_mut(id)?;
-        if job.is_command() {
-            job.begin_run(slots.iter().map(|(node, _)| node), version);
+        match job.kind() {
+            JobKind::Training => {}
+            JobKind::Command(_) => job.begin_run(slots.iter().map(|(node, _)| node), version),
         }
         // The job may have had more workers before it was paused.
         let is_surplus = |worker: WorkerId| worker.0 as usize >= slots.len();

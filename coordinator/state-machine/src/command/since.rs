@@ -2,6 +2,7 @@
 
 use convoy_common::accounts::AccountChange;
 use convoy_common::exit::ExitCause;
+use convoy_common::job_kind::JobKind;
 
 use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
@@ -26,7 +27,7 @@ impl Command {
 
             // Version 7.
             Self::ChangeRun { .. } => ClusterVersion::COMMAND_JOBS,
-            Self::SubmitJob { spec, .. } if spec.command().is_some() => {
+            Self::SubmitJob { spec, .. } if matches!(spec.kind(), JobKind::Command(_)) => {
                 ClusterVersion::COMMAND_JOBS
             }
             Self::WorkerEnded { exit_report, .. } if exit_report.rank_failure.is_some() => {

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, NodeId, WorkerId};
+use convoy_common::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
 
 use super::{ExitReport, Job, JobPhase, WorkerProcess};
 use crate::limits::MAX_NODES;
+use crate::spec::RestartPolicy;
 use crate::version::ClusterVersion;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,14 +42,27 @@ pub struct PastWorker {
 
 impl Job {
     #[must_use]
+    pub fn kind(&self) -> JobKind<RestartPolicy> {
+        self.spec.kind()
+    }
+
+    /// A guard for code that is about commands alone. To choose between kinds, match on
+    /// [`Self::kind`].
+    #[must_use]
     pub fn is_command(&self) -> bool {
-        self.spec.command().is_some()
+        match self.kind() {
+            JobKind::Training => false,
+            JobKind::Command(_) => true,
+        }
     }
 
     /// Whether the job can give up its slots without losing its work.
     #[must_use]
     pub fn is_preemptible(&self) -> bool {
-        self.spec.command().is_none_or(|policy| policy.is_resumable)
+        match self.kind() {
+            JobKind::Training => true,
+            JobKind::Command(policy) => policy.is_resumable,
+        }
     }
 
     /// Whether the job can return to the queue without losing its work, or running twice.
@@ -99,9 +114,21 @@ impl Job {
     /// folder, through which the new nodes get its files. The old nodes stop the command when their
     /// lease expires.
     pub(crate) fn may_change_nodes(&self) -> bool {
-        self.spec.command().is_some_and(|policy| {
-            policy.names_shared_folder && (policy.is_resumable || policy.max_restarts > 0)
-        })
+        match self.kind() {
+            JobKind::Training => false,
+            JobKind::Command(policy) => {
+                policy.names_shared_folder && (policy.is_resumable || policy.max_restarts > 0)
+            }
+        }
+    }
+
+    /// Whether the job is a command whose spec names a folder that nodes should share.
+    #[must_use]
+    pub fn names_shared_folder(&self) -> bool {
+        match self.kind() {
+            JobKind::Training => false,
+            JobKind::Command(policy) => policy.names_shared_folder,
+        }
     }
 
     /// Whether the job is a command whose workers have all ended without a process, in every run.
@@ -110,9 +137,10 @@ impl Job {
     }
 
     pub(crate) fn has_restarts_left(&self) -> bool {
-        self.spec
-            .command()
-            .is_some_and(|policy| self.runs.restarts < policy.max_restarts)
+        match self.kind() {
+            JobKind::Training => false,
+            JobKind::Command(policy) => self.runs.restarts < policy.max_restarts,
+        }
     }
 
     /// Whether the job is a command that can't start yet, because old ranks may still be running.

@@ -3,7 +3,8 @@
 //! the generation (a numbered, fixed set of workers that train together) that justifies it.
 
 use convoy_common::command::Rendezvous;
-use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, UserName, WorkerRef};
+use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, StepIndex, UserName, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_common::ledger::comparability_note;
 use convoy_common::metrics;
 use convoy_common::owner::JobOwner;
@@ -117,36 +118,38 @@ pub fn describe_outcome(job: &Job) -> String {
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => String::new(),
         JobPhase::Failed { reason } => reason.clone(),
         JobPhase::Cancelled { reason } => format!("cancelled: {reason}"),
-        JobPhase::Finished { .. } if job.is_command() => "the command succeeded".to_owned(),
-        JobPhase::Finished { checkpoint, .. } => {
-            let (trained, planned) = (job.epochs(), job.spec.epochs());
-            let epochs = match trained < planned {
-                true => {
-                    format!("{trained} of {planned} epochs (no further improvement)")
-                }
-                false => pluralize(trained, "epoch"),
-            };
-            // A recovered cluster may lack the last evaluation.
-            let last = job
-                .evaluations
-                .last()
-                .filter(|last| last.step >= *checkpoint && !last.all_metrics().all.is_empty());
-            let test_results = last.map_or_else(String::new, |last| {
-                format!(
-                    "; test {}",
-                    metrics::format_metrics(last.all_metrics().test())
-                )
-            });
-            let checkpoint_note = job.final_checkpoint().map(Checkpoint::describe_locations);
-            let checkpoint_note = checkpoint_note.map_or_else(String::new, |locations| {
-                format!("; final checkpoint in {locations}")
-            });
-            let move_note = job.comparable_until().map(comparability_note);
-            let move_note =
-                move_note.map_or_else(String::new, |move_note| format!("; {move_note}"));
-            format!(
-                "trained {epochs} in {checkpoint} steps{test_results}{move_note}{checkpoint_note}"
-            )
-        }
+        JobPhase::Finished { checkpoint, .. } => match job.kind() {
+            JobKind::Training => describe_training(job, *checkpoint),
+            JobKind::Command(_) => "the command succeeded".to_owned(),
+        },
     }
+}
+
+/// What a finished job has trained. `checkpoint` is the step of its final checkpoint.
+fn describe_training(job: &Job, checkpoint: StepIndex) -> String {
+    let (trained, planned) = (job.epochs(), job.spec.epochs());
+    let epochs = match trained < planned {
+        true => {
+            format!("{trained} of {planned} epochs (no further improvement)")
+        }
+        false => pluralize(trained, "epoch"),
+    };
+    // A recovered cluster may lack the last evaluation.
+    let last = job
+        .evaluations
+        .last()
+        .filter(|last| last.step >= checkpoint && !last.all_metrics().all.is_empty());
+    let test_results = last.map_or_else(String::new, |last| {
+        format!(
+            "; test {}",
+            metrics::format_metrics(last.all_metrics().test())
+        )
+    });
+    let checkpoint_note = job.final_checkpoint().map(Checkpoint::describe_locations);
+    let checkpoint_note = checkpoint_note.map_or_else(String::new, |locations| {
+        format!("; final checkpoint in {locations}")
+    });
+    let move_note = job.comparable_until().map(comparability_note);
+    let move_note = move_note.map_or_else(String::new, |move_note| format!("; {move_note}"));
+    format!("trained {epochs} in {checkpoint} steps{test_results}{move_note}{checkpoint_note}")
 }

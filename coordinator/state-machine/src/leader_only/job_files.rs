@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Generation, NodeId};
+use convoy_common::job_kind::JobKind;
 
 use crate::cluster::Cluster;
 use crate::job::{AssignedWorker, FileCopy, Job};
@@ -98,11 +99,10 @@ impl Job {
     }
 
     fn last_generation_on(&self, node: &NodeId) -> Option<Generation> {
-        if self.is_command() {
-            return self.runs.nodes.get(node).copied().map(Generation);
-        }
         let ran_there = |record: &&GenerationRecord| record.nodes.binary_search(node).is_ok();
-        let last = self.generations.iter().rfind(ran_there)?;
-        Some(last.number)
+        match self.kind() {
+            JobKind::Training => Some(self.generations.iter().rfind(ran_there)?.number),
+            JobKind::Command(_) => self.runs.nodes.get(node).copied().map(Generation),
+        }
     }
 }

@@ -170,8 +170,7 @@ fn locate<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Location<'a> {
     let copies = Vec::from_iter(job.file_copies.iter().filter(is_current));
     // A copy has no output folder if there were no files, or if the holder shares the folder.
     // Until a drain has found out, a folder that the spec names counts as shared.
-    let policy = job.spec.command();
-    let names_shared_folder = policy.is_some_and(|policy| policy.names_shared_folder);
+    let names_shared_folder = job.names_shared_folder();
     let has_copied_files = copies.iter().any(|copy| copy.output_folder.is_some());
     if !has_copied_files && (names_shared_folder || !copies.is_empty()) {
         return Location::NotNeeded;

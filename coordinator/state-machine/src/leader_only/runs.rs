@@ -8,6 +8,7 @@ use std::time::Duration;
 use convoy_common::command::{Rendezvous, TIME_LIMIT_EXIT_CODE};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_common::units;
 
 use super::failed_installations::try_other_nodes;
@@ -72,13 +73,17 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
 #[must_use]
 pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
     let reason = reached_time_limit(job, now_unix_ms)?;
-    if job.is_command() {
-        // If no worker is live, the run has already ended, and `decide` looks at its result.
-        job.live_entries().next()?;
-        return Some(time_out(job, reason));
+    match job.kind() {
+        JobKind::Training => {
+            let job = job.id.clone();
+            Some(Command::PauseJob { job, reason })
+        }
+        JobKind::Command(_) => {
+            // If no worker is live, the run has already ended, and `decide` looks at its result.
+            job.live_entries().next()?;
+            Some(time_out(job, reason))
+        }
     }
-    let job = job.id.clone();
-    Some(Command::PauseJob { job, reason })
 }
 
 /// The reason for ending or pausing the job, if it has used up its time.

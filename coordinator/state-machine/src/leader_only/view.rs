@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, StepIndex, UserName, WorkerId};
 use convoy_common::inputs::StagingView;
+use convoy_common::job_kind::JobKind;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::spec::JobSpec;
@@ -205,10 +206,9 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         stall: stall::current(job, live).cloned(),
         ring: live.ring.cloned(),
         command: CommandView::new(job),
-        data_shards: if job.is_command() {
-            0
-        } else {
-            job.spec.bounds().data_shards
+        data_shards: match job.kind() {
+            JobKind::Training => job.spec.bounds().data_shards,
+            JobKind::Command(_) => 0,
         },
         times: job.times,
         workers: job

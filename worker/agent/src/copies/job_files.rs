@@ -16,6 +16,7 @@ use convoy_client::inputs::run_on_thread;
 use convoy_common::command::WORKING_FOLDER;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputSource, JobFilesOrder};
+use convoy_common::job_kind::JobKind;
 use convoy_common::units::size;
 use convoy_files::folder_tree::INODE_BYTES;
 use convoy_proto::v1;
@@ -71,8 +72,9 @@ pub(crate) async fn copy_job_files(
         copied.output_folder = Some(folder.to_string_lossy().into_owned());
     }
     let mut note_folder = Path::new(DRAINED_NODES_FOLDER).join(source.node.as_str());
-    if context.unresolved_spec(&order.spec_json)?.command.is_some() {
-        note_folder.push(WORKING_FOLDER);
+    match context.unresolved_spec(&order.spec_json)?.kind() {
+        JobKind::Training => {}
+        JobKind::Command(_) => note_folder.push(WORKING_FOLDER),
     }
     let root = Arc::clone(&local.folder);
     let transfers = run_on_thread(move || local.prepare(files)).await?;

@@ -10,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_client::inputs::run_on_thread;
 use convoy_client::{Endpoints, fetch_network, random_u64};
 use convoy_common::inputs::{Digest, InputKind};
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::stream::IndexPeer;
 use convoy_data::{DataSource, Delivery, path_identity};
@@ -60,16 +61,18 @@ impl Inputs {
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
-            InputKind::Network if spec.command.is_some() => Err(anyhow::anyhow!(
-                "the folder with the command's code was not uploaded; submit the job with \
-                 `convoy submit`"
-            )),
-            InputKind::Network if spec.python.is_some() => inputs
-                .pin_code(&spec, trust, &progress)
-                .context("python.script can't be used"),
-            InputKind::Network => inputs
-                .pin_network(&spec, &progress)
-                .context("model.file can't be used"),
+            InputKind::Network => match spec.kind() {
+                JobKind::Training if spec.python.is_some() => inputs
+                    .pin_code(&spec, trust, &progress)
+                    .context("python.script can't be used"),
+                JobKind::Training => inputs
+                    .pin_network(&spec, &progress)
+                    .context("model.file can't be used"),
+                JobKind::Command(_) => Err(anyhow::anyhow!(
+                    "the folder with the command's code was not uploaded; submit the job with \
+                     `convoy submit`"
+                )),
+            },
             InputKind::Weights => inputs
                 .pin_weights(&spec, &progress)
                 .context("model.init can't be used"),

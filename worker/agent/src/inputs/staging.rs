@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, run_on_thread};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::{Digest, InputKind, InputSource, JobInputOrder, StagingStep};
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, PythonSpec, WeightsSource, is_remote};
 use convoy_data::stream::SOCKET_VARIABLE;
 use convoy_inputs::{Claim, PinnedFiles, StagedCode};
@@ -144,12 +145,12 @@ impl Stager<'_> {
                 }
             }
             match kind {
-                InputKind::Network if self.spec.command.is_some() => {
-                    self.stage_command(&fetched).await?
-                }
-                InputKind::Network => match self.inputs.resolved_spec(self.spec).python {
-                    Some(python) => self.stage_code(&python, &fetched).await?,
-                    None => self.staged.network = Some(single_file(&fetched).await?),
+                InputKind::Network => match self.spec.kind() {
+                    JobKind::Training => match self.inputs.resolved_spec(self.spec).python {
+                        Some(python) => self.stage_code(&python, &fetched).await?,
+                        None => self.staged.network = Some(single_file(&fetched).await?),
+                    },
+                    JobKind::Command(_) => self.stage_command(&fetched).await?,
                 },
                 InputKind::Weights => self.staged.weights = Some(single_file(&fetched).await?),
                 InputKind::Data => self.stage_data(&fetched.files).await?,

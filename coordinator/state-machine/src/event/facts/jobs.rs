@@ -2,6 +2,7 @@
 //! is a [`Fact`] (what happened) and an [`EventSubject`] (to which job, worker or step).
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 use convoy_common::metrics::Metrics;
 
@@ -56,7 +57,10 @@ pub(super) fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
         },
     };
     let subject = EventSubject {
-        step: (!job.is_command()).then(|| job.reached()),
+        step: match job.kind() {
+            JobKind::Training => Some(job.reached()),
+            JobKind::Command(_) => None,
+        },
         ..EventSubject::job(id)
     };
     Some((fact, subject))

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{JobId, UserName, WorkerId};
+use convoy_common::job_kind::JobKind;
 use convoy_common::scheduling::Priority;
 
 use super::SchedulerContext;
@@ -350,8 +351,11 @@ fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerCo
     // is `needed`, and the rest may become its `shortfall`.
     let wanted = reachable.saturating_sub(outside_pools);
     claim.needed = wanted.min(held - claim.spares.values().sum::<u32>());
-    // The workers of a command are never replaced one by one.
-    let can_train = !job.is_command() && wanted + outside_pools >= job.min_members();
+    let can_train = match job.kind() {
+        JobKind::Training => wanted + outside_pools >= job.min_members(),
+        // The workers of a command are never replaced one by one.
+        JobKind::Command(_) => false,
+    };
     if can_train && (size < min_workers || held + outside_pools < job.min_members()) {
         claim.shortfall = wanted - claim.needed;
     }

@@ -2,6 +2,7 @@
 //! worker has to run on a node with a copy (a *restore node*).
 
 use convoy_common::ids::{NodeId, WorkerRef};
+use convoy_common::job_kind::JobKind;
 
 use super::replacements::replacement_slots;
 use super::reserved::Reservations;
@@ -37,12 +38,15 @@ pub fn is_state_unreachable(job: &Job) -> bool {
 /// Whether the state or all restore nodes are lost, or a command's files are out of reach, so that
 /// slots elsewhere would be useless.
 pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
-    if job.is_command() {
-        return awaited_node(cluster, job).is_some();
+    match job.kind() {
+        JobKind::Training => {
+            let restore_nodes = required_nodes(job);
+            let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
+            job.has_lost_state()
+                || (!restore_nodes.is_empty() && !restore_nodes.iter().any(is_alive))
+        }
+        JobKind::Command(_) => awaited_node(cluster, job).is_some(),
     }
-    let restore_nodes = required_nodes(job);
-    let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
-    job.has_lost_state() || (!restore_nodes.is_empty() && !restore_nodes.iter().any(is_alive))
 }
 
 /// The required restore nodes, if no worker can be started on them now: none has a free slot, or

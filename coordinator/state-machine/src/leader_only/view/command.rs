@@ -2,6 +2,7 @@
 //! training steps.
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
+use convoy_common::job_kind::JobKind;
 use convoy_common::units::{duration, short_list};
 
 use crate::cluster::Cluster;
@@ -21,12 +22,15 @@ pub struct CommandView {
 
 impl CommandView {
     pub(super) fn new(job: &Job) -> Option<Self> {
-        Some(Self {
-            policy: job.spec.command()?,
-            restarts: job.runs.restarts,
-            slots_per_worker: job.spec.slots_per_worker(),
-            exit_code: job.runs.exit_code,
-        })
+        match job.kind() {
+            JobKind::Training => None,
+            JobKind::Command(policy) => Some(Self {
+                policy,
+                restarts: job.runs.restarts,
+                slots_per_worker: job.spec.slots_per_worker(),
+                exit_code: job.runs.exit_code,
+            }),
+        }
     }
 }
 
@@ -99,16 +103,15 @@ fn files_wait(cluster: &Cluster, job: &Job) -> Option<String> {
 /// Warns about the last restart, and about a worker that moved without its files.
 pub(super) fn warnings(cluster: &Cluster, job: &Job) -> impl Iterator<Item = String> {
     let runs = &job.runs;
-    let restart = runs
-        .restart_reason
-        .as_ref()
-        .zip(job.spec.command())
-        .map(|(reason, policy)| {
+    let restart = match job.kind() {
+        JobKind::Training => None,
+        JobKind::Command(policy) => runs.restart_reason.as_ref().map(|reason| {
             format!(
                 "restart {} of {}: {reason}",
                 runs.restarts, policy.max_restarts
             )
-        });
+        }),
+    };
     restart
         .into_iter()
         .chain(moved_commands::warning(cluster, job))

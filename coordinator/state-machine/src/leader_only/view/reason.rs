@@ -2,6 +2,7 @@
 //! *generation* is a fixed set of workers that train the job together.
 
 use convoy_common::ids::WorkerId;
+use convoy_common::job_kind::JobKind;
 
 use super::capacity::{Capacity, training_workers};
 use super::{LiveState, progress, stall};
@@ -159,13 +160,13 @@ fn paused_reason(job: &Job, cause: &str) -> String {
         ),
         _ => format!("`convoy resume {}`", job.id),
     };
-    if job.is_command() {
-        return format!("paused: {cause}; restart it with {resume_command}");
+    match job.kind() {
+        JobKind::Training => format!(
+            "paused {}: {cause}; continue with {resume_command}",
+            saved_step(job)
+        ),
+        JobKind::Command(_) => format!("paused: {cause}; restart it with {resume_command}"),
     }
-    format!(
-        "paused {}: {cause}; continue with {resume_command}",
-        saved_step(job)
-    )
 }
 
 fn saved_step(job: &Job) -> String {

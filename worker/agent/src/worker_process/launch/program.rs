@@ -10,6 +10,7 @@ use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
 use convoy_common::bug::InternalError;
 use convoy_common::ids::ClusterEpoch;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_data::MEMORY_VARIABLE;
 use convoy_process::python::python_worker_command;
@@ -38,14 +39,16 @@ impl Program {
         assignment: &Assignment,
         resources: &Resources,
     ) -> Result<Self, LaunchError> {
-        if resources.folders.spec.command.is_some() {
-            let program = Self::for_command(context, inputs, assignment, resources);
-            return program.await.map_err(LaunchError::Supervisor);
+        match resources.folders.spec.kind() {
+            JobKind::Training => Ok(Self {
+                command: worker_command(context, assignment, resources).await?,
+                supervised: None,
+            }),
+            JobKind::Command(_) => {
+                let program = Self::for_command(context, inputs, assignment, resources);
+                program.await.map_err(LaunchError::Supervisor)
+            }
         }
-        Ok(Self {
-            command: worker_command(context, assignment, resources).await?,
-            supervised: None,
-        })
     }
 
     /// Builds the command that starts a supervisor. The job's variables reach the user's command

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::bug::InternalError;
+use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_packages::JobEnvironment;
 use convoy_process::Environment;
@@ -49,7 +50,10 @@ impl JobPython {
         // Python, a command must not silently run with a different one.
         let is_named =
             spec.packages.is_some() || configured_python(context.python.as_deref()).is_some();
-        let is_optional = has_packages || (spec.command.is_some() && !is_named);
+        let is_optional = match spec.kind() {
+            JobKind::Training => has_packages,
+            JobKind::Command(_) => has_packages || !is_named,
+        };
         let needs_query = has_packages || context.sandboxes_for(assignment).is_some();
         let mut python = match Self::find(context, spec, needs_query).await {
             Ok(python) => python,

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::UserName;
+use convoy_common::job_kind::JobKind;
 
 use super::{Claim, CommandBuilder};
 use crate::cluster::Cluster;
@@ -19,10 +20,9 @@ pub(super) fn held_by_capped_users(cluster: &Cluster) -> BTreeMap<Option<UserNam
         if cluster.limits(job.owner_name()).slot_cap().is_none() {
             continue;
         }
-        let replaces_workers = if job.is_command() {
-            job.has_restarts_left()
-        } else {
-            job.paused.is_none()
+        let replaces_workers = match job.kind() {
+            JobKind::Training => job.paused.is_none(),
+            JobKind::Command(_) => job.has_restarts_left(),
         };
         let is_replaced = |worker: &AssignedWorker| replaces_workers && worker.released.is_none();
         let workers = job

@@ -2,6 +2,7 @@
 //! workers (`limits`) in each *pool* of interchangeable nodes.
 
 use convoy_common::ids::{NodeId, SlotIndex};
+use convoy_common::job_kind::JobKind;
 
 use super::super::pools::{PoolCounts, Preference};
 use super::CommandBuilder;
@@ -18,7 +19,11 @@ impl CommandBuilder<'_, '_> {
         count: u32,
         mut limits: PoolCounts,
     ) -> Vec<(NodeId, SlotIndex)> {
-        if !job.is_command() || job.workers.is_empty() {
+        let has_home_nodes = match job.kind() {
+            JobKind::Training => false,
+            JobKind::Command(_) => !job.workers.is_empty(),
+        };
+        if !has_home_nodes {
             return self.take_slots(job, count, limits);
         }
         let mut previous_slots = Vec::new();
