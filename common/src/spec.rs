@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::document;
 use crate::inputs::{InputKind, Pins};
+use crate::job_kind::JobKind;
 use crate::limits::{MAX_DATA_SHARDS, MAX_SPARES};
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::sample_plan::Batching;
@@ -235,7 +236,8 @@ pub fn json_schema() -> serde_json::Value {
 }
 
 impl JobSpec {
-    /// `training.data_shards`, which defaults to `elastic.max_workers`.
+    /// `training.data_shards`, which defaults to `elastic.max_workers`. Only for a training job;
+    /// [`Self::worker_bounds`] applies to every kind.
     #[must_use]
     pub fn data_shards(&self) -> u32 {
         self.training
@@ -248,6 +250,17 @@ impl JobSpec {
     #[must_use]
     pub fn has_ranks(&self) -> bool {
         self.python.as_ref().is_some_and(PythonSpec::has_ranks)
+    }
+
+    /// Whether the checkpoint of the best evaluation is retained, as it is with early stopping.
+    #[must_use]
+    pub fn keeps_best_checkpoint(&self) -> bool {
+        match self.kind() {
+            JobKind::Training => {
+                self.checkpoints.keep_best.is_some() || self.training.patience.is_some()
+            }
+            JobKind::Command(_) => false,
+        }
     }
 
     /// Whether the job's script chooses the samples of each epoch with its own sampler.

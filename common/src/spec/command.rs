@@ -148,7 +148,7 @@ fn default_role() -> String {
 }
 
 /// A placeholder for `JobSpec::training` in a command's spec, which has no `[training]` table.
-/// Every other spec must have that table.
+/// Every other spec must have that table. Nothing may be derived from these values.
 pub(super) fn unused_training() -> TrainingSpec {
     let table = serde_json::json!({"epochs": 1, "global_batch": 2});
     serde_json::from_value(table).expect("the table has all required keys")

@@ -33,9 +33,8 @@ impl Document for JobSpec {
         paths
     }
 
-    /// Lowers the default `elastic.max_workers` to the number of data shards, since each worker
-    /// needs one, but not below `elastic.min_workers`. Also derives epochs from steps, and moves a
-    /// URL in `checkpoints.folder` to `checkpoints.bucket`.
+    /// Moves a URL in `checkpoints.folder` to `checkpoints.bucket`, and derives the defaults of a
+    /// training job.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
         // Older versions would mistake a URL in `folder` for a local path. They reject the unknown
         // key `bucket`, which is the safer outcome.
@@ -48,17 +47,10 @@ impl Document for JobSpec {
             checkpoints.bucket = Some(address.to_owned());
             checkpoints.folder = "checkpoints".into();
         }
-        self.training.derive_epochs();
-        if has_key("elastic", "max_workers") {
-            return;
+        match self.kind() {
+            JobKind::Training => self.derive_training_defaults(has_key),
+            JobKind::Command(_) => {}
         }
-        // Without `training.data_shards`, use the most shards that a batch can be split into.
-        let max_shards = self.training.global_batch / self.min_shard_samples() as u32;
-        let shards = self.training.data_shards.unwrap_or(max_shards);
-        let elastic = &mut self.elastic;
-        elastic.max_workers = elastic
-            .max_workers
-            .min(shards.max(elastic.min_workers).max(1));
     }
 
     fn conflicting_keys(has_key: impl Fn(&str) -> bool) -> Vec<Finding> {
@@ -104,5 +96,21 @@ impl JobSpec {
     /// Resolves relative paths against `folder`; see [`document::resolve_paths`].
     pub fn resolve_paths(&mut self, folder: &Path) {
         document::resolve_paths(self, folder);
+    }
+
+    /// Derives epochs from steps. Also lowers the default `elastic.max_workers` to the number of
+    /// data shards, since each worker needs one, but not below `elastic.min_workers`.
+    fn derive_training_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
+        self.training.derive_epochs();
+        if has_key("elastic", "max_workers") {
+            return;
+        }
+        // Without `training.data_shards`, use the most shards that a batch can be split into.
+        let max_shards = self.training.global_batch / self.min_shard_samples() as u32;
+        let shards = self.training.data_shards.unwrap_or(max_shards);
+        let elastic = &mut self.elastic;
+        elastic.max_workers = elastic
+            .max_workers
+            .min(shards.max(elastic.min_workers).max(1));
     }
 }

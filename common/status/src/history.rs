@@ -2,6 +2,7 @@
 //! samples of each epoch.
 
 use convoy_common::ids::EpochIndex;
+use convoy_common::job_kind::JobKind;
 use convoy_common::sample_plan::{Batching, SamplePlan};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
@@ -98,10 +99,12 @@ impl From<v1::LedgerReply> for History {
 /// whose epochs have every sample once.
 fn plan_of_draws(ledger: &v1::LedgerReply) -> Option<SamplePlan> {
     let spec = JobSpec::from_masked_json(&ledger.spec_json).ok()?;
-    if spec.batching() == Batching::EverySample {
-        return None;
+    match spec.kind() {
+        JobKind::Training if spec.batching() != Batching::EverySample => {
+            SamplePlan::from_spec(&spec, ledger.train_samples).ok()
+        }
+        JobKind::Training | JobKind::Command(_) => None,
     }
-    SamplePlan::from_spec(&spec, ledger.train_samples).ok()
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@ use crate::codec::is_default;
 use crate::job::JobRecord;
 use crate::retention::Retention;
 
+/// The stored `epochs` of a command. It has no epochs, but the stored form requires the field.
+const COMMAND_EPOCHS: u32 = 1;
+
 /// A validated job spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredSpec {
@@ -66,13 +69,26 @@ impl StoredSpec {
     /// If a path in the spec is not valid UTF-8.
     pub fn new(spec: &JobSpec) -> Result<Self, SpecErrors> {
         let mut retention = Retention::from(&spec.checkpoints);
-        // With early stopping, retain the best checkpoint by default.
-        retention.best = retention.best.or(spec.training.patience.map(|_| 1));
+        let (epochs, command) = match spec.kind() {
+            JobKind::Training => {
+                // With early stopping, retain the best checkpoint by default.
+                retention.best = retention.best.or(spec.training.patience.map(|_| 1));
+                (spec.training.epochs, None)
+            }
+            JobKind::Command(command) => {
+                let policy = RestartPolicy {
+                    max_restarts: command.max_restarts,
+                    is_resumable: command.resumable,
+                    names_shared_folder: spec.checkpoints.folder.is_absolute(),
+                };
+                (COMMAND_EPOCHS, Some(policy))
+            }
+        };
         Ok(Self {
             json: spec.to_json()?.into(),
             name: spec.name.clone(),
             bounds: spec.worker_bounds(),
-            epochs: spec.training.epochs,
+            epochs,
             retention: Some(retention),
             step_timeout_s: Some(spec.elastic.step_timeout_s),
             same_hardware: spec.elastic.same_hardware,
@@ -81,11 +97,7 @@ impl StoredSpec {
             slots_per_worker: Some(spec.slots_per_worker()).filter(|slots| *slots > 1),
             spares: spec.elastic.spares,
             has_bucket: spec.checkpoints.bucket.is_some(),
-            command: spec.command.as_ref().map(|command| RestartPolicy {
-                max_restarts: command.max_restarts,
-                is_resumable: command.resumable,
-                names_shared_folder: spec.checkpoints.folder.is_absolute(),
-            }),
+            command,
             continues: None,
         })
     }
@@ -164,7 +176,7 @@ impl StoredSpec {
         self.command.into()
     }
 
-    /// Passes over the training split.
+    /// Passes over the training split. Meaningless for a command.
     #[must_use]
     pub fn epochs(&self) -> u32 {
         self.epochs

@@ -129,9 +129,7 @@ impl WorkFolder {
         best: Option<StepIndex>,
     ) -> Result<CleanupPlan, FileError> {
         let spec = self.has_spec.then(|| self.read_spec()).transpose()?;
-        let keeps_best = spec.as_ref().is_some_and(|spec| {
-            spec.checkpoints.keep_best.is_some() || spec.training.patience.is_some()
-        });
+        let keeps_best = spec.as_ref().is_some_and(JobSpec::keeps_best_checkpoint);
         let keep = match (delete_models, keeps_best, best) {
             (true, ..) => KeepCheckpoints::Nothing,
             (false, false, _) => KeepCheckpoints::FinalAnd(Vec::new()),

@@ -100,6 +100,5 @@ fn checkpoints_to_keep(
 /// Returns the step of the best checkpoint, if the job's spec keeps the best checkpoint.
 fn kept_best_step(record: &JobRecord) -> anyhow::Result<Option<StepIndex>> {
     let spec = JobSpec::from_masked_json(&record.spec_json)?;
-    let keeps_best = spec.checkpoints.keep_best.is_some() || spec.training.patience.is_some();
-    Ok(record.best_step().filter(|_| keeps_best))
+    Ok(record.best_step().filter(|_| spec.keeps_best_checkpoint()))
 }

@@ -1,7 +1,8 @@
 //! Tests of specs with `[command]`.
 
 use crate::confinement::check_member_spec;
-use crate::spec::JobSpec;
+use crate::job_kind::JobKind;
+use crate::spec::{ElasticSpec, JobSpec};
 
 const SPEC: &str = "name = 'a'\ncommand.arguments = ['python', 'a.py']\n";
 
@@ -12,6 +13,13 @@ fn command_needs_no_other_table_and_survives_json() {
     assert!(!json.contains("training"), "{json}");
     assert_eq!(JobSpec::from_json(&json).unwrap(), spec);
     assert_eq!(check_member_spec(&spec), Ok(()));
+}
+
+#[test]
+fn command_derives_no_default_from_the_placeholder() {
+    let spec = JobSpec::parse(SPEC, "a.toml").unwrap();
+    assert!(matches!(spec.kind(), JobKind::Command(_)));
+    assert_eq!(spec.elastic, ElasticSpec::default());
 }
 
 /// A member may set any variable for a command, so no node may download anything with them.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::Extensions;
+use convoy_common::job_kind::JobKind;
 use convoy_common::schedule::Schedule;
 use convoy_common::scheduling::Priority;
 use convoy_common::spec::JobSpec;
@@ -193,11 +194,15 @@ async fn learning_rate_schedule(
     Ok(spec_and_progress.and_then(|(spec, progress)| schedule_in_spec(&spec, progress.steps)))
 }
 
-/// Returns `None` for a Python script, which sets its own learning rates.
+/// Returns `None` for a Python script, which sets its own learning rates, and for a command.
 fn schedule_in_spec(spec: &JobSpec, total_steps: u64) -> Option<Schedule> {
-    let steps_per_epoch = spec.training.steps_per_epoch(total_steps);
-    let is_script = spec.python.is_some();
-    (!is_script).then(|| Schedule::from_spec(spec, steps_per_epoch))
+    match spec.kind() {
+        JobKind::Training if spec.python.is_none() => {
+            let steps_per_epoch = spec.training.steps_per_epoch(total_steps);
+            Some(Schedule::from_spec(spec, steps_per_epoch))
+        }
+        JobKind::Training | JobKind::Command(_) => None,
+    }
 }
 
 /// Get the steps that each generation contributed and the totals of each epoch

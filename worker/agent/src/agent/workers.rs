@@ -65,7 +65,7 @@ impl Agent {
         let desired = self.roster.desired().iter();
         let workers = desired.filter(|other| other.worker.job == assignment.worker.job);
         let spec = self.context.unresolved_spec(&assignment.spec_json);
-        let slots_each = spec.map_or(0, |spec| spec.training.gpus_per_worker());
+        let slots_each = spec.map_or(0, |spec| spec.slots_per_worker());
         workers.count() * slots_each as usize == self.context.limits.slots as usize
     }
 
