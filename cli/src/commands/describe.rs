@@ -112,8 +112,13 @@ fn print_job(mut job: Job, notes: &[String], arguments: &DescribeArguments) {
 }
 
 fn summarise_workers(job: &mut Job) -> Option<String> {
-    let category = |worker: &Worker| worker.category(job.straggler.as_ref()).to_owned();
-    summarise(&mut job.workers, "worker", "training", category)
+    let kind = job.kind();
+    let healthy = match kind {
+        JobKind::Training => "training",
+        JobKind::Command(_) => "started",
+    };
+    let category = |worker: &Worker| worker.category(kind, job.straggler.as_ref()).to_owned();
+    summarise(&mut job.workers, "worker", healthy, category)
 }
 
 /// The (label, value) rows of the job's summary table.
@@ -404,6 +409,25 @@ mod tests {
         let listed = Vec::from_iter(job.workers.iter().map(|worker| worker.worker));
         let listed = convoy_cli::formatting::id_ranges(&listed);
         assert_eq!(listed, "7, 9, 200, 256, 257, 100-107, 0, 1");
+    }
+
+    #[test]
+    fn running_workers_of_a_large_command_are_not_counted_as_loading() {
+        let worker = |worker_id| v1::WorkerView {
+            worker_id,
+            state: "started".to_owned(),
+            ..Default::default()
+        };
+        let mut job = Job::from(v1::JobView {
+            command: Some(v1::CommandView::default()),
+            workers: (0..20).map(worker).collect(),
+            ..Default::default()
+        });
+        assert_eq!(
+            summarise_workers(&mut job).unwrap(),
+            "20 workers: 20 started; use --all for the full list"
+        );
+        assert_eq!(job.workers.len(), 2);
     }
 
     #[test]

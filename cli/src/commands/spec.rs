@@ -28,7 +28,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         .spec
         .resolved(&JobLocator::for_work_dir(work_dir))?;
     if let Some(workers) = arguments.workers {
-        spec.check_workers(workers)?;
+        check_worker_count(&spec, workers)?;
         check_message_size(&spec.to_json()?, workers)?;
     }
     match spec.kind() {
@@ -37,6 +37,19 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         }
         JobKind::Training => validate_training(arguments, &spec),
         JobKind::Command(_) => validate_command(arguments, &spec),
+    }
+}
+
+fn check_worker_count(spec: &JobSpec, workers: u32) -> anyhow::Result<()> {
+    let result = spec.check_workers(workers);
+    match spec.kind() {
+        JobKind::Training => Ok(result?),
+        // The original error suggests changing keys that a command's spec can't have.
+        JobKind::Command(_) => result.map_err(|_| {
+            let bounds = spec.worker_bounds();
+            let (min, max) = (bounds.min_workers, bounds.max_workers);
+            anyhow::anyhow!("a command can have {min} to {max} workers, but --workers is {workers}")
+        }),
     }
 }
 

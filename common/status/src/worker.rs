@@ -1,10 +1,12 @@
 //! Status API types for a job's workers, their step timings, and the straggler among them.
 
+use convoy_common::job_kind::JobKind;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::command::CommandStatus;
 use crate::{non_default, us_to_ms};
 
 /// A worker of a job.
@@ -53,12 +55,16 @@ impl Worker {
 
     /// The category under which a summary of many workers counts this one.
     #[must_use]
-    pub fn category(&self, straggler: Option<&Straggler>) -> &str {
+    pub fn category(&self, kind: JobKind<CommandStatus>, straggler: Option<&Straggler>) -> &str {
         match WorkerStage::parse(&self.state) {
             _ if self.lost => "lost",
             _ if self.released.is_some() => "released",
             _ if self.slow || straggler.is_some_and(|slow| slow.worker == self.worker) => "slow",
-            Some(stage) if stage.is_joining() => "loading",
+            Some(stage) if stage.is_joining() => match kind {
+                JobKind::Training => "loading",
+                // A command's workers join no generation, so they stay `started` while they run.
+                JobKind::Command(_) => &self.state,
+            },
             Some(_) | None => &self.state,
         }
     }
@@ -193,7 +199,7 @@ mod tests {
         view.state = "hibernating".to_owned();
         let worker = workers(1, vec![view]).remove(0);
         assert_eq!(worker.state, "hibernating");
-        assert_eq!(worker.category(None), "hibernating");
+        assert_eq!(worker.category(JobKind::Training, None), "hibernating");
         assert_eq!(worker.rank, None);
         assert!(!worker.is_training());
     }

@@ -72,7 +72,7 @@ pub enum Rejection {
     JobOver { job: JobId, phase: PhaseName },
     #[error("job {job} is {phase}: wait for it to end, or cancel it with `convoy cancel {job}`")]
     JobNotOver { job: JobId, phase: PhaseName },
-    #[error("job {job} was removed: submit its spec again to train it from the start")]
+    #[error("job {job} was removed: submit its spec again to run it from the start")]
     JobRemoved { job: JobId },
     #[error("a plain command has a fixed number of workers and can't be resized; {PORTING_HINT}")]
     CommandNotResizable,

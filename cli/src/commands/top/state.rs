@@ -137,7 +137,8 @@ impl TopState {
         }
         let keys = BTreeSet::from_iter(job.workers.iter().map(worker_key));
         self.step_times.retain(|key, _| keys.contains(key));
-        let category = |worker: &Worker| worker.category(job.straggler.as_ref()).to_owned();
+        let kind = job.kind();
+        let category = |worker: &Worker| worker.category(kind, job.straggler.as_ref()).to_owned();
         let workers = odd_ones_first(std::mem::take(&mut job.workers), category);
         self.workers.replace_from_top(workers, worker_key);
         self.job = Some(job);
