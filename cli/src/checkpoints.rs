@@ -178,7 +178,7 @@ pub(crate) fn select_manifest(
 }
 
 fn single_model_error(source: &Path) -> UsageError {
-    UsageError(format!(
+    UsageError::new(format!(
         "{} holds one model, so --best and --step do not apply; to choose among checkpoints, \
          pass a job id instead",
         source.display()

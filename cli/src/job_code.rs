@@ -13,7 +13,7 @@ use convoy_proto::v1;
 
 /// Makes `spec` use the script in `folder`, and that folder as the job's code.
 pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
-    let no_script = || UsageError("--code requires a job with a Python script".to_owned());
+    let no_script = || UsageError::new("--code requires a job with a Python script".to_owned());
     let python = spec.python.as_mut().ok_or_else(no_script)?;
     let shown = folder.display();
     let folder = folder.canonicalize();
@@ -22,7 +22,7 @@ pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
     let script = python.script.strip_prefix(&folder)?.display();
     ensure!(
         python.script.is_file(),
-        UsageError(printable(&format!(
+        UsageError::new(printable(&format!(
             "--code {shown}: expected the folder that contains the job's script, {script}"
         )))
     );

@@ -133,7 +133,7 @@ pub(crate) fn trials(
         .map(Axis::key)
         .find(|key| !keys.insert(key.clone()))
     {
-        return Err(UsageError(format!(
+        return Err(UsageError::new(format!(
             "--over specifies {key} twice: list all its values in a single --over"
         )));
     }
@@ -154,14 +154,14 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
     let mut trials = vec![Vec::new()];
     for axis in axes {
         let Values::List(values) = &axis.values else {
-            return Err(UsageError(format!(
+            return Err(UsageError::new(format!(
                 "--over {} is a range, which needs random search; set the number of trials with \
                  --trials N",
                 axis.key
             )));
         };
         if trials.len() * values.len() > MAX_TRIALS as usize {
-            return Err(UsageError(format!(
+            return Err(UsageError::new(format!(
                 "the grid has more than {MAX_TRIALS} trials: sample some of them with --trials N"
             )));
         }

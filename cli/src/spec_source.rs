@@ -71,7 +71,7 @@ impl SpecSource {
             "{path} is a Python script, but this command needs a job spec; write one with \
              `convoy new {path}`"
         );
-        UsageError(message).into()
+        UsageError::new(message).into()
     }
 
     /// Like [`Self::read_any`], but rejects a spec with a `[command]` section.
@@ -83,7 +83,7 @@ impl SpecSource {
                 let path = self.path.display();
                 let reason =
                     format!("{path} has a [command] section, which only `convoy submit` supports");
-                Err(UsageError(reason).into())
+                Err(UsageError::new(reason).into())
             }
         }
     }

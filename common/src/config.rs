@@ -18,4 +18,4 @@ pub use coordinator::{CERTIFICATE_LIFETIME_S, CoordinatorConfig, PeerConfig, Tim
 pub use spot::{SpotCloud, UnknownCloud};
 pub use webhook::{WebhookConfig, WebhookEvent, WebhookFormat};
 
-pub use crate::document::{DocumentErrors as ConfigErrors, Problem, SourceLocation};
+pub use crate::document::DocumentErrors as ConfigErrors;

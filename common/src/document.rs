@@ -5,13 +5,13 @@
 //! All problems are reported at once, each with line, column, reason and the closest valid name.
 
 mod encoding;
+mod errors;
 mod finding;
 mod format;
 mod key_path;
 mod locate;
 mod names;
 mod paths;
-mod problem;
 mod shape;
 mod shape_check;
 mod syntax;
@@ -23,6 +23,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use toml::de::DeTable;
 
+use crate::diagnostic::Place;
 use crate::limits::{MAX_SPEC_BYTES, MAX_SPEC_PROBLEMS};
 
 use finding::Findings;
@@ -32,11 +33,11 @@ use shape_check::check_shape;
 use syntax::syntax_errors;
 
 pub use encoding::decode_text;
+pub use errors::DocumentErrors;
 pub use finding::Finding;
 pub(crate) use finding::quoted;
 pub use key_path::KeyPath;
 pub use paths::{expand_home, file_path, resolve_paths};
-pub use problem::{DocumentErrors, Problem, SourceLocation};
 pub use shape::is_schema_supported;
 pub(crate) use shape::{Shape, json_schema};
 
@@ -142,15 +143,9 @@ pub(crate) fn check<D: Document>(value: &D, origin: &str) -> Result<(), Document
     }
     let omitted = findings.len().saturating_sub(MAX_SPEC_PROBLEMS);
     findings.truncate(MAX_SPEC_PROBLEMS);
-    let problems = findings.into_iter().map(|finding| Problem {
-        path: finding
-            .paths
-            .first()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
-        reason: finding.reason,
-        note: finding.note,
-        location: None,
+    let problems = findings.into_iter().map(|finding| {
+        let key = finding.paths.first().map(ToString::to_string);
+        finding.into_diagnostic(Place::default(), key)
     });
     Err(DocumentErrors::new(origin, problems.collect(), omitted))
 }
@@ -176,18 +171,13 @@ fn attach_locations(
     let problems = findings.into_iter().map(|finding| {
         let (span, path) = locate(document, &finding);
         // A missing top-level key has no span.
-        let location = if span.is_empty() {
-            SourceLocation::start()
+        let place = if span.is_empty() {
+            errors::start_of_file()
         } else {
-            SourceLocation::from_span(source, span)
+            errors::place_of_span(source, span)
         };
-        let path = path.map(KeyPath::to_string).unwrap_or_default();
-        Problem {
-            path,
-            reason: finding.reason,
-            note: finding.note,
-            location: Some(location),
-        }
+        let key = path.map(KeyPath::to_string);
+        finding.into_diagnostic(place, key)
     });
     DocumentErrors::new(file_name, problems.collect(), omitted)
 }

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::diagnostic::{Code, Diagnostic};
 use crate::ids::{JobId, NodeId, StepIndex};
 
 /// The number of explanations stored per job. Workers explain the first few skipped steps and then
@@ -34,7 +35,7 @@ pub struct NotFiniteStep {
     pub source: Option<String>,
     /// One sentence with cause, samples, layer and line.
     pub summary: String,
-    /// How to fix the problem, as a clause that follows "To fix it, ".
+    /// How to fix the problem.
     pub hint: String,
     /// The node of the worker that reported the step. It is set when the report is committed.
     pub node: Option<NodeId>,
@@ -61,16 +62,19 @@ impl NotFiniteStep {
         self
     }
 
-    /// The message shown in the job's event and in its status.
+    /// The warning about this step, whose own fields are a frozen stored form.
     #[must_use]
-    pub fn describe(&self, job: &JobId) -> String {
-        let (step, summary, hint) = (self.step, &self.summary, &self.hint);
+    pub fn diagnostic(&self, job: &JobId) -> Diagnostic {
+        let step = self.step;
         let node = self.node.as_ref().filter(|_| self.cause == NOT_REPRODUCED);
         let location = node.map_or_else(String::new, |node| format!(" on node {node}"));
-        format!(
-            "step {step} is not finite{location}: {summary}. To fix it, {hint}. \
-             For details: convoy replay {job} --step {step}"
-        )
+        let headline = format!("step {step} is not finite{location}");
+        Diagnostic::warning(Code::NOT_FINITE, headline)
+            .cause(&self.summary)
+            .hint(&self.hint)
+            .hint(format!(
+                "for details, run `convoy replay {job} --step {step}`"
+            ))
     }
 }
 

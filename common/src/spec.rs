@@ -44,7 +44,7 @@ use crate::limits::{MAX_DATA_SHARDS, MAX_SPARES};
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::sample_plan::Batching;
 
-pub use crate::document::{DocumentErrors as SpecErrors, Problem, SourceLocation};
+pub use crate::document::DocumentErrors as SpecErrors;
 pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checkpoints::CheckpointSpec;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::Parser;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::memory::MemoryQuery;
 use convoy_graph::{GraphLoader, estimate};
 use convoy_process::{Signal, die_with_parent};
@@ -60,7 +60,7 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<()> {
 /// `convoy-worker estimate`: reads one [`MemoryQuery`] and prints an estimate or an error.
 fn serve_estimate() -> anyhow::Result<()> {
     let query: MemoryQuery = json_lines::receive()?
-        .with_context(|| InternalError::new("the worker received no request on standard input"))?;
+        .with_context(|| Diagnostic::bug("the worker received no request on standard input"))?;
     convoy_torch::check_library()?;
     json_lines::send(&estimate(query).map_err(|error| format!("{error:#}")))
 }

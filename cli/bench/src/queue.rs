@@ -71,7 +71,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         };
         let problem =
             format!("the largest job has {largest_job} workers, but the limit is {max_workers}");
-        return Err(UsageError(format!("{problem}: {cure}")).into());
+        return Err(UsageError::new(format!("{problem}: {cure}")).into());
     }
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);

@@ -141,7 +141,7 @@ fn summary_if_finished(
 fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {
     let Some(workers) = options.workers else {
         let hint = "add --workers N to train on this machine; to train on several machines, start this command with srun, or add --nnodes";
-        return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError(hint.to_owned()).into());
+        return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError::new(hint.to_owned()).into());
     };
     if let Some(step) = SlurmStep::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
         eprint_line(format_args!(

@@ -69,8 +69,9 @@ pub(crate) fn endpoints(
         )?)
     } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_login_token) {
         let token = token.to_string_lossy().parse();
-        credentials
-            .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
+        credentials.with_token(
+            token.map_err(|error| UsageError::new(format!("{TOKEN_VARIABLE}: {error}")))?,
+        )
     } else if !has_explicit_key && let Some(file) = stored_token_file() {
         credentials
             .with_token(read_token_file(&file)?)
@@ -136,7 +137,7 @@ fn resolve_target(
         (None, name) => (None, name),
     };
     let mut target = match (coordinators, name) {
-        (Some(_), Some(_)) => bail!(UsageError(format!(
+        (Some(_), Some(_)) => bail!(UsageError::new(format!(
             "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
         ))),
         (Some(coordinators), None) => without_credentials(coordinators),
@@ -167,7 +168,7 @@ pub fn is_default(endpoints: &Endpoints) -> bool {
 fn selection_from_env() -> anyhow::Result<ClusterSelection> {
     let text = |name: &str| {
         let value = non_empty_var(name).map(OsString::into_string).transpose();
-        value.map_err(|_| UsageError(format!("{name} is not valid UTF-8")))
+        value.map_err(|_| UsageError::new(format!("{name} is not valid UTF-8")))
     };
     let coordinators = text(COORDINATORS_VARIABLE)?;
     let coordinators = coordinators.map(|list| list.parse::<Endpoints>());
@@ -209,7 +210,7 @@ impl Configuration {
             Some("") => "~/.config/convoy/config.toml".to_owned(),
             Some(_) | None => self.file.display().to_string(),
         };
-        Err(UsageError(format!(
+        Err(UsageError::new(format!(
             "there is no cluster {name:?} in {file}{hint}"
         )))
     }

@@ -1,10 +1,12 @@
 //! Formats a failed command's error and chooses its exit code.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
 use convoy_client::InvalidEndpoints;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::partition::PlanError;
 use convoy_common::spec::{SpecErrors, SpecTooLong, WorkerCountError};
 use convoy_output::eprint_line;
@@ -15,14 +17,32 @@ pub const EXIT_USAGE: u8 = 2;
 /// Exit code for all other errors.
 pub const EXIT_FAILURE: u8 = 1;
 
-/// Invalid arguments or configuration, where no more specific error type applies.
+/// Invalid arguments or configuration. It gives the exit code [`EXIT_USAGE`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct UsageError(pub String);
+pub struct UsageError(#[source] pub Diagnostic);
+
+impl UsageError {
+    /// An error with the general code for wrong arguments.
+    #[must_use]
+    pub fn new(headline: impl Display) -> Self {
+        Self(Diagnostic::error(Code::INVALID_USAGE, headline))
+    }
+
+    #[must_use]
+    pub fn hint(self, hint: impl Display) -> Self {
+        Self(self.0.hint(hint))
+    }
+}
+
+/// Prints a diagnostic to standard error.
+pub fn emit(diagnostic: &Diagnostic) {
+    eprint_line(diagnostic.render());
+}
 
 /// Prints the error and returns the matching exit code.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    eprint_line(format_args!("error: {}", error_text(error)));
+    diagnostics(error).iter().for_each(emit);
     ExitCode::from(exit_code(error))
 }
 
@@ -34,31 +54,50 @@ pub fn ignore_broken_pipe(result: anyhow::Result<ExitCode>) -> anyhow::Result<Ex
     })
 }
 
-/// Formats the error and its causes, one per line. Many of our errors include their cause's text,
-/// so a cause is omitted if the previous line contains it.
+/// The error with its causes, and with the code and the hints that any of them has.
+#[must_use]
+pub fn diagnose(error: &anyhow::Error) -> Diagnostic {
+    Diagnostic::from_chain(error.as_ref(), typed_diagnostic)
+}
+
+/// The errors with fields of their own that have a diagnostic.
+fn typed_diagnostic(error: &(dyn Error + 'static)) -> Option<Diagnostic> {
+    let errors = error.downcast_ref::<SpecErrors>()?;
+    errors.diagnostics().first().cloned()
+}
+
+/// Like [`diagnose`], but a document may have several errors. They follow the operations that
+/// failed because of them.
+fn diagnostics(error: &anyhow::Error) -> Vec<Diagnostic> {
+    let mut sources = error.chain();
+    let Some(errors) = sources.find_map(|source| source.downcast_ref::<SpecErrors>()) else {
+        return vec![diagnose(error)];
+    };
+    let listed = errors.to_string();
+    let operations = error.chain().take_while(|cause| !cause.is::<SpecErrors>());
+    let operations = operations.map(|operation| {
+        // An error may repeat its source at the end of its own text.
+        let text = operation.to_string().replace(&listed, "");
+        Diagnostic::error(Code::OTHER, text.trim_end_matches([':', ' ', '\n']))
+    });
+    let operations = operations.filter(|operation| !operation.headline.is_empty());
+    let all = operations.chain(errors.diagnostics().iter().cloned());
+    all.chain(errors.omission_note()).collect()
+}
+
+/// The error and its causes as plain text, to quote in another message.
+#[must_use]
 pub fn error_text(error: &anyhow::Error) -> String {
-    causes(error).join("\n  because: ")
+    let all = diagnostics(error);
+    Vec::from_iter(all.iter().map(ToString::to_string)).join("\n")
 }
 
-/// Like [`error_text`], but joins the first line of each cause into a single line.
+/// The first lines of the error, its causes and its hints, joined into one.
+#[must_use]
 pub fn error_line(error: &anyhow::Error) -> String {
-    let causes = causes(error);
-    let first_lines: Vec<&str> = causes
-        .iter()
-        .filter_map(|cause| cause.lines().next())
-        .collect();
-    first_lines.join(": ")
-}
-
-fn causes(error: &anyhow::Error) -> Vec<String> {
-    let mut causes: Vec<String> = Vec::new();
-    for cause in error.chain() {
-        let text = cause.to_string();
-        if causes.last().is_none_or(|last| !last.contains(&text)) {
-            causes.push(text);
-        }
-    }
-    causes
+    let diagnostic = diagnose(error);
+    let parts = [diagnostic.summary()].into_iter().chain(diagnostic.hints);
+    Vec::from_iter(parts).join("; ")
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {
@@ -92,8 +131,8 @@ mod tests {
             .context("cannot write /x: the disk is on fire")
             .context("the checkpoint failed");
         assert_eq!(
-            error_text(&error),
-            "the checkpoint failed\n  because: cannot write /x: the disk is on fire"
+            diagnose(&error).render(),
+            "error: the checkpoint failed\n  because: cannot write /x: the disk is on fire"
         );
         assert_eq!(
             error_line(&error.context("no\nexcerpt")),

@@ -28,7 +28,7 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
         .collect();
     match addresses[..] {
         [only] => Ok(only),
-        _ => Err(UsageError(format!(
+        _ => Err(UsageError::new(format!(
             "cannot choose an address for this host, which has no default route; set --advertise \
              to an address that other hosts can reach. Addresses found: {addresses:?}"
         ))

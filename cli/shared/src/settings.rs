@@ -48,7 +48,7 @@ impl Setting {
         if self.key().starts_with(script_arguments::KEY_PREFIX) {
             return self
                 .apply_to_script_arguments(document)
-                .map_err(|reason| UsageError(format!("--set {self}: {reason}")));
+                .map_err(|reason| UsageError::new(format!("--set {self}: {reason}")));
         }
         let mut table: &mut dyn TableLike = document.as_table_mut();
         for name in &self.tables {
@@ -56,14 +56,14 @@ impl Setting {
                 .entry(name)
                 .or_insert(toml_edit::value(toml_edit::InlineTable::new()));
             table = inner.as_table_like_mut().ok_or_else(|| {
-                UsageError(format!(
+                UsageError::new(format!(
                     "--set {self}: {name} is not a table, so it has no keys"
                 ))
             })?;
         }
         if self.value.is_empty() {
             let missing =
-                || UsageError(format!("--set {self}: the spec has no such key to remove"));
+                || UsageError::new(format!("--set {self}: the spec has no such key to remove"));
             return table.remove(&self.name).map(drop).ok_or_else(missing);
         }
         // Parse the value as TOML, and fall back to a string, because the shell strips quotes.
@@ -196,7 +196,7 @@ fn remove_overridden_epochs(
     let sets_epochs =
         |setting: &&Setting| setting.key() == "training.epochs" && !setting.value.is_empty();
     if let Some(setting) = settings.iter().find(sets_epochs) {
-        return Err(UsageError(format!(
+        return Err(UsageError::new(format!(
             "--set {setting}: this job trains by steps, so set training.steps instead"
         )));
     }

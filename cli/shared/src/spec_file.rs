@@ -116,7 +116,7 @@ pub fn data_table(spec: &JobSpec) -> Result<&DataSpec, UsageError> {
     let message = "the spec has no [data] section, because its script loads the data: to inspect samples, call the script's dataset() in Python";
     spec.data
         .as_ref()
-        .ok_or_else(|| UsageError(message.to_owned()))
+        .ok_or_else(|| UsageError::new(message.to_owned()))
 }
 
 /// Opens the data with the inputs and targets that the network declares.

@@ -102,7 +102,7 @@ pub fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), Us
     let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
     let ranking_metric = RankingMetric::from_spec(&spec.training, &names)
-        .map_err(|error| UsageError(error.to_string()))?;
+        .map_err(|error| UsageError::new(error.to_string()))?;
     check_direction(&ranking_metric)
 }
 
@@ -126,7 +126,7 @@ fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Resul
 /// Rejects `best_is = "lowest"` for any standard metric other than the loss.
 fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
     match *direction == BestIs::Lowest && metric != metrics::LOSS {
-        true => Err(UsageError(format!(
+        true => Err(UsageError::new(format!(
             "training.best_is can't be \"lowest\", because higher is always better for {metric}; \
              remove this key"
         ))),
@@ -158,7 +158,7 @@ fn check_init(
             return Ok(None);
         }
         spec.check_fork(data.train_samples, plan.steps_per_epoch())
-            .map_err(|error| UsageError(error.to_string()))?;
+            .map_err(|error| UsageError::new(error.to_string()))?;
         let rate = Schedule::from_spec(spec, plan.steps_per_epoch()).at(fork.step);
         let (parent, step) = (printable(&fork.job), fork.step);
         return Ok(Some(format!(

@@ -86,7 +86,7 @@ impl SchedulingFlags {
         for (key, value) in &self.require {
             let other = request.required_labels.insert(key.clone(), value.clone());
             if let Some(other) = other.filter(|other| other != value) {
-                return Err(UsageError(format!(
+                return Err(UsageError::new(format!(
                     "conflicting values for the label {key}: a node can't have both {other} and \
                      {value}; pass only one to --require"
                 )));

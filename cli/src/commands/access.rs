@@ -31,7 +31,7 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
     let token = issue_token(&arguments.coordinators.caller()?, request)?;
     print_line(token.ok_or_else(|| {
         let reason = "to get a token, run `convoy login` first, or pass the cluster's key with --cluster-key. A cluster without a key needs no token";
-        UsageError(reason.to_owned())
+        UsageError::new(reason.to_owned())
     })?);
     Ok(ExitCode::SUCCESS)
 }

@@ -75,7 +75,7 @@ pub(super) async fn run_command(
     spec.packages = (packages != PackagesSpec::default()).then_some(packages);
     if let Some(folder) = &flags.files_in {
         let hint = "--files-in needs an absolute path that is valid on the nodes";
-        ensure!(folder.is_absolute(), UsageError(hint.to_owned()));
+        ensure!(folder.is_absolute(), UsageError::new(hint.to_owned()));
         spec.checkpoints.folder.clone_from(folder);
     }
     spec.check_from("the command line")?;

@@ -14,7 +14,7 @@ use convoy_cli::formatting::{printable, size};
 use convoy_cli::result_file;
 use convoy_cli::settings::spec_text;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::FieldKind;
@@ -94,7 +94,7 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
     let mut messages = exporter
         .stderr
         .take()
-        .with_context(|| InternalError::new("Python's stderr was not captured"))?;
+        .with_context(|| Diagnostic::bug("Python's stderr was not captured"))?;
     thread::scope(|scope| {
         scope.spawn(move || {
             // Sanitise the messages: they may quote the network, which another user may have
@@ -136,7 +136,7 @@ fn output_extension(arguments: &ExportModelArguments) -> Result<String, UsageErr
         ONNX | "pt2" | SAFETENSORS => return Ok(extension),
         _ => "the file extension determines the format, and must be .onnx, .pt2 or .safetensors",
     };
-    Err(UsageError(format!(
+    Err(UsageError::new(format!(
         "--out {}: {problem}",
         arguments.out.display()
     )))
@@ -156,7 +156,7 @@ fn export_plan(
         .iter()
         .any(|prediction| matches!(task.kind_of(prediction), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
-        return Err(UsageError("this model predicts no boxes: omit --nms".to_owned()).into());
+        return Err(UsageError::new("this model predicts no boxes: omit --nms".to_owned()).into());
     }
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(write_run_spec(
@@ -248,7 +248,7 @@ fn write_run_spec(
     file: &Path,
 ) -> anyhow::Result<PathBuf> {
     let missing_data = || {
-        UsageError(
+        UsageError::new(
             "--int8 needs calibration images: pass the dataset or the job's spec with --data"
                 .to_owned(),
         )

@@ -26,7 +26,7 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
         let hint = "a script's output files are not stored in the bucket: specify the job by its id, or omit --files";
         ensure!(
             matches!(arguments.job, JobSource::Id(_)),
-            UsageError(hint.to_owned())
+            UsageError::new(hint.to_owned())
         );
     }
     let fetch = async |job: &LocatedJob| match job.view.kind() {

@@ -150,7 +150,7 @@ async fn submit(
         let message = format!(
             "job {id} belongs to a cluster, but --gpus, --python and --resume only apply to local runs"
         );
-        return Err(UsageError(message).into());
+        return Err(UsageError::new(message).into());
     }
     let submitted = parent.jobs.spec(id).await?;
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
@@ -236,7 +236,7 @@ async fn prepare_fork(
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     if checkpoint.manifest.is_final {
         changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit)
-            .map_err(|problem| UsageError(format!("{checkpoint} {problem}")))?;
+            .map_err(|problem| UsageError::new(format!("{checkpoint} {problem}")))?;
     }
     // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
     // changed.
@@ -259,7 +259,7 @@ async fn prepare_fork(
         ..fork
     };
     fork.check_fork(ledger.samples, audit.steps_per_epoch)
-        .map_err(|error| UsageError(error.to_string()))?;
+        .map_err(|error| UsageError::new(error.to_string()))?;
     Ok(checkpoint)
 }
 

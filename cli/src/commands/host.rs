@@ -83,7 +83,7 @@ impl Host {
                 let is_root = rustix::process::geteuid().is_root();
                 ensure!(
                     is_root,
-                    UsageError("--systemd needs root: run it with sudo".to_owned())
+                    UsageError::new("--systemd needs root: run it with sudo".to_owned())
                 );
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
@@ -203,12 +203,12 @@ fn existing_setup(config: &ConfigFile, start_mode: ServiceStart) -> ExistingSetu
 fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), UsageError> {
     let file = config.file().display();
     match start_mode {
-        ServiceStart::External => Err(UsageError(format!(
+        ServiceStart::External => Err(UsageError::new(format!(
             "--config is for migrating from a shared key to certificates, but {file} has no \
              cluster_key; omit --config"
         ))),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
-            Err(UsageError(format!(
+            Err(UsageError::new(format!(
                 "{file} belongs to a cluster with `insecure = true`: give that cluster a \
                  cluster_key first, or remove that setting to let this command replace the file"
             )))
@@ -234,7 +234,7 @@ fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
     let folder = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     Ok(folder
         .ok_or_else(|| {
-            UsageError("cannot find the home folder: specify a folder with --dir".to_owned())
+            UsageError::new("cannot find the home folder: specify a folder with --dir".to_owned())
         })?
         .join("convoy"))
 }

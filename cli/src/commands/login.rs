@@ -20,7 +20,7 @@ use crate::arguments::LoginArguments;
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
-        bail!(UsageError(
+        bail!(UsageError::new(
             "this token is for `convoy join`: ask an admin to create a login token with `convoy user add`"
                 .to_owned()
         ));
@@ -75,11 +75,11 @@ pub(super) fn read_token(argument: Option<&str>) -> anyhow::Result<Token> {
         let first = first.context("cannot read the token from standard input as UTF-8")?;
         line = first.unwrap_or_default();
         if line.is_empty() {
-            bail!(UsageError(
+            bail!(UsageError::new(
                 "a token is needed: pass it with --token, or on standard input".to_owned()
             ));
         }
     }
     line.parse()
-        .map_err(|error: convoy_access::InvalidToken| UsageError(error.to_string()).into())
+        .map_err(|error: convoy_access::InvalidToken| UsageError::new(error.to_string()).into())
 }

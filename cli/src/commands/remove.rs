@@ -39,7 +39,7 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     if addresses.is_empty() {
         ensure!(
             !arguments.force,
-            UsageError(
+            UsageError::new(
                 "--force only applies to a job in a bucket, such as s3://BUCKET/FOLDER/JOB"
                     .to_owned()
             )
@@ -48,11 +48,13 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     }
     ensure!(
         ids.is_empty(),
-        UsageError("specify either job ids or bucket addresses, not both".to_owned())
+        UsageError::new("specify either job ids or bucket addresses, not both".to_owned())
     );
     ensure!(
         !arguments.options.files,
-        UsageError("a script's output files are not stored in the bucket: omit --files".to_owned())
+        UsageError::new(
+            "a script's output files are not stored in the bucket: omit --files".to_owned()
+        )
     );
     bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)
@@ -71,7 +73,7 @@ fn remove(selection: Selection<'_>, options: &RemovalOptions) -> anyhow::Result<
     report.kept_outputs = KeptOutputs::new(selection, options);
     match &options.work_dir {
         Some(work_dir) => runs::remove(work_dir, selection, options, &mut report)?,
-        None if options.unfinished => bail!(UsageError(
+        None if options.unfinished => bail!(UsageError::new(
             "--unfinished needs --work-dir, or a bucket address".to_owned()
         )),
         None => block_on(cluster::remove(selection, options, &mut report))?,

@@ -99,7 +99,7 @@ async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
     let spec = JobSpec::from_masked_json(&job.jobs.spec(&job.id).await?.spec_json)?;
     ensure!(
         spec.python.is_some(),
-        UsageError(format!("{flag} requires a job with a Python script"))
+        UsageError::new(format!("{flag} requires a job with a Python script"))
     );
     Ok(spec)
 }
@@ -115,7 +115,7 @@ async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Re
     let shard = arguments.shard.or(failed_shard).unwrap_or(0);
     ensure!(
         shard < shards,
-        UsageError(format!(
+        UsageError::new(format!(
             "--shard {shard}: job {} only has data shards 0 to {}",
             job.id,
             shards - 1
@@ -254,7 +254,7 @@ fn check_step(
     let (id, first) = (&job.id, history.start + 1);
     ensure!(
         (first..=last).contains(&step),
-        UsageError(format!(
+        UsageError::new(format!(
             "--step {step}: only steps {first} to {last} of job {id} can be replayed"
         ))
     );

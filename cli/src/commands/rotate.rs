@@ -29,7 +29,7 @@ pub(super) async fn rotate_authority(
     let token = flags.caller()?.endpoints().credentials().token();
     ensure!(
         token.is_none_or(|token| token.kind() != TokenKind::Signed),
-        UsageError(
+        UsageError::new(
             "cannot rotate the certificate authority with a token from `convoy token`, which would become invalid during the rotation; use an admin's login".to_owned()
         )
     );

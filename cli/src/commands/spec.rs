@@ -121,7 +121,7 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
 fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.device_memory.is_some() {
         let message = "a script's memory use can't be estimated; remove --device-memory. To test whether the script fits on a GPU, run `convoy validate` with --gpus on a machine that has that GPU";
-        return Err(UsageError(message.to_owned()).into());
+        return Err(UsageError::new(message.to_owned()).into());
     }
     let checked = spec
         .data

@@ -51,7 +51,7 @@ fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<
         let reason = format!(
             "--track and --resume-or-start are not supported for a plain command; {PORTING_HINT}"
         );
-        return Err(UsageError(reason).into());
+        return Err(UsageError::new(reason).into());
     }
     let submission = CommandSubmission {
         spec,

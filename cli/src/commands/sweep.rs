@@ -43,7 +43,7 @@ struct Sweep<'a> {
 
 pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     if arguments.coordinators.is_named() && !arguments.submit {
-        return Err(UsageError(
+        return Err(UsageError::new(
             "a cluster was specified without --submit: add --submit to train the trials on it"
                 .to_owned(),
         )

@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
         let message = "`convoy top` needs a terminal; in scripts, use `convoy ps`, `convoy nodes` or `convoy events -f`";
-        return Err(UsageError(message.to_owned()).into());
+        return Err(UsageError::new(message.to_owned()).into());
     }
     let caller = arguments.coordinators.caller()?;
     let job = arguments.job.as_ref().map(ToString::to_string);

@@ -17,7 +17,7 @@ use super::exec::run_command;
 use crate::arguments::{ProcessCount, TorchrunArguments};
 
 pub(crate) fn torchrun(arguments: &TorchrunArguments) -> anyhow::Result<ExitCode> {
-    check(arguments).map_err(UsageError)?;
+    check(arguments).map_err(UsageError::new)?;
     print_notes(arguments);
     let mut command = CommandSpec::new(command_line(arguments));
     command.torchrun = true;

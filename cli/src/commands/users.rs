@@ -211,7 +211,7 @@ async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {
-        UsageError("cannot create a token because you are not logged in; run `convoy login` as an admin. A cluster that uses a shared key or no authentication does not support tokens; to create one that does, use `convoy cluster init`".to_owned())
+        UsageError::new("cannot create a token because you are not logged in; run `convoy login` as an admin. A cluster that uses a shared key or no authentication does not support tokens; to create one that does, use `convoy cluster init`".to_owned())
     })?)
 }
 

@@ -122,7 +122,7 @@ fn select_intervals(
     let steps = format_steps(history.start, newest);
     ensure!(
         history.start < step && step <= newest,
-        UsageError(format!(
+        UsageError::new(format!(
             "--step {step}: the checkpoints of job {id} cover only {steps}"
         ))
     );

@@ -44,14 +44,7 @@ fn problems<T>(parsed: Result<T, ConfigErrors>) -> Vec<String> {
     let Err(errors) = parsed else {
         return Vec::new();
     };
-    let summarize = |problem: &Problem| {
-        let location = problem.location.as_ref().unwrap();
-        format!(
-            "{}:{} {}: {}",
-            location.line, location.column, problem.path, problem.reason
-        )
-    };
-    errors.problems().iter().map(summarize).collect()
+    errors.summaries()
 }
 
 fn replace_once(source: &str, line: &str, replacement: &str) -> String {

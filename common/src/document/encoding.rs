@@ -3,7 +3,8 @@
 
 use std::borrow::Cow;
 
-use super::problem::{DocumentErrors, Problem, SourceLocation};
+use super::errors::{DocumentErrors, place_of_span};
+use crate::diagnostic::{Code, Diagnostic};
 
 /// The text of a file without its byte-order mark. `file_name` is only for messages.
 ///
@@ -46,12 +47,9 @@ impl EncodingError {
     fn into_errors(self, file_name: &str) -> DocumentErrors {
         let start = self.before.len();
         let text = self.before + &self.after;
-        let problem = Problem {
-            path: String::new(),
-            reason: self.reason,
-            note: Some("save it as UTF-8".to_owned()),
-            location: Some(SourceLocation::from_span(&text, start..start + 1)),
-        };
+        let problem = Diagnostic::error(Code::INVALID_SYNTAX, self.reason)
+            .hint("save it as UTF-8")
+            .at(place_of_span(&text, start..start + 1));
         DocumentErrors::new(file_name, vec![problem], 0)
     }
 }

@@ -2,6 +2,7 @@
 //! later.
 
 use super::key_path::KeyPath;
+use crate::diagnostic::{Code, Diagnostic, Place};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
 /// What to underline.
@@ -83,6 +84,17 @@ impl Finding {
             focus: Focus::Key,
             ..Self::value(path, reason)
         }
+    }
+
+    /// `key` is the one of its paths that `place` points at.
+    pub(super) fn into_diagnostic(self, mut place: Place, key: Option<String>) -> Diagnostic {
+        place.key = key.filter(|key| !key.is_empty());
+        let code = match self.focus {
+            Focus::Key => Code::UNKNOWN_KEY,
+            Focus::Value => Code::INVALID_VALUE,
+        };
+        let diagnostic = Diagnostic::error(code, self.reason);
+        diagnostic.hints(self.note).at(place)
     }
 
     pub fn note(mut self, note: impl Into<String>) -> Self {

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::problem::{DocumentErrors, Problem, SourceLocation};
+use super::errors::{DocumentErrors, place_of_span};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
 /// Converts the parser's errors. A recognised mistake replaces the errors that it causes: all of
@@ -24,36 +25,33 @@ pub(super) fn syntax_errors(
     let (mut problems, mut explained_lines) = (Vec::new(), BTreeSet::new());
     for error in errors.iter().take(MAX_SPEC_PROBLEMS) {
         let span = error.span().unwrap_or(0..0);
-        let location = SourceLocation::from_span(source, span.clone());
+        let place = place_of_span(source, span.clone());
         let line = line_around(source, span.start);
         match detect_decimal_comma(source, line.clone())
             .or_else(|| detect_windows_path(source, line))
         {
             Some(cause) => {
-                let is_first_on_line = explained_lines.insert(location.line);
+                let is_first_on_line = explained_lines.insert(place.line);
                 if is_first_on_line {
                     problems.push(cause);
                 }
             }
-            None => problems.push(Problem {
-                path: String::new(),
-                reason: error.message().to_owned(),
-                note: confusable_character_hint(&location.excerpt),
-                location: Some(location),
-            }),
+            None => {
+                let excerpt = place.excerpt.as_ref();
+                let hint = excerpt.and_then(|excerpt| confusable_character_hint(&excerpt.text));
+                let problem = Diagnostic::error(Code::INVALID_SYNTAX, error.message());
+                problems.push(problem.hints(hint).at(place));
+            }
         }
     }
     let omitted = errors.len().saturating_sub(MAX_SPEC_PROBLEMS);
     DocumentErrors::new(file_name, problems, omitted)
 }
 
-fn problem(source: &str, span: Range<usize>, reason: &str, note: String) -> Problem {
-    Problem {
-        path: String::new(),
-        reason: reason.to_owned(),
-        note: Some(note),
-        location: Some(SourceLocation::from_span(source, span)),
-    }
+fn problem(source: &str, span: Range<usize>, reason: &str, note: String) -> Diagnostic {
+    Diagnostic::error(Code::INVALID_SYNTAX, reason)
+        .hint(note)
+        .at(place_of_span(source, span))
 }
 
 fn line_around(source: &str, offset: usize) -> Range<usize> {
@@ -66,7 +64,7 @@ fn line_around(source: &str, offset: usize) -> Range<usize> {
     start..before.len() + after.iter().position(is_newline).unwrap_or(after.len())
 }
 
-fn detect_carriage_return(source: &str) -> Option<Problem> {
+fn detect_carriage_return(source: &str) -> Option<Diagnostic> {
     let mut offsets = source.match_indices('\r').map(|(offset, _)| offset);
     let offset = offsets.find(|offset| !source[offset + 1..].starts_with('\n'))?;
     Some(problem(
@@ -78,7 +76,7 @@ fn detect_carriage_return(source: &str) -> Option<Problem> {
     ))
 }
 
-fn detect_code_fence(source: &str) -> Option<Problem> {
+fn detect_code_fence(source: &str) -> Option<Diagnostic> {
     let mut start = 0;
     for line in source.split_inclusive('\n') {
         if line.trim_start().starts_with("```") {
@@ -95,7 +93,7 @@ fn detect_code_fence(source: &str) -> Option<Problem> {
 }
 
 /// Finds the key that the parser rejects as "recursion limit", which it does without a location.
-fn detect_deep_key(source: &str, errors: &[toml::de::Error]) -> Option<Problem> {
+fn detect_deep_key(source: &str, errors: &[toml::de::Error]) -> Option<Diagnostic> {
     let is_deep_key = |error: &toml::de::Error| error.message() == "recursion limit";
     if !errors.iter().any(is_deep_key) {
         return None;
@@ -133,7 +131,7 @@ fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str
 }
 
 /// Detects a value such as `0,001` or `-1,5`.
-fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
+fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Diagnostic> {
     /// Longer runs of digits are not quoted back in a hint.
     const MAX_DIGITS: usize = 20;
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
@@ -159,7 +157,7 @@ fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
 }
 
 /// Detects a double-quoted value with an unescaped backslash, such as `"C:\data"`.
-fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
+fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Diagnostic> {
     values(source, line).find_map(|(start, value)| {
         let text = value.strip_prefix('"')?.split('"').next()?;
         // Ignore escaped backslashes, which are valid. The span includes both quotes.
@@ -223,10 +221,10 @@ mod tests {
             ("name = \"a\"\r\nepochs = # was = 0,5\r\n", 2, "string"),
         ] {
             let errors = JobSpec::parse(text, "job.toml").unwrap_err();
-            let [problem] = errors.problems() else {
+            let [problem] = errors.diagnostics() else {
                 panic!("{errors}");
             };
-            assert_eq!(problem.location.as_ref().unwrap().line, line, "{errors}");
+            assert_eq!(problem.place.as_ref().unwrap().line, Some(line), "{errors}");
             assert!(errors.to_string().contains(expected), "{errors}");
         }
     }

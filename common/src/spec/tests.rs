@@ -77,14 +77,7 @@ pub(super) fn replaced(line: &str, replacement: &str) -> String {
 /// Formats each problem as `line:column path: reason`.
 fn problems(source: &str) -> Vec<String> {
     let errors = parse(source).unwrap_err();
-    let summarize = |problem: &Problem| {
-        let location = problem.location.as_ref().unwrap();
-        format!(
-            "{}:{} {}: {}",
-            location.line, location.column, problem.path, problem.reason
-        )
-    };
-    errors.problems().iter().map(summarize).collect()
+    errors.summaries()
 }
 
 #[track_caller]
@@ -155,10 +148,10 @@ job.toml:17:1: training.epochs: this key is missing
 #[test]
 fn unknown_model_lists_the_valid_names() {
     let errors = parse(&replaced("\"small_cnn\"", "\"vgg16\"")).unwrap_err();
-    assert_eq!(errors.problems()[0].reason, "unknown name \"vgg16\"");
+    assert_eq!(errors.diagnostics()[0].headline, "unknown name \"vgg16\"");
     assert_eq!(
-        errors.problems()[0].note.as_deref(),
-        Some("valid names: small_cnn, resnet18, resnet34, resnet50, resnet101, resnet152")
+        errors.diagnostics()[0].hints,
+        ["valid names: small_cnn, resnet18, resnet34, resnet50, resnet101, resnet152"]
     );
 }
 
@@ -279,7 +272,7 @@ fn reproducibility_is_bitwise_or_fast() {
     assert_eq!(mode("\"bitwise\""), Reproducibility::Bitwise);
     assert_eq!(mode("\"fast\""), Reproducibility::Fast);
     let errors = read("\"exact\"").unwrap_err();
-    assert_eq!(errors.problems()[0].path, "training.reproducibility");
+    assert_eq!(errors.keys()[0], "training.reproducibility");
 }
 
 #[test]
@@ -346,12 +339,12 @@ fn default_max_workers_is_capped_by_shards_and_batch() {
 #[test]
 fn batch_too_small_for_the_shards_is_rejected_with_a_hint() {
     let errors = parse(&replaced("global_batch = 128", "global_batch = 7")).unwrap_err();
-    let problem = &errors.problems()[0];
-    assert_eq!(problem.path, "training.global_batch");
+    let problem = &errors.diagnostics()[0];
+    assert_eq!(errors.keys()[0], "training.global_batch");
     let reason = "7 samples cannot be split into 4 data shards, because BatchNorm needs at least 2 samples per shard. The number of shards comes from training.data_shards";
-    assert_eq!(problem.reason, reason);
+    assert_eq!(problem.headline, reason);
     let note = "raise training.global_batch to 8 or more, or set training.data_shards and elastic.max_workers to 3 or fewer";
-    assert_eq!(problem.note.as_deref(), Some(note));
+    assert_eq!(problem.hints, [note]);
 }
 
 #[test]
@@ -406,7 +399,7 @@ fn problems_beyond_the_limit_are_only_counted() {
         .map(|number| format!("key-{number} = 1\n"))
         .collect();
     let errors = parse(&replaced("[model]", &format!("{lines}\n[model]"))).unwrap_err();
-    assert_eq!(errors.problems().len(), MAX_SPEC_PROBLEMS);
+    assert_eq!(errors.diagnostics().len(), MAX_SPEC_PROBLEMS);
     assert!(errors.to_string().ends_with("job.toml: 60 more not shown"));
 }
 
@@ -432,15 +425,11 @@ fn caret_is_aligned_in_long_multibyte_lines() {
         ),
     );
     let errors = parse(&source).unwrap_err();
-    let location = errors.problems()[0].location.clone().unwrap();
-    assert_eq!(
-        (location.line, location.column, location.excerpt_column),
-        (3, 1, 0)
-    );
-    assert_eq!(
-        (location.excerpt.chars().count(), location.width),
-        (120, 120)
-    );
+    let place = errors.diagnostics()[0].place.clone().unwrap();
+    let excerpt = place.excerpt.unwrap();
+    assert_eq!((place.line, place.column), (Some(3), Some(1)));
+    assert_eq!((excerpt.offset, excerpt.width), (0, 120));
+    assert_eq!(excerpt.text.chars().count(), 120);
 }
 
 #[test]
@@ -513,11 +502,7 @@ fn json_is_validated_like_toml() {
     json["training"]["epochs"] = 0.into();
     json["elastic"]["max_workers"] = 9.into();
     let errors = JobSpec::from_json(&json.to_string()).unwrap_err();
-    let paths: Vec<&str> = errors
-        .problems()
-        .iter()
-        .map(|problem| problem.path.as_str())
-        .collect();
+    let paths = errors.keys();
     assert_eq!(
         paths,
         [
@@ -572,13 +557,13 @@ fn check_parse_invariants(source: &str) -> Result<(), TestCaseError> {
     match parse(source) {
         Ok(spec) => prop_assert_eq!(spec.check(), Ok(())),
         Err(errors) => {
-            prop_assert!(!errors.problems().is_empty());
+            prop_assert!(!errors.diagnostics().is_empty());
             let lines: Vec<&str> = source.split('\n').collect();
-            for problem in errors.problems() {
-                let location = problem.location.as_ref().unwrap();
-                let line = lines.get(location.line - 1).copied().unwrap();
-                prop_assert!(location.column <= line.chars().count() + 1);
-                prop_assert!(location.width >= 1);
+            for problem in errors.diagnostics() {
+                let place = problem.place.as_ref().unwrap();
+                let line = lines[place.line.unwrap() as usize - 1];
+                prop_assert!(place.column.unwrap() as usize <= line.chars().count() + 1);
+                prop_assert!(place.excerpt.iter().all(|excerpt| excerpt.width >= 1));
             }
             prop_assert!(errors.to_string().starts_with("job.toml:"));
         }

@@ -5,6 +5,7 @@
 //! **Boundary:** conversions only; this crate knows nothing about connections or peers.
 
 pub mod command;
+pub mod diagnostic;
 pub mod epoch;
 pub mod exit;
 pub mod inputs;

@@ -21,7 +21,7 @@ pub fn not_finite_step(step: &NotFiniteStep, job: Option<&JobId>) -> v1::NotFini
         summary: step.summary.clone(),
         hint: step.hint.clone(),
         node_id: step.node.iter().map(ToString::to_string).collect(),
-        text: job.map_or_else(String::new, |job| step.describe(job)),
+        text: job.map_or_else(String::new, |job| step.diagnostic(job).to_string()),
     }
 }
 

@@ -7,7 +7,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_consensus::{MembershipChange, ProposalError, ReplicaId, Replicas};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
@@ -244,7 +244,7 @@ pub(super) fn on_command_applied(
     proposals: &mut Proposals,
 ) {
     let CoordinatorStep::RecordAddress { replica, reply } = step else {
-        let bug = InternalError::new("unexpected state while adding or removing a coordinator");
+        let bug = Diagnostic::bug("unexpected state while adding or removing a coordinator");
         return tracing::error!(?step, "{bug}");
     };
     match expect_done(result) {

@@ -39,7 +39,7 @@ mod stragglers;
 mod switch;
 mod workers;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::WorkerRef;
 use convoy_common::job_kind::JobKind;
 use convoy_state_machine::backups::{COPIES, healthy_holders};
@@ -283,7 +283,7 @@ impl LiveJob {
         }
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
-            let text = InternalError::new(format!(
+            let text = Diagnostic::bug(format!(
                 "the coordinator's update to the job was refused twice: {rejection}"
             ))
             .to_string();

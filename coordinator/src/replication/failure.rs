@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -34,7 +34,7 @@ impl FatalErrorHandler {
         let fatal_error_handler = self.clone();
         tokio::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-                let bug = InternalError::new(format!("the coordinator's {task_name} panicked"));
+                let bug = Diagnostic::bug(format!("the coordinator's {task_name} panicked"));
                 fatal_error_handler.fail(&bug.to_string());
             }
         })

@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use convoy_common::bug::InternalError;
 use convoy_common::config::WebhookConfig;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_stores::{PostError, post_json};
 use ring::hmac;
 use tokio::sync::oneshot;
@@ -47,7 +47,7 @@ pub(super) async fn send(config: &WebhookConfig, message: &Message) -> Result<()
     thread.map_err(|error| PostError::NoResponse(format!("cannot start a thread: {error}")))?;
     let panicked = |_| {
         Err(PostError::NoResponse(
-            InternalError::new("the request panicked").to_string(),
+            Diagnostic::bug("the request panicked").to_string(),
         ))
     };
     result.await.unwrap_or_else(panicked)

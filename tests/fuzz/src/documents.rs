@@ -74,18 +74,12 @@ fn assert_json_round_trip(spec: &JobSpec) {
 
 /// Errors must have a message, and refer only to lines that exist.
 fn check_errors(bytes: &[u8], errors: &SpecErrors) {
-    assert!(!errors.to_string().is_empty() && !errors.problems().is_empty());
+    assert!(!errors.to_string().is_empty() && !errors.diagnostics().is_empty());
     // Every line break contains this byte, whatever the encoding.
     let lines = bytes.split(|byte| *byte == b'\n').count();
-    for location in errors
-        .problems()
-        .iter()
-        .flat_map(|problem| &problem.location)
-    {
-        assert!(
-            (1..=lines).contains(&location.line),
-            "{location:?} of {lines}"
-        );
+    let places = errors.diagnostics().iter().flat_map(|error| &error.place);
+    for line in places.filter_map(|place| place.line) {
+        assert!((1..=lines).contains(&(line as usize)), "{line} of {lines}");
     }
 }
 

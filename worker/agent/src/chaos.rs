@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{JobId, WorkerRef};
 use convoy_process::{Child, Signal, force_exit};
 use convoy_proto::v1;
@@ -63,7 +63,7 @@ pub(crate) enum ChaosError {
     Disk(#[from] DiskError),
     #[error(
         "{}",
-        InternalError::new(format!("the thread that injects the disk fault failed: {}", .0))
+        Diagnostic::bug(format!("the thread that injects the disk fault failed: {}", .0))
     )]
     Thread(#[from] JoinError),
 }

@@ -15,8 +15,8 @@ use std::{env, fs};
 
 use anyhow::Context;
 use convoy_cleanup::OpenFolder;
-use convoy_common::bug::InternalError;
 use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, WorkerId, WorkerRef};
 use convoy_inputs::StagedCode;
@@ -104,7 +104,7 @@ impl SupervisedCommand {
         let worker = &assignment.worker;
         let rendezvous = assignment.rendezvous.clone();
         let rendezvous = rendezvous
-            .with_context(|| InternalError::new("the coordinator sent no rendezvous settings"))?;
+            .with_context(|| Diagnostic::bug("the coordinator sent no rendezvous settings"))?;
         let mut plan = Plan {
             worker: worker.clone(),
             rendezvous,

@@ -19,8 +19,8 @@ use std::{env, fs};
 
 use anyhow::Context;
 use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
-use convoy_common::bug::InternalError;
 use convoy_common::command::{RankFailure, Rendezvous, WORKING_FOLDER};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
@@ -102,7 +102,7 @@ fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
     // Ask for SIGTERM if the agent dies. Unlike SIGKILL, it leaves time to end the ranks.
     die_with_parent(parent, Signal::TERM)?;
     let plan: Plan = serde_json::from_str(plan)
-        .with_context(|| InternalError::new("cannot parse the command's launch settings"))?;
+        .with_context(|| Diagnostic::bug("cannot parse the command's launch settings"))?;
     let report = match run_ranks(&plan, parent)? {
         Outcome::Succeeded => return Ok(ExitCode::SUCCESS),
         Outcome::Failed(report) => report,
@@ -124,7 +124,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     let command = spec
         .command
         .as_ref()
-        .with_context(|| InternalError::new("the job spec has no command to run"))?;
+        .with_context(|| Diagnostic::bug("the job spec has no command to run"))?;
     if success_markers::has_job_succeeded(plan) {
         eprint_line("convoy: the command has already succeeded, so it does not run again");
         return Ok(Outcome::Succeeded);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::Rank;
 use convoy_common::listen::ExposedListenerError;
 
@@ -155,7 +155,7 @@ pub enum Failure {
     #[error("too many collective operations are in flight (limit: {limit})")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
-    #[error("{}", InternalError::new(format!(
+    #[error("{}", Diagnostic::bug(format!(
         "waited for unknown collective operation {ticket} ({submitted} submitted)"
     )))]
     ForeignTicket {
@@ -164,13 +164,13 @@ pub enum Failure {
         submitted: u64,
     },
     /// The source ranks of a copy are empty or not all in the group. The collective stays usable.
-    #[error("{}", InternalError::new(format!(
+    #[error("{}", Diagnostic::bug(format!(
         "cannot broadcast from ranks {holders:?} at world size {world}: the source ranks must be \
          a non-empty subset of the group"
     )))]
     InvalidHolders { holders: Vec<Rank>, world: u32 },
     /// A buffer violated the contract of `SharedBuffer`.
-    #[error("{}", InternalError::new(format!(
+    #[error("{}", Diagnostic::bug(format!(
         "the buffer of {operation} {message}"
     )))]
     InvalidBuffer {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::redaction::redacted_path;
 
 use crate::dataset::ImageShape;
@@ -165,7 +165,7 @@ pub enum DataError {
     /// A data thread panicked. Reported as an error so that the consumer does not hang.
     #[error(
         "{}",
-        InternalError::new(format!("a data loader thread panicked while {doing}: {message}"))
+        Diagnostic::bug(format!("a data loader thread panicked while {doing}: {message}"))
     )]
     Panicked {
         /// What the thread was doing.

@@ -34,7 +34,7 @@ pub use messages::{
     Input, Member, MemberList, NextGroup, Output, Report, RingEncryption, StartPoint, StateSource,
 };
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex, WorkerRef};
 
@@ -189,7 +189,7 @@ impl Membership {
         }
         let Some(own_index) = members.index_of(&self.worker) else {
             self.phase = Phase::Broken;
-            let reason = InternalError::new(format!(
+            let reason = Diagnostic::bug(format!(
                 "the worker group of attempt {attempt} (size {}) does not include {}",
                 members.world_size, self.worker
             ))

@@ -11,7 +11,7 @@
 //! **Invariant:** until the switch, the new attempt is not adopted and the running group is
 //! untouched. A `Stop` cancels the switch; a newer plan can't replace it once it is committed.
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex};
 
 use crate::phase::Phase;
@@ -65,7 +65,7 @@ impl Membership {
         }
         let own_index = next.members.index_of(&self.worker);
         if own_index.is_none() && !self.phase.has_group() {
-            let reason = InternalError::new(format!(
+            let reason = Diagnostic::bug(format!(
                 "the next worker group (attempt {attempt}, size {}) does not include {}, which is \
                  not in the current group either",
                 next.members.world_size, self.worker

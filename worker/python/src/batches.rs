@@ -10,7 +10,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{EpochIndex, Phase, Position, ShardIndex, StepIndex};
 use convoy_common::order::{SampleOrder, sample_hash};
 use convoy_data::{BatchRequest, Split};
@@ -321,5 +321,5 @@ impl Batches for ScriptBatches {
 }
 
 pub(crate) fn ended_early() -> EngineError {
-    EngineError::fatal(InternalError::new("the data pipeline ended early"))
+    EngineError::fatal(Diagnostic::bug("the data pipeline ended early"))
 }

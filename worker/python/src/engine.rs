@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_collective::{HostBuffer, ReduceOp};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
@@ -246,7 +246,7 @@ impl Engine for ScriptEngine {
 
     fn finish_profile(&mut self, trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
         let Some(profiler) = self.profiler.take() else {
-            return Err(EngineError::fatal(InternalError::new(
+            return Err(EngineError::fatal(Diagnostic::bug(
                 "the profiler was not started",
             )));
         };

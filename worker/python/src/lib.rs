@@ -40,7 +40,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_process::{Signal, die_with_parent};
 use convoy_runtime::{ReplayArguments, WorkerArguments};
 use pyo3::prelude::*;
@@ -137,7 +137,7 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     tasks.into_iter().for_each(|task| task());
     let result = session.join();
     exit_soon();
-    result.unwrap_or_else(|_| anyhow::bail!(InternalError::new("the session thread panicked")))
+    result.unwrap_or_else(|_| anyhow::bail!(Diagnostic::bug("the session thread panicked")))
 }
 
 /// Ends the process after `EXIT_TIMEOUT`, even if the script is still running or an exit handler

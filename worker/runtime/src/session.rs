@@ -18,7 +18,7 @@ use anyhow::{Context, bail};
 use convoy_checkpoint::{CheckpointError, Manifest};
 use convoy_client::{Link, LinkEvent, Reporter, WorkerSide};
 use convoy_collective::RingListener;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::stacks::ProcessStack;
 use convoy_engine::EngineLoader;
 use convoy_membership::Membership;
@@ -160,7 +160,7 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
         }
         LinkEvent::Lost { reason } | LinkEvent::Failed { reason } => bail!(reason),
         LinkEvent::Directive(_) => {
-            bail!(InternalError::new(
+            bail!(Diagnostic::bug(
                 "the coordinator sent a request before the session was open"
             ))
         }

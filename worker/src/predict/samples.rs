@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use anyhow::{Context, ensure};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::ImagesSpec;
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
@@ -110,9 +110,8 @@ impl Samples {
                 let readers =
                     Vec::from_iter(parts.map(|part| (part, scope.spawn(move || read(part)))));
                 let join = |(part, reader): (&[usize], thread::ScopedJoinHandle<'_, _>)| {
-                    let panicked = |_| {
-                        Err(InternalError::new("panicked while reading the sample").to_string())
-                    };
+                    let panicked =
+                        |_| Err(Diagnostic::bug("panicked while reading the sample").to_string());
                     reader
                         .join()
                         .unwrap_or_else(|_| Vec::from_iter(part.iter().map(panicked)))

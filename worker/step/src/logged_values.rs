@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** the sums are integers, so no mean depends on which member has which shard.
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::ShardIndex;
 use convoy_common::logged_values::MAX_LOGGED_NAMES;
 
@@ -121,7 +121,7 @@ impl LoggedNames {
         let lengths = all_reduce(lengths)?;
         let Some(first) = lengths.iter().position(|length| *length > 0) else {
             return Err(ReduceError(
-                InternalError::new("a worker logged new metrics but did not send their names")
+                Diagnostic::bug("a worker logged new metrics but did not send their names")
                     .to_string(),
             ));
         };

@@ -1,7 +1,7 @@
 //! The counters in the training state, which is identical on all workers of a job, and the check
 //! that each epoch uses every sample exactly once.
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::EpochIndex;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::timeline::BestEvaluation;
@@ -57,7 +57,7 @@ impl Accounting {
 
 /// A sample was missed or used twice in an epoch.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", InternalError::new(format!(
+#[error("{}", Diagnostic::bug(format!(
     "epoch {epoch} skipped or repeated samples: trained on {} samples (checksum {:016x}), but the \
      dataset has {} (checksum {:016x})",
     found.samples, found.hash_sum, expected.samples, expected.hash_sum

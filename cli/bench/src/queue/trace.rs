@@ -34,7 +34,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<TraceEntry>> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     read.with_context(|| format!("cannot read the trace {}", path.display()))?;
-    parse(&bytes).map_err(|error| UsageError(format!("{}: {error:#}", path.display())).into())
+    parse(&bytes).map_err(|error| UsageError::new(format!("{}: {error:#}", path.display())).into())
 }
 
 fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {

@@ -71,7 +71,7 @@ impl LaunchConfig {
         let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
             return match flags.rendezvous.is_given() {
-                true => Err(UsageError(
+                true => Err(UsageError::new(
                     "multi-node options need --nnodes: add --nnodes, with the number of nodes that run this command".to_owned(),
                 )
                 .into()),
@@ -84,9 +84,10 @@ impl LaunchConfig {
             (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
                 let hint = "add --rdzv-endpoint HOST, with the same HOST on every node";
-                return Err(
-                    UsageError(format!("{nodes} nodes need a rendezvous address: {hint}")).into(),
-                );
+                return Err(UsageError::new(format!(
+                    "{nodes} nodes need a rendezvous address: {hint}"
+                ))
+                .into());
             }
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
@@ -188,7 +189,7 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
                 .iter()
                 .map(|interface| format!("{} ({})", interface.name, interface.ip())),
         );
-        UsageError(format!(
+        UsageError::new(format!(
             "--local-addr {text} is neither an IP address nor an interface that has one; available interfaces: {}",
             available.join(", ")
         ))

@@ -187,7 +187,10 @@ fn choose_python(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<Option<
         return Ok(Some(find_python(options.python.as_deref())?));
     }
     let conflict = "--python conflicts with packages.file in the spec: remove one of them";
-    anyhow::ensure!(options.python.is_none(), UsageError(conflict.to_owned()));
+    anyhow::ensure!(
+        options.python.is_none(),
+        UsageError::new(conflict.to_owned())
+    );
     Ok(None)
 }
 
@@ -196,7 +199,7 @@ fn check_local_slots(options: &RunOptions, spec: &JobSpec) -> Result<(), UsageEr
         .workers
         .map_or(0, |workers| local_slots(spec, workers));
     if slots > MAX_SLOTS {
-        return Err(UsageError(format!(
+        return Err(UsageError::new(format!(
             "workers and spares need {slots} slots, but Convoy supports at most {MAX_SLOTS} per \
              machine; lower --workers or --spares, or use several nodes"
         )));

@@ -77,7 +77,7 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         Some(_) => "download them with `convoy fetch` and load them in the script's model()",
         None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
     };
-    Err(UsageError(format!(
+    Err(UsageError::new(format!(
         "a fork can't {change}. A fork continues from the original job's training state; to \
          start a new job from the weights alone, {hint}"
     ))
@@ -128,7 +128,7 @@ pub(super) fn check_freeze_epochs(
     if old_epoch == new_epoch || old_epoch.min(new_epoch) >= started_epochs {
         return Ok(());
     }
-    Err(UsageError(match old_epoch < started_epochs {
+    Err(UsageError::new(match old_epoch < started_epochs {
         true => "a fork can't change model.freeze_epochs after the backbone was unfrozen: fork an earlier checkpoint with --step".to_owned(),
         false => format!("a fork can't unfreeze the backbone in an epoch that the original job has already started; set model.freeze_epochs to {started_epochs} or more"),
     }))

@@ -36,7 +36,7 @@ struct InitialTokens {
 pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow::Result<ExitCode> {
     ensure!(
         !cluster.is_given(),
-        UsageError("--coordinator, --cluster, --cluster-key and --credentials only apply to an existing cluster: with `cluster init`, use --advertise, --name and --config instead".to_owned())
+        UsageError::new("--coordinator, --cluster, --cluster-key and --credentials only apply to an existing cluster: with `cluster init`, use --advertise, --name and --config instead".to_owned())
     );
     let mut host = Host::find(HostRole::Coordinator, &arguments.host)?;
     if host.existing == ExistingSetup::Nothing {
@@ -101,7 +101,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
         ensure!(
             // A recovery from a backup adds a suffix to the cluster's name.
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
-            UsageError(format!(
+            UsageError::new(format!(
                 "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; omit the flag, or create another cluster with --dir"
             ))
         );
@@ -111,7 +111,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
             "--admin {admin} cannot add a user to an existing cluster: omit it, and run `convoy user add {admin} --role admin`"
         );
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
-            Ok(first) => ensure!(first == admin.as_str(), UsageError(hint)),
+            Ok(first) => ensure!(first == admin.as_str(), UsageError::new(hint)),
             // Older builds did not write the file; rerunning their command must still work.
             Err(_) => eprint_line(format_args!(
                 "warning: {hint} if that user does not exist yet"

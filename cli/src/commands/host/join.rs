@@ -26,7 +26,7 @@ const WRONG_ROLE_MESSAGE: &str = "the coordinator sent credentials for the wrong
 pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     let token = read_token(arguments.token.as_deref())?;
     let TokenKind::Join(role) = token.kind() else {
-        bail!(UsageError("this token is for `convoy login`: create a join token with `convoy cluster token node`".to_owned()));
+        bail!(UsageError::new("this token is for `convoy login`: create a join token with `convoy cluster token node`".to_owned()));
     };
     check_flags(arguments, role)?;
     let mut host = Host::find(role, &arguments.host)?;
@@ -59,7 +59,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
         .iter()
         .find(|(_, owner, is_set)| *is_set && *owner != role)
     {
-        Some((flag, owner, _)) => Err(UsageError(format!(
+        Some((flag, owner, _)) => Err(UsageError::new(format!(
             "{flag} is for a {owner}, and this token is for a {role}: omit the flag, or use the command printed by `convoy cluster token {owner}`"
         ))),
         None => Ok(()),

@@ -17,7 +17,7 @@ use crate::arguments::{DEFAULT_PORT, HostOptions};
 
 pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> {
     match options.advertise.filter(IpAddr::is_unspecified) {
-        Some(address) => Err(UsageError(format!(
+        Some(address) => Err(UsageError::new(format!(
             "--advertise {address}: use an address that other hosts can reach"
         ))),
         None => Ok(()),
@@ -83,7 +83,7 @@ impl Host {
         let (id, file) = (config.id, self.config.file().display());
         ensure!(
             self.existing == ExistingSetup::Credentials,
-            UsageError(format!(
+            UsageError::new(format!(
                 "coordinator {id} can't change its address from {old} while migrating to certificates: omit --advertise and --listen, or edit {file}"
             ))
         );

@@ -84,7 +84,7 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
         }
         true | false => return Ok(is_script),
     };
-    Err(UsageError(problem.to_owned()))
+    Err(UsageError::new(problem.to_owned()))
 }
 
 /// Checks the script, writes its spec and prints the next steps.

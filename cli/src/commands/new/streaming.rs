@@ -22,7 +22,7 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
         let message = format!(
             "--stream is for URLs, but {data:?} is a local path: remove the flag, since local files are read in place"
         );
-        return Err(UsageError(message).into());
+        return Err(UsageError::new(message).into());
     }
     if arguments.no_stream || !is_remote(data) {
         return Ok(disk);

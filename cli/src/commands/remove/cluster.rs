@@ -12,7 +12,7 @@ use convoy_cli::formatting::count;
 use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
 use convoy_common::accounts::Role;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_NAMED_JOBS};
 use convoy_common::nearest;
@@ -222,7 +222,7 @@ impl NodeCleanup<'_> {
             // The agent may handle only the first jobs of a batch.
             ensure!(
                 (1..=batch.len()).contains(&cleaned.len()),
-                InternalError::new("the agent's reply does not match the requested jobs")
+                Diagnostic::bug("the agent's reply does not match the requested jobs")
             );
             for files in &cleaned {
                 report.add(Some(&self.node), files);

@@ -30,7 +30,7 @@ pub(super) fn read(
 ) -> anyhow::Result<SpecFile> {
     // `Some(Some(_))` is `--resume=JOB`.
     if !options.may_resume() || matches!(options.resume, Some(Some(_))) {
-        bail!(UsageError(format!(
+        bail!(UsageError::new(format!(
             "{address} is a job in a bucket: add --resume, without a job id, to continue it"
         )));
     }

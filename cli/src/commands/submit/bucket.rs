@@ -35,7 +35,7 @@ pub(super) async fn prepare(
 ) -> anyhow::Result<ControlFlow<ExitCode, Option<Lineage>>> {
     if spec.checkpoints.bucket.is_none() {
         let hint = "--resume-or-start needs checkpoints.folder to be in a bucket; to continue a job without a bucket, use `convoy resume JOB`";
-        ensure!(!arguments.resume_or_start, UsageError(hint.to_owned()));
+        ensure!(!arguments.resume_or_start, UsageError::new(hint.to_owned()));
         return Ok(Continue(None));
     }
     let (folder, mut earlier) = (arguments.spec.folder()?, None);

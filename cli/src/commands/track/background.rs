@@ -76,7 +76,7 @@ impl Exporter {
         let output = command.output().context("cannot start Python")?;
         let reason = String::from_utf8_lossy(&output.stderr);
         let message = format!("--track {}: {}", self.tracker.name(), reason.trim());
-        ensure!(output.status.success(), UsageError(message));
+        ensure!(output.status.success(), UsageError::new(message));
         Ok(convoy_files::probe_writable(&self.log_folder)?)
     }
 

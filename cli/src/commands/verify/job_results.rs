@@ -122,7 +122,7 @@ impl JobResults {
                 let steps = format_steps(trained.start, trained.end);
                 ensure!(
                     trained.start < step && step <= trained.end,
-                    UsageError(format!("--step {step}: job {id} has only trained {steps}"))
+                    UsageError::new(format!("--step {step}: job {id} has only trained {steps}"))
                 );
                 trained.around(step, arguments.steps)
             }

@@ -56,7 +56,7 @@ pub(super) async fn run(
             .is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
         ensure!(
             is_svg,
-            UsageError("--plot writes SVG: use a file name that ends with .svg".to_owned())
+            UsageError::new("--plot writes SVG: use a file name that ends with .svg".to_owned())
         );
         result_file::check("--plot", file)?;
     }

@@ -26,7 +26,7 @@ pub(super) const EPOCHS: u32 = 60;
 
 pub(super) fn no_job_error() -> anyhow::Error {
     let reason = "the scenario does not specify a job to run on this cluster; set job.spec to a job spec, or select a running job with --job";
-    UsageError(reason.to_owned()).into()
+    UsageError::new(reason.to_owned()).into()
 }
 
 /// Uploads the job's inputs as `convoy submit` does, and returns its spec as JSON.

@@ -41,7 +41,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
         let epochs = match &scenario.job.spec {
             Some(spec) if !spec.exists() => {
                 let reason = format!("job.spec: there is no file {}", spec.display());
-                return Err(UsageError(reason).into());
+                return Err(UsageError::new(reason).into());
             }
             Some(spec) => {
                 convoy_documents::read_unresolved::<JobSpec>(spec)?
@@ -60,7 +60,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     }
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
         let reason = "replace_disk deletes the files of nodes, so it works only on a cluster that the scenario starts; add a [cluster] section, and omit --attach and --job";
-        return Err(UsageError(reason.to_owned()).into());
+        return Err(UsageError::new(reason.to_owned()).into());
     }
     Ok(scenario)
 }
@@ -75,7 +75,7 @@ fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
     }
     let names = Vec::from_iter(BUILT_IN.iter().map(|(name, _)| *name)).join(", ");
     let path = path.display();
-    Err(UsageError(format!(
+    Err(UsageError::new(format!(
         "there is no scenario {path}: name a TOML file, or one of {names}"
     ))
     .into())
@@ -92,7 +92,7 @@ pub(super) fn check_reachable(
         (_, Some(at), Some(steps)) if at > steps => ("step", at, steps),
         _ => return Ok(()),
     };
-    Err(UsageError(format!(
+    Err(UsageError::new(format!(
         "the fault with at_{unit} = {at} would never happen: the job has {}; lower at_{unit}, or \
          raise job.epochs",
         count(end, unit)

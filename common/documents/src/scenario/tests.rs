@@ -44,12 +44,13 @@ fn check(line: &str, replacement: &str, expected: &[&str]) {
     let actual = match Scenario::parse(&VALID.replace(line, replacement), "chaos.toml") {
         Ok(_) => Vec::new(),
         Err(errors) => errors
-            .problems()
+            .diagnostics()
             .iter()
             .map(|problem| {
-                let location = problem.location.as_ref().unwrap();
-                let (line, column) = (location.line, location.column);
-                format!("{line}:{column} {}: {}", problem.path, problem.reason)
+                let place = problem.place.as_ref().unwrap();
+                let (line, column) = (place.line.unwrap(), place.column.unwrap());
+                let key = place.key.as_deref().unwrap_or_default();
+                format!("{line}:{column} {key}: {}", problem.headline)
             })
             .collect(),
     };

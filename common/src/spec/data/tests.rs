@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::*;
-use crate::spec::{HeldOutSplit, JobSpec, Problem, json_schema};
+use crate::spec::{HeldOutSplit, JobSpec, json_schema};
 
 /// A spec whose `[data]` table contains `data`, starting at line 6.
 fn source(data: &str) -> String {
@@ -45,17 +45,7 @@ fn read(data: &str) -> JobSpec {
 #[track_caller]
 fn check(data: &str, expected: &[&str]) {
     let errors = JobSpec::parse(&source(data), "job.toml").unwrap_err();
-    let summarize = |problem: &Problem| {
-        let location = problem.location.as_ref().unwrap();
-        format!(
-            "{}:{} {}: {}",
-            location.line, location.column, problem.path, problem.reason
-        )
-    };
-    assert_eq!(
-        errors.problems().iter().map(summarize).collect::<Vec<_>>(),
-        expected
-    );
+    assert_eq!(errors.summaries(), expected);
 }
 
 #[test]

@@ -12,14 +12,14 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 /// Line, column, reason and note of the spec's only problem.
-fn only_problem(bytes: &[u8]) -> (usize, usize, String, Option<String>) {
+fn only_problem(bytes: &[u8]) -> (u32, u32, String, Option<String>) {
     let errors = JobSpec::parse(bytes, "job.toml").unwrap_err();
-    let [problem] = errors.problems() else {
+    let [problem] = errors.diagnostics() else {
         panic!("{errors}");
     };
-    let location = problem.location.clone().unwrap();
-    let (reason, note) = (problem.reason.clone(), problem.note.clone());
-    (location.line, location.column, reason, note)
+    let place = problem.place.as_ref().unwrap();
+    let (reason, note) = (problem.headline.clone(), problem.hints.first().cloned());
+    (place.line.unwrap(), place.column.unwrap(), reason, note)
 }
 
 #[test]

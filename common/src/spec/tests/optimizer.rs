@@ -130,7 +130,7 @@ fn values_from_json_have_the_same_ranges() {
     spec.optimizer = Some(OptimizerSpec::new(OptimizerName::AdamW, 0.1));
     spec.optimizer.as_mut().unwrap().betas = Some([0.5, 2.0]);
     let errors = spec.check().unwrap_err();
-    assert_eq!(errors.problems()[0].path, "optimizer.betas[1]");
+    assert_eq!(errors.keys()[0], "optimizer.betas[1]");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn parse(keys: &str) -> Result<JobSpec, SpecErrors> {
 
 fn refused_keys(result: Result<JobSpec, SpecErrors>) -> Vec<String> {
     let errors = result.unwrap_err();
-    Vec::from_iter(errors.problems().iter().map(|problem| problem.path.clone()))
+    errors.keys()
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Generation, Rank, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -189,7 +189,7 @@ impl LiveJob {
         };
         let reported_rank = report.slice.rank;
         if rank != reported_rank {
-            let text = InternalError::new(format!(
+            let text = Diagnostic::bug(format!(
                 "{worker} reported a checkpoint slice of rank {reported_rank}, but its rank is \
                  {rank}"
             ))

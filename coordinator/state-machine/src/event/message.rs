@@ -158,7 +158,11 @@ pub(super) fn describe(
             "job {job} lost the last copy of its checkpoint of step {step}, on node {node}: {reason}"
         ),
         // The iterator yields at most one job, so this is a single description.
-        Fact::StepNotFinite(found) => subject.job.iter().map(|job| found.describe(job)).collect(),
+        Fact::StepNotFinite(found) => subject
+            .job
+            .iter()
+            .map(|job| found.diagnostic(job).to_string())
+            .collect(),
         Fact::WorkerSlow(slowness) => describe_slow_worker(worker, node, *slowness),
         Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),
         Fact::NodeJoined {

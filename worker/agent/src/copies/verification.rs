@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use convoy_checkpoint::{
     CheckpointError, Digest, SliceRecord, read_manifest, verify_slice, write_manifest,
 };
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::parse_manifest;
@@ -57,7 +57,7 @@ pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
 fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
     let checkpoint = copy
         .checkpoint
-        .with_context(|| InternalError::new("the request does not specify a checkpoint"))?;
+        .with_context(|| Diagnostic::bug("the request does not specify a checkpoint"))?;
     let folder = &PathBuf::from(&checkpoint.folder);
     let manifest = parse_manifest(checkpoint)?;
     // Prevent a deletion between verifying the slices and writing the manifest.

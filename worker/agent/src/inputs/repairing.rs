@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputKind, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
@@ -90,11 +90,11 @@ impl Inputs {
             RepairSubject::JobFiles { job, node } => {
                 let order = repair
                     .job_files
-                    .with_context(|| InternalError::new("the copy request has no job spec"))?;
+                    .with_context(|| Diagnostic::bug("the copy request has no job spec"))?;
                 let source = repair
                     .sources
                     .first()
-                    .with_context(|| InternalError::new("the copy request has no source node"))?;
+                    .with_context(|| Diagnostic::bug("the copy request has no source node"))?;
                 let report_cost = |measured| {
                     cost.get_or_init(|| measured);
                     self.changed.notify_one();

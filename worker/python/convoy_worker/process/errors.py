@@ -22,7 +22,7 @@ MAX_LISTED_NAMES = 5
 # The exception attribute that describes the sample that the dataset was reading.
 SAMPLE_ATTRIBUTE = "convoy_sample"
 
-# Must match the marker in `common/src/script_failure.rs`.
+# Must match the marker in `common/src/released_text.rs`.
 EXCEPTION_MARKER = "the script raised "
 # Replaces the marker if the script is not at fault.
 BUG_PREFIX = "internal error: Convoy raised "

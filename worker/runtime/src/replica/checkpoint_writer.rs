@@ -17,7 +17,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use convoy_checkpoint::probe::StorageMode;
 use convoy_checkpoint::{INHERITABLE_KEY, SliceIdentity, checkpoint_folder, write_slice};
 use convoy_collective::{AbortHandle, CollectiveError};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
 use convoy_engine::EngineError;
 use convoy_membership::DueCheckpoint;
@@ -35,10 +35,7 @@ use crate::write_retry::WriteRetry;
 pub(super) enum SaveError {
     #[error("could not start the thread that writes checkpoints: {0}")]
     NoThread(#[from] std::io::Error),
-    #[error(
-        "{}",
-        InternalError::new("the thread that writes checkpoints panicked")
-    )]
+    #[error("{}", Diagnostic::bug("the thread that writes checkpoints panicked"))]
     Panicked,
     /// The group was aborted during the wait for a checkpoint, which is still being written.
     #[error(transparent)]

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, Generation, Position, Rank};
 use convoy_engine::EngineError;
@@ -281,7 +281,7 @@ impl Training {
 fn missing_group_event(attempt: Attempt, generation: Generation) -> Event {
     Event::Membership(Input::CollectiveFailed {
         attempt,
-        reason: InternalError::new(format!(
+        reason: Diagnostic::bug(format!(
             "asked to train generation {generation} before joining a worker group"
         ))
         .to_string(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use anyhow::Context;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::{EpochPlan, part};
 use convoy_common::spec::DataSpec;
@@ -76,7 +76,7 @@ impl Batches {
         }
         let batches = self.sources.get_mut(&(source, shards));
         Ok(batches
-            .with_context(|| InternalError::new("the batch source is missing"))?
+            .with_context(|| Diagnostic::bug("the batch source is missing"))?
             .as_mut())
     }
 

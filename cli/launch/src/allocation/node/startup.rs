@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use convoy_access::Access;
 use convoy_cleanup::names::AGENT_LOG;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::NodeId;
 use convoy_common::spec::CheckpointSpec;
 use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
@@ -158,7 +158,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     };
     let founder = coordinators
         .first()
-        .with_context(|| InternalError::new("the run has no coordinator"))?;
+        .with_context(|| Diagnostic::bug("the run has no coordinator"))?;
     let awaited = match admission.is_late {
         true => endpoints(coordinators)?,
         false => endpoints(&coordinators[..1])?,

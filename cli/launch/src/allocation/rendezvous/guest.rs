@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use convoy_access::{Access, Role};
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -37,7 +37,7 @@ pub(super) async fn try_join(
             ),
         ),
         RendezvousPoint::SingleNode => {
-            bail!(InternalError::new(
+            bail!(Diagnostic::bug(
                 "a single-node run tried to join a rendezvous"
             ))
         }

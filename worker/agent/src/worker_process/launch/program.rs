@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
@@ -71,7 +71,7 @@ impl Program {
         let code = staged
             .code
             .as_ref()
-            .with_context(|| InternalError::new("the job's code was not copied to this node"))?;
+            .with_context(|| Diagnostic::bug("the job's code was not copied to this node"))?;
         let executable = python.executable.clone();
         let supervised =
             SupervisedCommand::prepare(context, inputs, assignment, folders, code, executable)

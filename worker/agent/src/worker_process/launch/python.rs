@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
-use convoy_common::bug::InternalError;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_packages::JobEnvironment;
@@ -67,7 +67,7 @@ impl JobPython {
             let code = staged
                 .code_files
                 .clone()
-                .with_context(|| InternalError::new("the job's code was not copied to this node"));
+                .with_context(|| Diagnostic::bug("the job's code was not copied to this node"));
             let task = inputs.staging_task(&assignment.worker.job);
             let installation = Installation {
                 context,
