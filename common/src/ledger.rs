@@ -18,8 +18,6 @@ use crate::sample_plan::{Batching, SamplePlan};
 use crate::skipped::SkippedSamples;
 use crate::spec::{ForkSpec, is_default};
 
-pub use recovery::RECOVERY_REASON;
-
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerGeneration {

@@ -8,10 +8,7 @@ use std::ops::Range;
 
 use super::Ledger;
 use crate::limits::MAX_EVALUATIONS;
-
-/// Prefix of the rollback reason of a generation that adopted a checkpoint. It is persisted and
-/// must not change.
-pub const RECOVERY_REASON: &str = "the cluster was recovered";
+use crate::released_text;
 
 impl Ledger {
     /// The epochs whose records may be missing because of a recovery.
@@ -27,7 +24,7 @@ impl Ledger {
             retained_steps = retained_steps.min(generation.start);
             furthest_step = furthest_step.max(generation.reached.unwrap_or_default());
             let reason = generation.restored.as_deref().unwrap_or_default();
-            if !reason.starts_with(RECOVERY_REASON) {
+            if !released_text::is_recovery(reason) {
                 continue;
             }
             // The gap runs from the last recorded epoch to the adopted checkpoint. It excludes an
