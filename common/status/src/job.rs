@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::job_kind::JobKind;
 use convoy_proto::v1;
+use convoy_wire::diagnostic::job_diagnostic;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -12,6 +13,7 @@ use crate::checkpoint::Checkpoint;
 use crate::command::CommandStatus;
 use crate::copy::{Copy, output_copies};
 use crate::data_wait::DataWait;
+use crate::diagnostic::Diagnostic;
 use crate::evaluation::Evaluation;
 use crate::gpus::JobGpus;
 use crate::input::{Input, Staging};
@@ -39,6 +41,9 @@ pub struct Job {
     /// A one-sentence explanation of the state. For a failed job, the last lines of a log may
     /// follow.
     pub reason: String,
+    /// `reason` with a code, and with its causes and hints apart. Absent from older versions.
+    #[serde(default)]
+    pub diagnostic: Option<Diagnostic>,
     /// The current generation (set of workers); 0 before the first.
     pub generation: u64,
     /// The maximum number of workers.
@@ -219,6 +224,7 @@ impl From<v1::JobView> for Job {
     #[expect(clippy::too_many_lines, reason = "one line for each field")]
     fn from(view: v1::JobView) -> Self {
         let state = view.state().into();
+        let diagnostic = job_diagnostic(&view).into();
         let unsaved = UnsavedWork::from_view(&view);
         let times = view.times.unwrap_or_default();
         let workers = workers(view.generation, view.workers);
@@ -242,6 +248,7 @@ impl From<v1::JobView> for Job {
             owner: crate::non_default(view.owner),
             state,
             reason: view.reason,
+            diagnostic: Some(diagnostic),
             generation: view.generation,
             workers_wanted: view.workers_wanted,
             scheduling: view.scheduling.map(Scheduling::from),
@@ -388,6 +395,14 @@ mod tests {
         ] {
             assert!(json[field].is_null(), "{field}");
         }
+    }
+
+    #[test]
+    fn json_of_a_released_version_is_read_without_a_diagnostic() {
+        let mut json = serde_json::to_value(Job::from(v1::JobView::default())).unwrap();
+        json.as_object_mut().unwrap().remove("diagnostic").unwrap();
+        let job: Job = serde_json::from_value(json).unwrap();
+        assert_eq!(job.diagnostic, None);
     }
 
     #[test]

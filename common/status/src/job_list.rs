@@ -37,6 +37,10 @@ pub struct JobSummary {
     /// A one-sentence explanation of the state.
     #[schema(example = "generation 3 trains with 4 workers: step 120 of 5000, epoch 1 of 40")]
     pub reason: String,
+    /// The code of the job's `diagnostic`; null if the leader runs an older version.
+    #[serde(default)]
+    #[schema(example = "running")]
+    pub reason_code: Option<String>,
     /// The first few warnings of the job.
     #[serde(default)]
     pub warnings: Vec<String>,
@@ -121,6 +125,7 @@ impl From<v1::JobSummary> for JobSummary {
             owner: crate::non_default(job.owner),
             state,
             reason: job.reason,
+            reason_code: crate::non_default(job.reason_code),
             warnings: job.warnings,
             workers_wanted: job.workers_wanted,
             scheduling: job.scheduling.map(Scheduling::from),

@@ -38,6 +38,7 @@ mod worker;
 pub use capacity::Capacity;
 pub use checkpoint::Checkpoint;
 pub use command::{CommandStatus, JobViewKind};
+pub use convoy_wire::diagnostic::job_diagnostic;
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use copy::Copy;
 pub use curve::{Curve, CurvePoint, LoggedValue, ValueCurve, ValuePoint};
