@@ -130,6 +130,19 @@ pub fn was_stopped_by_leader(description: &str) -> bool {
     description.starts_with(STOPPED_MARKER)
 }
 
+/// Whether a worker could not start because its disk is full, over quota or read-only: ENOSPC,
+/// EDQUOT, EROFS, or the input store's own check. Exit reports have only text.
+#[must_use]
+pub fn is_disk_error(reason: &str) -> bool {
+    let markers = [
+        "(os error 28)",
+        "(os error 122)",
+        "(os error 30)",
+        "don't fit on the disk",
+    ];
+    markers.iter().any(|marker| reason.contains(marker))
+}
+
 #[must_use]
 pub fn is_upload_failure(warning: &str) -> bool {
     warning.starts_with(UPLOAD_FAILURE_MARKER)
