@@ -10,14 +10,15 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{FolderClaim, owner_of};
 use convoy_cli::display::TransferBar;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_client::ClientError;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_common::limits::MAX_LOG_PART_BYTES;
 use convoy_common::owner::Adoption;
 use convoy_files::FileError;
 use convoy_inputs::Progress;
-use convoy_output::eprint_line;
 use convoy_replay::losses::{self, MAGIC, StepLosses};
 
 use crate::job_locator::LocatedJob;
@@ -186,10 +187,12 @@ impl LossReader {
             return answer.map(Some);
         };
         if self.absent_nodes.insert(node.clone()) {
-            eprint_line(format_args!(
-                "warning: node {node} is offline, so losses stored only on that node are \
-                 missing: {}",
-                one_line(message)
+            emit(&Diagnostic::warning(
+                Code::INCOMPLETE_FILES,
+                format!(
+                    "node {node} is offline, so losses stored only on that node are missing: {}",
+                    one_line(message)
+                ),
             ));
         }
         Ok(None)
@@ -257,8 +260,9 @@ impl Decoder {
 
     fn give_up(&mut self, reason: &str) {
         let name = one_line(&self.name);
-        eprint_line(format_args!(
-            "warning: the rest of {name} was skipped: {reason}"
+        emit(&Diagnostic::warning(
+            Code::INCOMPLETE_FILES,
+            format!("the rest of {name} was skipped: {reason}"),
         ));
         self.is_damaged = true;
     }
@@ -280,6 +284,7 @@ mod tests {
             operation: "read the recorded losses",
             code: FAILED_PRECONDITION.into(),
             message: "node a is not connected".to_owned(),
+            diagnostic: None,
             may_have_run: false,
         };
         let mut reader = LossReader::default();

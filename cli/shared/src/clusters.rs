@@ -12,8 +12,9 @@ use anyhow::{Context, bail};
 use convoy_access::tls::{Authority, Credentials, Identity};
 use convoy_access::tokens::KeyTokens;
 use convoy_access::{ClusterKey, TOKEN_VARIABLE, Token};
-use convoy_client::{CoordinatorAddress, Endpoints};
+use convoy_client::{CoordinatorAddress, DEFAULT_ADDRESS, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::nearest;
 
 use crate::failure::UsageError;
@@ -69,9 +70,11 @@ pub(crate) fn endpoints(
         )?)
     } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_login_token) {
         let token = token.to_string_lossy().parse();
-        credentials.with_token(
-            token.map_err(|error| UsageError::new(format!("{TOKEN_VARIABLE}: {error}")))?,
-        )
+        credentials.with_token(token.map_err(|error| {
+            let diagnostic =
+                Diagnostic::error(Code::ACCESS_DENIED, format!("{TOKEN_VARIABLE}: {error}"));
+            UsageError(diagnostic.hint(format!("to use your saved login, unset {TOKEN_VARIABLE}")))
+        })?)
     } else if !has_explicit_key && let Some(file) = stored_token_file() {
         credentials
             .with_token(read_token_file(&file)?)
@@ -109,11 +112,12 @@ pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
     let token = read
         .map_err(anyhow::Error::new)
         .and_then(|_| Ok(text.parse()?));
-    token.with_context(|| {
-        format!(
-            "cannot use the token in {}; run `convoy login` to store a new one",
-            path.display()
-        )
+    token.map_err(|error| {
+        let headline = format!("cannot use the token in {}", path.display());
+        let diagnostic = Diagnostic::error(Code::ACCESS_DENIED, headline).cause(error);
+        diagnostic
+            .hint("run `convoy login` to store a new one")
+            .into()
     })
 }
 
@@ -137,9 +141,12 @@ fn resolve_target(
         (None, name) => (None, name),
     };
     let mut target = match (coordinators, name) {
-        (Some(_), Some(_)) => bail!(UsageError::new(format!(
-            "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
-        ))),
+        (Some(_), Some(_)) => bail!(
+            UsageError::new(format!(
+                "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set"
+            ))
+            .hint("unset one of them")
+        ),
         (Some(coordinators), None) => without_credentials(coordinators),
         (None, Some(name)) => file()?.cluster(&name)?,
         (None, None) => match file()?.default_cluster() {
@@ -155,9 +162,6 @@ fn resolve_target(
     };
     Ok(target)
 }
-
-/// Used when no cluster is selected.
-const DEFAULT_ADDRESS: &str = "http://127.0.0.1:7700";
 
 /// Whether `endpoints` is the localhost address used when no cluster is selected.
 #[must_use]
@@ -199,10 +203,12 @@ impl Configuration {
         }
         let names = self.clusters.clusters.keys().map(String::as_str);
         let hint = match nearest(name, names.clone()) {
-            Some(suggestion) => format!("; did you mean {suggestion}?"),
-            None if names.len() == 0 => "; no clusters are configured".to_owned(),
+            Some(suggestion) => format!("did you mean {suggestion}?"),
+            None if names.len() == 0 => {
+                "no clusters are configured; add one with `convoy login ADDRESS`".to_owned()
+            }
             None => format!(
-                "; configured clusters: {}",
+                "configured clusters: {}",
                 names.collect::<Vec<_>>().join(", ")
             ),
         };
@@ -210,9 +216,10 @@ impl Configuration {
             Some("") => "~/.config/convoy/config.toml".to_owned(),
             Some(_) | None => self.file.display().to_string(),
         };
-        Err(UsageError::new(format!(
-            "there is no cluster {name:?} in {file}{hint}"
-        )))
+        let headline = format!("there is no cluster {name:?} in {file}");
+        Err(UsageError(
+            Diagnostic::error(Code::NO_CLUSTER, headline).hint(hint),
+        ))
     }
 
     fn default_cluster(mut self) -> Option<ClusterConfig> {
@@ -347,7 +354,7 @@ mod tests {
         };
         assert!(
             resolve(&ClusterSelection::default(), &both)
-                .ends_with("are both set: unset one of them")
+                .ends_with("are both set; unset one of them")
         );
     }
 

@@ -26,11 +26,20 @@ pub use token::is_clock_skew;
 
 use std::time::Duration;
 
+use tonic::Status;
+
 /// Carries the client's proof.
 const AUTH_HEADER: &str = "convoy-auth";
 
 /// Marks a request that a follower should forward to the leader.
 pub const FORWARD_HEADER: &str = "convoy-forward";
+
+/// Carries the encoded `v1::Diagnostic` of a request that the leader rejected.
+pub const DIAGNOSTIC_HEADER: &str = "convoy-diagnostic-bin";
+
+/// Carries the advice for a caller who was denied access. This crate does not know the protobuf
+/// messages, so it can't send a whole diagnostic.
+pub const ADVICE_HEADER: &str = "convoy-advice";
 
 /// Sent to users after the cluster's certificate authority has been replaced. Holds the fingerprint
 /// of the only authority to trust from now on.
@@ -45,3 +54,13 @@ const CLOCK_SKEW_HEADER: &str = "convoy-clocks-differ";
 /// The largest accepted difference between a proof's timestamp and the server's clock. This is also
 /// the window in which a captured call can be replayed. Kerberos uses the same bound.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
+
+/// Adds [`ADVICE_HEADER`] to `status`, unless `advice` is empty.
+pub(crate) fn with_advice(mut status: Status, advice: &str) -> Status {
+    if !advice.is_empty()
+        && let Ok(value) = advice.parse()
+    {
+        status.metadata_mut().insert(ADVICE_HEADER, value);
+    }
+    status
+}

@@ -52,6 +52,9 @@ struct DiscoveryState {
     timeout_multiplier: u32,
 }
 
+/// Used when no cluster is selected.
+pub const DEFAULT_ADDRESS: &str = "http://127.0.0.1:7700";
+
 /// A list of coordinator addresses is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEndpoints {

@@ -1,14 +1,22 @@
 //! Errors of calls to, and sessions with, the coordinators.
 
+mod diagnostic;
+
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
 use convoy_common::address::CoordinatorAddress;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_wire::sources::with_sources;
 use tonic::{Code, Status};
 
 use crate::failures::EndpointFailures;
+
+pub(crate) use diagnostic::{explain_older_build, explain_unimplemented};
+
+const MAY_HAVE_RUN: &str = ". The request may still have taken effect";
+const START_ADVICE: &str = "start one there, or specify the address of a running cluster";
 
 /// A call or session failed.
 #[derive(Debug, thiserror::Error)]
@@ -17,13 +25,15 @@ pub enum ClientError {
     #[error("{0}")]
     Unreachable(Box<UnreachableError>),
     /// The coordinator rejected the request.
-    #[error("the coordinator at {address} refused to {operation}: {message}{}", earlier_attempt_note(*.may_have_run))]
+    #[error("{}{}", refusal(address, operation, message), earlier_attempt_note(*.may_have_run))]
     Rejected {
         address: CoordinatorAddress,
         /// For example "submit the job" or "open an agent session".
         operation: &'static str,
         code: Code,
         message: String,
+        /// The parts of `message`, if the coordinator sent them. Released ones don't.
+        diagnostic: Option<Box<Diagnostic>>,
         /// The request changes state, and an earlier attempt may have reached a leader whose
         /// response was lost.
         may_have_run: bool,
@@ -72,29 +82,34 @@ pub struct UnreachableError {
     pub failures: Vec<EndpointFailures>,
 }
 
+impl UnreachableError {
+    fn headline(&self) -> String {
+        let endpoints = self.endpoints.replace(',', ", ");
+        let (timeout, operation) = (self.timeout.as_millis(), self.operation);
+        if self.none_listening {
+            return format!("cannot {operation}: no coordinator is listening at {endpoints}");
+        }
+        let problem = if self.is_leaderless {
+            "no leader could be found"
+        } else {
+            "no coordinator could be reached"
+        };
+        format!("{problem} at {endpoints} to {operation} (tried for {timeout} ms)")
+    }
+}
+
 impl fmt::Display for UnreachableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let endpoints = self.endpoints.replace(',', ", ");
+        f.write_str(&self.headline())?;
         if self.none_listening {
-            let operation = self.operation;
-            return write!(
-                f,
-                "cannot {operation}: no coordinator is listening at {endpoints}; start one there, or specify the address of a running cluster"
-            );
+            return write!(f, "; {START_ADVICE}");
         }
-        if self.is_leaderless {
-            write!(f, "no leader could be found at {endpoints}")?;
-        } else {
-            write!(f, "no coordinator could be reached at {endpoints}")?;
-        }
-        let (timeout, operation) = (self.timeout.as_millis(), self.operation);
-        write!(f, " to {operation} (tried for {timeout} ms)")?;
         for (index, endpoint) in self.failures.iter().enumerate() {
             let separator = if index == 0 { ": " } else { "; " };
             write!(f, "{separator}{endpoint}")?;
         }
         if self.may_have_run {
-            f.write_str(". The request may still have taken effect")?;
+            f.write_str(MAY_HAVE_RUN)?;
         }
         Ok(())
     }
@@ -125,6 +140,7 @@ impl ClientError {
                 operation,
                 code: status.code(),
                 message,
+                diagnostic: diagnostic::from_status(status).map(Box::new),
                 may_have_run: false,
             }
         }
@@ -182,6 +198,10 @@ impl ClientError {
 #[must_use]
 pub fn is_connection_loss(status: &Status) -> bool {
     status.source().is_some() || matches!(status.code(), Code::Unavailable | Code::Cancelled)
+}
+
+fn refusal(address: &CoordinatorAddress, operation: &str, reason: &str) -> String {
+    format!("the coordinator at {address} refused to {operation}: {reason}")
 }
 
 fn earlier_attempt_note(may_have_run: bool) -> &'static str {

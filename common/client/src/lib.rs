@@ -54,7 +54,7 @@ pub use connection::Connection;
 pub use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 pub use convoy_wire::scheduling::{parse_limits, parse_request};
 pub use coordinators::CoordinatorsClient;
-pub use endpoints::{Endpoints, InvalidEndpoints};
+pub use endpoints::{DEFAULT_ADDRESS, Endpoints, InvalidEndpoints};
 pub use error::{ClientError, UnreachableError, is_connection_loss};
 pub use events::{EventBatch, EventReader, EventsFrom};
 pub use failures::EndpointFailures;

@@ -4,9 +4,9 @@
 use convoy_common::ids::{JobId, NodeId};
 use convoy_proto::v1;
 use prost::Message;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
-use crate::error::ClientError;
+use crate::error::{ClientError, explain_older_build};
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
 /// Each worker process writes one file. The limit keeps a faulty agent from sending pages forever.
@@ -79,10 +79,7 @@ impl JobsClient {
         let read = |connection| async {
             match stub(connection).read_losses(request.clone()).await {
                 Ok(response) => parse(response.into_inner().bytes).map(Response::new),
-                Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
-                    "the coordinators run an older version; upgrade them",
-                )),
-                Err(status) => Err(status),
+                Err(status) => Err(explain_older_build(status)),
             }
         };
         let operation = "read the recorded losses";

@@ -3,9 +3,8 @@
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_proto::v1::outputs_client::OutputsClient as Stub;
-use tonic::{Code, Status};
 
-use crate::error::ClientError;
+use crate::error::{ClientError, explain_older_build};
 use crate::jobs::{CALL_TIMEOUT, JobsClient};
 
 impl JobsClient {
@@ -49,11 +48,4 @@ impl JobsClient {
         let operation = "read the job's files";
         self.caller.query(operation, CALL_TIMEOUT, read).await
     }
-}
-
-fn explain_older_build(status: Status) -> Status {
-    if status.code() == Code::Unimplemented {
-        return Status::unimplemented("the coordinators run an older version; upgrade them");
-    }
-    status
 }

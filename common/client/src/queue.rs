@@ -5,10 +5,10 @@ use convoy_common::scheduling::{Priority, WorkerRange};
 use convoy_common::user_limits::UserLimits;
 use convoy_proto::v1;
 use convoy_proto::v1::queue_client::QueueClient as Stub;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::caller::Origin;
-use crate::error::ClientError;
+use crate::error::{ClientError, explain_unimplemented};
 use crate::jobs::{CALL_TIMEOUT, JobsClient};
 
 impl JobsClient {
@@ -151,21 +151,17 @@ impl JobsClient {
 }
 
 fn add_upgrade_hint(status: Status) -> Status {
-    explain_unimplemented(
+    explain_unsupported(
         status,
         "worker ranges, priorities, required labels or quotas",
     )
 }
 
 fn add_limits_hint(status: Status) -> Status {
-    explain_unimplemented(status, "command jobs, limits or usage history")
+    explain_unsupported(status, "command jobs, limits or usage history")
 }
 
-fn explain_unimplemented(status: Status, features: &str) -> Status {
-    if status.code() != Code::Unimplemented {
-        return status;
-    }
-    Status::unimplemented(format!(
-        "this coordinator's version does not support {features}; upgrade the coordinators"
-    ))
+fn explain_unsupported(status: Status, features: &str) -> Status {
+    let problem = format!("this coordinator's version does not support {features}");
+    explain_unimplemented(status, &problem, "upgrade the coordinators")
 }

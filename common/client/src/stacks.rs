@@ -4,9 +4,8 @@ use convoy_common::ids::JobId;
 use convoy_common::stacks::StackGroup;
 use convoy_proto::v1;
 use convoy_wire::stacks::parse_stack_group;
-use tonic::{Code, Status};
 
-use crate::error::ClientError;
+use crate::error::{ClientError, explain_older_build};
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
 /// The stack traces of a job's live workers and their data loaders, grouped by identical stack.
@@ -27,12 +26,8 @@ impl JobsClient {
             job_id: job.to_string(),
         };
         let read = |connection| async {
-            match stub(connection).stacks(request.clone()).await {
-                Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
-                    "the coordinators run an older version; upgrade them",
-                )),
-                result => result,
-            }
+            let response = stub(connection).stacks(request.clone()).await;
+            response.map_err(explain_older_build)
         };
         let operation = "read the stack traces";
         let reply = self.caller.query(operation, CALL_TIMEOUT, read).await?;

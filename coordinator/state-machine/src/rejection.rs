@@ -1,7 +1,7 @@
-//! The errors with which the state machine rejects commands. Each carries the given and the
-//! expected values.
+//! The errors with which the state machine rejects commands, with the given and expected values.
 
 mod checks;
+mod diagnostic;
 mod stale;
 mod storage;
 mod wording;
@@ -40,7 +40,7 @@ pub enum Rejection {
         worker: WorkerId,
         workers: usize,
     },
-    #[error("job {job} does not belong to user {user}: ask its owner or an admin")]
+    #[error("job {job} does not belong to user {user}: {}", self.advice())]
     NotOwner { job: JobId, user: UserName },
     #[error(transparent)]
     Account(AccountError),
@@ -64,21 +64,21 @@ pub enum Rejection {
         given: u64,
         newest: u64,
     },
-    #[error("too many unfinished jobs (limit: {open}): wait for one to end or cancel one")]
+    #[error("too many unfinished jobs (limit: {open}): {}", self.advice())]
     TooManyOpenJobs { open: usize },
     #[error(transparent)]
     Storage(StorageLimit),
     #[error("job {job} has already ended ({phase})")]
     JobOver { job: JobId, phase: PhaseName },
-    #[error("job {job} is {phase}: wait for it to end, or cancel it with `convoy cancel {job}`")]
+    #[error("job {job} is {phase}: {}", self.advice())]
     JobNotOver { job: JobId, phase: PhaseName },
-    #[error("job {job} was removed: submit its spec again to run it from the start")]
+    #[error("job {job} was removed: {}", self.advice())]
     JobRemoved { job: JobId },
     #[error("a plain command has a fixed number of workers and can't be resized; {PORTING_HINT}")]
     CommandNotResizable,
     #[error("job {job} can't be paused, because it was not submitted with --resumable")]
     CommandNotResumable { job: JobId },
-    #[error("{user} may only use priorities up to {max}: ask an admin to run `convoy limit set`")]
+    #[error("{user} may only use priorities up to {max}: {}", self.advice())]
     PriorityNotAllowed { user: UserName, max: Priority },
     #[error("job {job} is {phase}, not {wanted}")]
     WrongPhase {
@@ -86,9 +86,7 @@ pub enum Rejection {
         phase: PhaseName,
         wanted: PhaseName,
     },
-    #[error(
-        "job {job} has {workers}: pause or cancel it before restarting it from step 0", workers = count_workers(*workers)
-    )]
+    #[error("job {job} has {workers}: {}", self.advice(), workers = count_workers(*workers))]
     JobHasWorkers { job: JobId, workers: usize },
 
     #[error("{field} must be {min} to {max} bytes long (got {bytes})")]
@@ -102,12 +100,14 @@ pub enum Rejection {
         max: usize,
     },
     #[error(
-        "job {job} has {annotations} annotations (the limit is {MAX_ANNOTATIONS}): remove one first"
+        "job {job} has {annotations} annotations (the limit is {MAX_ANNOTATIONS}): {}",
+        self.advice()
     )]
     TooManyAnnotations { job: JobId, annotations: usize },
 
     #[error(
-        "this feature needs cluster version {needed} (current version: {committed}); upgrade any coordinator that runs an older release"
+        "this feature needs cluster version {needed} (current version: {committed}); {}",
+        self.advice()
     )]
     ClusterVersionNeeded {
         needed: ClusterVersion,
@@ -124,7 +124,8 @@ pub enum Rejection {
         known: ClusterVersion,
     },
     #[error(
-        "coordinator {replica} (build {build}) supports cluster version {supports}, not {needed}: upgrade it first"
+        "coordinator {replica} (build {build}) supports cluster version {supports}, not \
+         {needed}: {}", self.advice()
     )]
     ReplicaTooOld {
         replica: ReplicaId,
@@ -133,10 +134,10 @@ pub enum Rejection {
         needed: ClusterVersion,
     },
     #[error(
-        "cannot add coordinator {replica}: the cluster already has {replicas} coordinators (the limit is {MAX_REPLICAS}); remove one first"
+        "cannot add coordinator {replica}: the cluster already has {replicas} coordinators (the \
+         limit is {MAX_REPLICAS}); {}", self.advice()
     )]
     TooManyReplicas { replica: ReplicaId, replicas: usize },
-
     #[error("node {node} has {labels} labels (the limit is {MAX_LABELS})")]
     TooManyLabels { node: NodeId, labels: usize },
     #[error(
@@ -161,16 +162,15 @@ pub enum Rejection {
     #[error("worker {worker} of job {job} can't be replaced while it is still running")]
     #[serde(rename = "WorkerLives")]
     WorkerIsLive { job: JobId, worker: WorkerId },
-    #[error("the agent of node {node} is still connected: drain the node and stop its agent first")]
+    #[error("the agent of node {node} is still connected: {}", self.advice())]
     #[serde(rename = "NodeIsHeard")]
     NodeIsAlive { node: NodeId },
     #[error(
-        "node {node} is lost, but the coordinator is still removing {workers} from it; try again in a few seconds", workers = count_workers(*workers)
+        "node {node} is lost, but the coordinator is still removing {workers} from it; {}",
+        self.advice(), workers = count_workers(*workers)
     )]
     NodeHasWorkers { node: NodeId, workers: usize },
-    #[error(
-        "node {node} has the only copy of {copies}: start its agent and run `convoy drain {node} --wait`, or accept the loss with `convoy forget {node} --force`"
-    )]
+    #[error("node {node} has the only copy of {copies}: {}", self.advice())]
     NodeHasLastCopies {
         node: NodeId,
         copies: CheckpointList,

@@ -89,6 +89,7 @@ mod tests {
             operation: "disturb the node",
             code,
             message: "there is no such worker".to_owned(),
+            diagnostic: None,
             may_have_run,
         };
         let lost = ClientError::ConnectionLost {

@@ -17,23 +17,16 @@ const PROOF_BYTES: usize = 32;
 /// Why a call's proof was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeyProofError {
-    #[error(
-        "the request was not signed with the cluster key; pass this cluster's key with \
-         --cluster-key FILE"
-    )]
+    #[error("the request was not signed with the cluster key; {}", self.advice())]
     Missing,
-    #[error(
-        "the request's cluster key signature is malformed; run the same version of Convoy on \
-         both ends"
-    )]
+    #[error("the request's cluster key signature is malformed; {}", self.advice())]
     Malformed,
-    #[error(
-        "the caller's cluster key does not match this cluster's: give both ends the same --cluster-key FILE"
-    )]
+    #[error("the caller's cluster key does not match this cluster's: {}", self.advice())]
     WrongKey,
     #[error(
-        "the caller's clock is {skew_s} s {direction} this host's, but the limit is {} s: synchronize the clocks of both hosts (NTP)",
-        MAX_CLOCK_SKEW.as_secs()
+        "the caller's clock is {skew_s} s {direction} this host's, but the limit is {} s: {}",
+        MAX_CLOCK_SKEW.as_secs(),
+        self.advice()
     )]
     ClockSkew {
         skew_s: u64,
@@ -43,11 +36,21 @@ pub(super) enum KeyProofError {
 
 impl KeyProofError {
     pub(super) fn status(&self) -> Status {
-        match self {
+        let status = match self {
             Self::Missing | Self::Malformed | Self::WrongKey => {
                 Status::unauthenticated(self.to_string())
             }
             Self::ClockSkew { .. } => clock_skew_status(self.to_string()),
+        };
+        super::with_advice(status, self.advice())
+    }
+
+    fn advice(&self) -> &'static str {
+        match self {
+            Self::Missing => "pass this cluster's key with --cluster-key FILE",
+            Self::Malformed => "run the same version of Convoy on both ends",
+            Self::WrongKey => "give both ends the same --cluster-key FILE",
+            Self::ClockSkew { .. } => "synchronize the clocks of both hosts (NTP)",
         }
     }
 }

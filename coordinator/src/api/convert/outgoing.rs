@@ -1,73 +1,28 @@
 //! Converts errors, directives and job views to the protobuf messages sent to agents, workers and
 //! clients. Worker tokens and ring keys are left empty here; `session::secrets` fills them in.
 
+mod errors;
+
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::NodeId;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::worker_directive::Directive as ToWorker;
-use convoy_state_machine::Rejection;
 use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::records::{ClassResult, Evaluation};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{DataWait, RecoveryPoint, RingView, StallView, WorkerView};
 use convoy_wire as common_wire;
-use convoy_wire::redirect::Redirect;
-use tonic::Status;
+use convoy_wire::diagnostic::diagnostic;
 
 use super::copies::manifest;
 use super::groups::{prepare, prepare_next};
 use super::progress::progress;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::api::removals;
-use crate::leader::{AgentDirective, DesiredWorker, LeaderError, NumberedView, WorkerDirective};
+use crate::leader::{AgentDirective, DesiredWorker, NumberedView, WorkerDirective};
 
-/// Maps an error of the leader loop to a gRPC status, whose code tells clients whether to retry.
-pub(in crate::api) fn status(error: &LeaderError) -> Status {
-    let text = error.to_string();
-    match error {
-        LeaderError::NotLeader { leader } => {
-            let leader = leader.clone();
-            Redirect { leader }.status()
-        }
-        LeaderError::OutcomeUnknown { leader } => {
-            let leader = leader.clone();
-            Redirect { leader }.undecided_status()
-        }
-        LeaderError::NoSuchJob { .. }
-        | LeaderError::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
-            Status::not_found(text)
-        }
-        LeaderError::State(Rejection::NotOwner { .. } | Rejection::PriorityNotAllowed { .. }) => {
-            Status::permission_denied(text)
-        }
-        LeaderError::Invalid(_) | LeaderError::SequenceReused { .. } => {
-            Status::invalid_argument(text)
-        }
-        LeaderError::DiskFull { .. } => Status::resource_exhausted(text),
-        // Retryable: a silent or slow peer was paused or partitioned, and will open a new session.
-        LeaderError::ShuttingDown
-        | LeaderError::Silent { .. }
-        | LeaderError::Slow { .. }
-        | LeaderError::Evicted { .. }
-        | LeaderError::RetryLater(_) => Status::unavailable(text),
-        // gRPC defines this code to mean that the operation may still have been performed.
-        LeaderError::FaultOutcomeUnknown { .. } => Status::deadline_exceeded(text),
-        // This attempt reached no agent, but an earlier one may have.
-        LeaderError::FaultNotSent { .. } => Status::aborted(text),
-        LeaderError::Replaced { .. } | LeaderError::DuplicateAgent { .. } => Status::aborted(text),
-        LeaderError::State(_)
-        | LeaderError::Protocol { .. }
-        | LeaderError::MembershipChange(_)
-        | LeaderError::NodeUnreachable { .. }
-        | LeaderError::FaultNotInjected { .. }
-        | LeaderError::CleanupFailed(_)
-        | LeaderError::NoLog { .. }
-        | LeaderError::NoLosses { .. }
-        | LeaderError::NoOutputs { .. }
-        | LeaderError::NoSlice { .. } => Status::failed_precondition(text),
-    }
-}
+pub(in crate::api) use errors::status;
 
 pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDirective {
     let directive = match directive {
@@ -225,6 +180,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         owner: super::accounts::user(view.owner.as_ref()),
         state: job_state(view.state).into(),
         reason: view.reason.clone(),
+        diagnostic: Some(Box::new(diagnostic(&view.diagnostic))),
         generation: view.generation.0,
         workers: view.workers.iter().map(worker_view).collect(),
         progress: view.progress.as_ref().map(progress),

@@ -32,6 +32,17 @@ pub enum LimitSource {
     Cluster,
 }
 
+impl StorageLimit {
+    pub(super) fn advice(&self) -> &'static str {
+        match self.source {
+            LimitSource::Admin => {
+                "wait for jobs to end, cancel some, or ask an admin to run `convoy limit set`"
+            }
+            LimitSource::Reserve | LimitSource::Cluster => "wait for jobs to end, or cancel some",
+        }
+    }
+}
+
 impl std::error::Error for StorageLimit {}
 
 impl fmt::Display for StorageLimit {
@@ -52,15 +63,10 @@ impl fmt::Display for StorageLimit {
             )?,
         }
         f.write_str(match self.source {
-            LimitSource::Admin => {
-                "; wait for jobs to end, cancel some, or ask an admin to run `convoy limit set`"
-            }
-            LimitSource::Reserve => {
-                ", since the rest is kept for other users; wait for jobs to end, or cancel some"
-            }
-            LimitSource::Cluster => {
-                ", since the coordinators store no more; wait for jobs to end, or cancel some"
-            }
-        })
+            LimitSource::Admin => "",
+            LimitSource::Reserve => ", since the rest is kept for other users",
+            LimitSource::Cluster => ", since the coordinators store no more",
+        })?;
+        write!(f, "; {}", self.advice())
     }
 }

@@ -1,0 +1,153 @@
+//! The diagnostics of failed calls: those that come with a status, and the client's own.
+
+use convoy_access::grpc::{ADVICE_HEADER, DIAGNOSTIC_HEADER};
+use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_proto::v1;
+use prost::Message;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+use super::{
+    ClientError, MAY_HAVE_RUN, START_ADVICE, UnreachableError, earlier_attempt_note, refusal,
+};
+use crate::DEFAULT_ADDRESS;
+
+impl ClientError {
+    /// The error as users see it, with a code and hints.
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Unreachable(details) => details.diagnostic(),
+            Self::Rejected {
+                address,
+                operation,
+                code,
+                message,
+                diagnostic,
+                may_have_run,
+            } => {
+                let sent = diagnostic.as_deref().cloned();
+                let mut whole = sent.unwrap_or_else(|| Diagnostic::error(code_for(*code), message));
+                whole.headline = refusal(address, operation, &whole.headline);
+                whole.headline += earlier_attempt_note(*may_have_run);
+                whole
+            }
+            Self::ConnectionLost { .. } => {
+                Diagnostic::error(Code::NO_CLUSTER, self).hint("try again")
+            }
+            // The reason includes the advice, because the TLS library passes on only text.
+            Self::Untrusted { .. } => Diagnostic::error(Code::ACCESS_DENIED, self),
+            Self::Malformed { .. } => Diagnostic::error(Code::OLD_VERSION, self)
+                .hint("use the same version of Convoy on both ends"),
+        }
+    }
+}
+
+impl UnreachableError {
+    fn diagnostic(&self) -> Diagnostic {
+        let mut diagnostic = Diagnostic::error(Code::NO_CLUSTER, self.headline());
+        if self.none_listening {
+            let diagnostic = diagnostic.hint(format!("{START_ADVICE} with --coordinator"));
+            let setup = "if no cluster is set up yet, log in to one with `convoy login ADDRESS`, \
+                         or create one with `convoy cluster init`";
+            return diagnostic.hints((self.endpoints == DEFAULT_ADDRESS).then_some(setup));
+        }
+        if self.may_have_run {
+            diagnostic.headline += MAY_HAVE_RUN;
+        }
+        diagnostic.causes = Vec::from_iter(self.failures.iter().map(ToString::to_string));
+        diagnostic.hint(if self.is_leaderless {
+            "make sure that a majority of the coordinators is running, and try again"
+        } else {
+            "check the addresses, and that the coordinators are running and reachable from here"
+        })
+    }
+}
+
+/// The diagnostic that came with `status`. A malformed one is ignored, since the message remains.
+pub(super) fn from_status(status: &Status) -> Option<Diagnostic> {
+    if let Some(encoded) = status.metadata().get_bin(DIAGNOSTIC_HEADER) {
+        let wire = v1::Diagnostic::decode(encoded.to_bytes().ok()?).ok()?;
+        return Some(convoy_wire::diagnostic::parse_diagnostic(wire));
+    }
+    let advice = status.metadata().get(ADVICE_HEADER)?.to_str().ok()?;
+    let message = status.message();
+    let headline = message.strip_suffix(advice).unwrap_or(message);
+    let headline = headline.trim_end_matches([':', ';', ' ']);
+    Some(Diagnostic::error(Code::ACCESS_DENIED, headline).hint(advice))
+}
+
+/// The code for a status without a diagnostic.
+fn code_for(code: tonic::Code) -> Code {
+    if matches!(
+        code,
+        tonic::Code::Unauthenticated | tonic::Code::PermissionDenied
+    ) {
+        Code::ACCESS_DENIED
+    } else if code == tonic::Code::Unimplemented {
+        Code::OLD_VERSION
+    } else {
+        Code::OTHER
+    }
+}
+
+/// Replaces the empty status with which an older coordinator answers a method that it lacks.
+pub(crate) fn explain_unimplemented(status: Status, problem: &str, hint: &str) -> Status {
+    if status.code() != tonic::Code::Unimplemented {
+        return status;
+    }
+    let diagnostic = Diagnostic::error(Code::OLD_VERSION, problem).hint(hint);
+    let encoded = convoy_wire::diagnostic::diagnostic(&diagnostic).encode_to_vec();
+    let mut status = Status::unimplemented(diagnostic.to_string());
+    let value = MetadataValue::from_bytes(&encoded);
+    status.metadata_mut().insert_bin(DIAGNOSTIC_HEADER, value);
+    status
+}
+
+/// Like [`explain_unimplemented`], without naming the feature.
+pub(crate) fn explain_older_build(status: Status) -> Status {
+    explain_unimplemented(
+        status,
+        "the coordinators run an older version",
+        "upgrade them",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_access::gate::AccessDenied;
+
+    use super::*;
+
+    fn diagnose(status: &Status) -> Diagnostic {
+        let address = "http://a:1".parse().unwrap();
+        ClientError::from_status(&address, "list the jobs", status).diagnostic()
+    }
+
+    fn refused(code: Code, reason: &str) -> Diagnostic {
+        let headline = format!("the coordinator at http://a:1 refused to list the jobs: {reason}");
+        Diagnostic::error(code, headline)
+    }
+
+    #[test]
+    fn diagnostic_of_a_status_keeps_its_code_and_hint() {
+        let status = explain_unimplemented(Status::unimplemented(""), "too old", "upgrade");
+        assert_eq!(status.message(), "too old; upgrade");
+        let expected = refused(Code::OLD_VERSION, "too old").hint("upgrade");
+        assert_eq!(diagnose(&status), expected);
+    }
+
+    #[test]
+    fn advice_of_a_denial_becomes_the_hint() {
+        let reason = "the token was sent without TLS, so others may have read it";
+        let expected = refused(Code::ACCESS_DENIED, reason).hint("use https://");
+        assert_eq!(diagnose(&AccessDenied::Plaintext.into()), expected);
+    }
+
+    #[test]
+    fn message_of_a_released_coordinator_is_kept_whole() {
+        let message = "not yours: ask an admin";
+        let status = Status::permission_denied(message);
+        assert_eq!(diagnose(&status), refused(Code::ACCESS_DENIED, message));
+    }
+}
