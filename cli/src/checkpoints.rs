@@ -18,6 +18,7 @@ use convoy_checkpoint::{
 use convoy_cli::block_on;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, StepIndex};
 
 use crate::job_locator::{JobLocator, JobSource, LocatedJob};
@@ -134,7 +135,11 @@ pub(crate) fn select_manifest(
     let display_path = folder.display();
     ensure!(
         folder.exists(),
-        "there is no file or folder {display_path}: specify a job, a checkpoint, or a folder of checkpoints"
+        Diagnostic::error(
+            Code::FILE_NOT_FOUND,
+            format!("there is no file or folder {display_path}")
+        )
+        .hint("specify a job, a checkpoint, or a folder of checkpoints")
     );
     let newest = find_manifest(folder)?;
     if choice.step.is_none() && !choice.best {
@@ -171,7 +176,11 @@ pub(crate) fn select_manifest(
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,
-            "{display_path} belongs to a different job that is also named {job}; use --work-dir or --cluster to select the job that wrote this folder"
+            Diagnostic::error(
+                Code::INVALID_CHECKPOINT,
+                format!("{display_path} belongs to a different job that is also named {job}")
+            )
+            .hint("use --work-dir or --cluster to select the job that wrote this folder")
         );
     }
     Ok(path)
@@ -179,8 +188,8 @@ pub(crate) fn select_manifest(
 
 fn single_model_error(source: &Path) -> UsageError {
     UsageError::new(format!(
-        "{} holds one model, so --best and --step do not apply; to choose among checkpoints, \
-         pass a job id instead",
+        "{} holds one model, so --best and --step do not apply",
         source.display()
     ))
+    .hint("to choose among checkpoints, pass a job id instead")
 }

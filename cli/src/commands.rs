@@ -60,6 +60,8 @@ mod verify;
 use std::process::ExitCode;
 
 use convoy_cli::block_on;
+use convoy_cli::failure::emit;
+use convoy_common::diagnostic::{Code, Diagnostic};
 
 use crate::arguments::{CheckpointCommand, Command, DataCommand, ModelCommand};
 
@@ -134,9 +136,9 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
 /// Prints the warnings of a job or a node.
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        convoy_output::eprint_line(format_args!(
-            "warning: {}",
-            convoy_cli::formatting::one_line(warning)
+        emit(&Diagnostic::warning(
+            Code::OTHER,
+            convoy_cli::formatting::one_line(warning),
         ));
     }
 }

@@ -4,18 +4,18 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, DEFAULT_WORK_DIR};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::bucket::is_bucket;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{InvalidId, JobId};
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, PORTING_HINT};
 use convoy_launch::archive::{self, Archive};
 use convoy_launch::live::{self, LiveRun};
-use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_status::JobViewKind;
 
@@ -58,11 +58,15 @@ impl JobControl {
         let Some(work_dir) = &self.locator.work_dir else {
             return action(&JobsClient::new(self.locator.coordinators.caller()?)).await;
         };
-        let run = LiveRun::connect(work_dir, id)?.with_context(|| {
-            format!(
-                "job {id} is not running in {}; resume an unfinished run with `convoy run SPEC --workers N --resume={id}`, or continue a finished run with `convoy fork {id}`",
-                work_dir.display()
+        let run = LiveRun::connect(work_dir, id)?.ok_or_else(|| {
+            Diagnostic::error(
+                Code::JOB_STATE,
+                format!("job {id} is not running in {}", work_dir.display()),
             )
+            .hint(format!(
+                "resume an unfinished run with `convoy run SPEC --workers N --resume={id}`, or \
+                 continue a finished run with `convoy fork {id}`"
+            ))
         })?;
         action(&run.jobs).await
     }
@@ -144,10 +148,10 @@ impl JobLocator {
                     && furthest.address != job.address
                     && !job.record.is_finished
                 {
-                    eprint_line(format_args!(
-                        "note: the newest checkpoint of this training is in another job, {}",
+                    emit(&Diagnostic::note(format!(
+                        "the newest checkpoint of this training is in another job, {}",
                         printable(&furthest.address)
-                    ));
+                    )));
                 }
                 with_archive(job.open().await?, None, &job.record.id, action).await
             }
@@ -171,9 +175,11 @@ impl JobLocator {
         match (jobs.describe(id).await, local) {
             (Ok(view), _) => {
                 if local.is_some() {
-                    eprint_line(format_args!(
-                        "note: using job {id} on the cluster; add --work-dir {DEFAULT_WORK_DIR} for the local run with the same id"
-                    ));
+                    emit(
+                        &Diagnostic::note(format!("using job {id} on the cluster")).hint(format!(
+                            "add --work-dir {DEFAULT_WORK_DIR} for the local run with the same id"
+                        )),
+                    );
                 }
                 let (id, work_dir) = (id.clone(), None);
                 action(&LocatedJob {
@@ -188,10 +194,14 @@ impl JobLocator {
                 with_run(work_dir, id, action).await
             }
             (Err(error), None) if is_unreachable(&error) && self.has_runs() => {
-                let hint = format!(
-                    "there is no run {id} in {DEFAULT_WORK_DIR}, and no cluster is reachable; `convoy runs` lists the local runs"
+                let headline = format!(
+                    "there is no run {id} in {DEFAULT_WORK_DIR}, and no cluster is reachable"
                 );
-                Err(anyhow::Error::from(error).context(hint))
+                let mut diagnostic = error.diagnostic().context(headline);
+                diagnostic
+                    .hints
+                    .insert(0, "`convoy runs` lists the local runs".to_owned());
+                Err(diagnostic.into())
             }
             (Err(error), _) => explain_job_error(&jobs, id, Err(error)).await,
         }
@@ -212,10 +222,15 @@ impl LocatedJob {
         let id = &self.id;
         match self.view.kind() {
             JobKind::Training => Ok(()),
-            JobKind::Command(_) => Err(anyhow::anyhow!(
-                "job {id} is a plain command, but this feature only works when Convoy runs the \
-                 training loop; {PORTING_HINT}"
-            )),
+            JobKind::Command(_) => Err(Diagnostic::error(
+                Code::WRONG_JOB_KIND,
+                format!(
+                    "job {id} is a plain command, but this feature only works when Convoy runs the \
+                     training loop"
+                ),
+            )
+            .hint(PORTING_HINT)
+            .into()),
         }
     }
 

@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
+use convoy_cli::failure::emit;
 use convoy_client::ClientError;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
-use convoy_output::eprint_line;
 use convoy_status::JobState;
 
 use crate::job_locator::{JobLocator, LocatedJob};
@@ -45,9 +46,10 @@ pub(crate) async fn poll_job(
                 // The connection to the cluster was lost. Warn only at the first of consecutive
                 // failures.
                 Err(_) if std::mem::replace(&mut has_warned, true) => {}
-                Err(error) => {
-                    eprint_line(format_args!("warning: retrying after an error: {error:#}"))
-                }
+                Err(error) => emit(&Diagnostic::warning(
+                    Code::NO_CLUSTER,
+                    format!("retrying after an error: {error:#}"),
+                )),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -1,7 +1,8 @@
 //! Turns "not found" errors for jobs and nodes into messages that suggest a similar name.
 
-use anyhow::anyhow;
+use anyhow::bail;
 use convoy_client::{ClientError, JobsClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::nearest;
 
@@ -17,10 +18,11 @@ pub(crate) async fn explain_job_error<T>(
     // Best effort: a failure here must not hide the original error.
     let existing = jobs.list_jobs(false).await.unwrap_or_default();
     let names = existing.iter().map(|existing| existing.job_id.as_str());
-    Err(match nearest(job.as_str(), names) {
-        Some(suggestion) => anyhow!("there is no job {job}; did you mean {suggestion}?"),
-        None => anyhow!("there is no job {job}; `convoy ps --all` lists all jobs"),
-    })
+    let hint = match nearest(job.as_str(), names) {
+        Some(suggestion) => format!("did you mean {suggestion}?"),
+        None => "`convoy ps --all` lists all jobs".to_owned(),
+    };
+    bail!(Diagnostic::error(Code::UNKNOWN_JOB, format!("there is no job {job}")).hint(hint))
 }
 
 /// Like [`explain_job_error`], for a node.
@@ -34,8 +36,9 @@ pub(crate) async fn explain_node_error<T>(
     }
     let existing = jobs.list_nodes().await.unwrap_or_default();
     let names = existing.iter().map(|existing| existing.node_id.as_str());
-    Err(match nearest(node.as_str(), names) {
-        Some(suggestion) => anyhow!("there is no node {node}; did you mean {suggestion}?"),
-        None => anyhow!("there is no node {node}; `convoy nodes` lists all nodes"),
-    })
+    let hint = match nearest(node.as_str(), names) {
+        Some(suggestion) => format!("did you mean {suggestion}?"),
+        None => "`convoy nodes` lists all nodes".to_owned(),
+    };
+    bail!(Diagnostic::error(Code::OTHER, format!("there is no node {node}")).hint(hint))
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
 use convoy_client::ClientError;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_common::output_files::{MAX_OUTPUT_PART_BYTES, is_plain_path, split_drained};
 use convoy_inputs::Progress;
@@ -173,7 +174,13 @@ async fn list_node(
             return Ok(NodeFiles { files, omission });
         }
     }
-    bail!("node {node} has more than {MAX_FILES} output files for this job: archive or delete some")
+    bail!(
+        Diagnostic::error(
+            Code::LIMIT_REACHED,
+            format!("node {node} has more than {MAX_FILES} output files for this job")
+        )
+        .hint("archive or delete some")
+    )
 }
 
 /// Returns the message of an error that affects only one node or file. Propagates errors that would
@@ -219,7 +226,10 @@ impl Source {
                 return Ok(spool.rewind()?);
             }
         }
-        bail!("the file keeps changing; try again when the job is paused or has ended")
+        bail!(
+            Diagnostic::error(Code::INCOMPLETE_FILES, "the file keeps changing")
+                .hint("try again when the job is paused or has ended")
+        )
     }
 
     /// Returns whether the file stayed the same from its first part to its last.

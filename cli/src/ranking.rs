@@ -6,6 +6,7 @@
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{Setting, has_key};
 use convoy_common::best::{RankingMetric, direction_warning, is_reserved};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{BestIs, JobSpec};
 use convoy_output::{eprint_line, print_line};
 
@@ -28,7 +29,7 @@ pub(crate) fn warning(spec: &JobSpec, metrics: &[String]) -> Option<String> {
     // have their default value.
     let name = own_metric(spec, metrics).filter(|_| spec.fork.is_none())?;
     let warning = direction_warning(&spec.training, name, metrics);
-    Some(format!("warning: {}", printable(&warning)))
+    Some(Diagnostic::warning(Code::OTHER, printable(&warning)).render())
 }
 
 /// Whether `training.best_is` is set, in the spec's `text` or in the `--set` flags in `settings`.

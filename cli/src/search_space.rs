@@ -155,10 +155,10 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
     for axis in axes {
         let Values::List(values) = &axis.values else {
             return Err(UsageError::new(format!(
-                "--over {} is a range, which needs random search; set the number of trials with \
-                 --trials N",
+                "--over {} is a range, which needs random search",
                 axis.key
-            )));
+            ))
+            .hint("set the number of trials with --trials N"));
         };
         if trials.len() * values.len() > MAX_TRIALS as usize {
             return Err(UsageError::new(format!(

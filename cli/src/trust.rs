@@ -14,6 +14,7 @@ use clap::Args;
 use convoy_checkpoint::{NETWORK_KEY, WeightsFile};
 use convoy_cli::formatting::printable;
 use convoy_client::AccountsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_files::FileError;
 use convoy_network::{NetworkFile, OperatorNotAllowed, check_member_network};
@@ -113,9 +114,14 @@ impl Author {
     fn require_trust(&self, subject: &str) -> anyhow::Result<()> {
         match self {
             Self::Trusted => Ok(()),
-            Self::Other(whose) => bail!(printable(&format!(
-                "{whose}, and its {subject} would be used with your permissions; add --trust if you trust the author"
-            ))),
+            Self::Other(whose) => {
+                let headline =
+                    format!("{whose}, and its {subject} would be used with your permissions");
+                bail!(
+                    Diagnostic::error(Code::ACCESS_DENIED, printable(&headline))
+                        .hint("add --trust if you trust the author")
+                )
+            }
         }
     }
 }

@@ -3,7 +3,8 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use convoy_output::eprint_line;
+use convoy_cli::failure::emit;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_process::sibling_binary;
 
 fn main() -> ExitCode {
@@ -11,12 +12,12 @@ fn main() -> ExitCode {
         Ok(convoy) => {
             let arguments = std::env::args_os().skip(1);
             let error = Command::new(&convoy).arg("bench").args(arguments).exec();
-            eprint_line(format_args!(
-                "error: cannot start {}: {error}",
-                convoy.display()
+            emit(&Diagnostic::error(
+                Code::MISSING_PROGRAM,
+                format!("cannot start {}: {error}", convoy.display()),
             ));
         }
-        Err(error) => eprint_line(format_args!("error: {error}")),
+        Err(error) => emit(&Diagnostic::error(Code::MISSING_PROGRAM, error)),
     }
     ExitCode::FAILURE
 }

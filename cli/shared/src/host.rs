@@ -3,6 +3,7 @@
 use std::net::{IpAddr, UdpSocket};
 
 use anyhow::Context;
+use convoy_common::diagnostic::{Code, Diagnostic};
 
 use crate::failure::UsageError;
 
@@ -28,11 +29,14 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
         .collect();
     match addresses[..] {
         [only] => Ok(only),
-        _ => Err(UsageError::new(format!(
-            "cannot choose an address for this host, which has no default route; set --advertise \
-             to an address that other hosts can reach. Addresses found: {addresses:?}"
-        ))
-        .into()),
+        _ => {
+            let headline = "cannot choose an address for this host, which has no default route";
+            let diagnostic = Diagnostic::error(Code::NETWORK_SETUP, headline).hint(format!(
+                "set --advertise to an address that other hosts can reach. Addresses found: \
+                 {addresses:?}"
+            ));
+            Err(UsageError(diagnostic).into())
+        }
     }
 }
 

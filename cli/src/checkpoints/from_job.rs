@@ -8,12 +8,14 @@ use convoy_bucket::CheckpointBucket;
 use convoy_checkpoint::{
     Digest, FORMAT_VERSION, Manifest, SliceRecord, StoredCheckpoint, checkpoint_folder,
 };
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_common::bucket::is_bucket;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_common::spec::JobSpec;
-use convoy_output::eprint_line;
 use convoy_proto::v1;
+use convoy_status::job_diagnostic;
 
 use super::download::download;
 use super::sources::source_nodes;
@@ -121,11 +123,15 @@ pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
 /// Warns if a better checkpoint than the best one that is left was lost or not kept.
 fn warn_unless_best(view: &v1::JobView) {
     if let Some(lost) = view.lost_checkpoints.values().next_back() {
-        eprint_line(format_args!("warning: {}", one_line(lost)));
+        emit(&Diagnostic::warning(
+            Code::INVALID_CHECKPOINT,
+            one_line(lost),
+        ));
     }
     if let Some(note) = convoy_status::Job::from(view.clone()).best_not_kept {
-        eprint_line(format_args!(
-            "warning: using the best checkpoint that was kept; {note}"
+        emit(&Diagnostic::warning(
+            Code::OTHER,
+            format!("using the best checkpoint that was kept; {note}"),
         ));
     }
 }
@@ -140,12 +146,25 @@ fn select_checkpoint(
     let Some(newest) = view.checkpoints.last() else {
         let is_over = convoy_status::JobState::from(view.state()).has_ended();
         let yet = if is_over { "" } else { " yet" };
-        bail!("job {job} has no checkpoint{yet}: {}", view.reason);
+        let reason = one_line(&job_diagnostic(view).summary());
+        let headline = format!("job {job} has no checkpoint{yet}: {reason}");
+        bail!(
+            Diagnostic::error(Code::JOB_STATE, headline).hint(if is_over {
+                format!("run `convoy describe {job}` for details")
+            } else {
+                "try again after it has saved a checkpoint".to_owned()
+            })
+        );
     };
     if choice.best {
         let best = checkpoints.clone().find(|checkpoint| checkpoint.best);
-        return best.with_context(|| {
-            format!("none of the checkpoints of job {job} has been evaluated yet; omit --best for the newest")
+        return best.ok_or_else(|| {
+            Diagnostic::error(
+                Code::JOB_STATE,
+                format!("none of the checkpoints of job {job} has been evaluated yet"),
+            )
+            .hint("omit --best for the newest")
+            .into()
         });
     }
     let Some(step) = choice.step else {
@@ -154,10 +173,15 @@ fn select_checkpoint(
     let matching = checkpoints
         .clone()
         .find(|checkpoint| checkpoint.step == step);
-    matching.with_context(|| {
+    matching.ok_or_else(|| {
         let retained: Vec<String> = checkpoints.map(|entry| grouped(entry.step)).collect();
         let retained = retained.join("; ");
-        format!("job {job} has no checkpoint at step {step}; available steps: {retained}")
+        Diagnostic::error(
+            Code::INVALID_CHECKPOINT,
+            format!("job {job} has no checkpoint at step {step}"),
+        )
+        .hint(format!("available steps: {retained}"))
+        .into()
     })
 }
 
@@ -176,14 +200,17 @@ fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Resul
     let Some(lost) = requested_step.and_then(|step| view.lost_checkpoints.get(&step)) else {
         return Ok(());
     };
-    let hint = retained.max().map_or_else(String::new, |step| {
-        format!("; use --step {step} for the newest remaining checkpoint")
-    });
+    let headline = format!("job {}: {}", view.job_id, one_line(lost));
+    let remaining = retained
+        .max()
+        .map(|step| format!("use --step {step} for the newest remaining checkpoint"));
     bail!(
-        "job {}: {}. The checkpoint becomes available again if the lost node rejoins with the \
-         same name and its files intact{hint}",
-        view.job_id,
-        one_line(lost)
+        Diagnostic::error(Code::INVALID_CHECKPOINT, headline)
+            .hint(
+                "the checkpoint becomes available again if the lost node rejoins with the same \
+                 name and its files intact"
+            )
+            .hints(remaining)
     )
 }
 
@@ -238,7 +265,8 @@ mod tests {
             Ok(matching) => matching.step.to_string(),
             Err(error) => error.to_string(),
         };
-        let no_checkpoint = "job tiny-1 has no checkpoint yet: waits for 2 slots";
+        let no_checkpoint = "job tiny-1 has no checkpoint yet: waits for 2 slots; try again after \
+                             it has saved a checkpoint";
         assert_eq!(selection(&view, None), no_checkpoint);
         view.checkpoints = vec![checkpoint(10), checkpoint(2_000)];
         assert_eq!(selection(&view, None), "2000");

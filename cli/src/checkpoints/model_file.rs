@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use convoy_checkpoint::{MANIFEST_FILE, SCRIPT_KEY, WeightsFile};
-use convoy_cli::failure::error_line;
+use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::printable;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 use tempfile::TempDir;
@@ -134,10 +135,10 @@ pub(crate) fn resolve_init(
     let checkpoint = match result {
         Err(error) if !path.exists() => {
             // It may be a file on the nodes; if not, that is reported when it is needed.
-            eprint_line(format_args!(
-                "note: model.init is treated as a file, since it could not be loaded as a job: {}",
+            emit(&Diagnostic::note(format!(
+                "model.init is treated as a file, since it could not be loaded as a job: {}",
                 error_line(&error)
-            ));
+            )));
             return Ok(());
         }
         result => result.context("model.init can't be used")?,
@@ -158,10 +159,15 @@ pub(crate) fn resolve_init(
         init.display()
     ));
     if !checkpoint.manifest.is_final {
-        eprint_line(
-            "warning: the job in model.init may continue training, which would change these \
-             starting weights. To be able to resume the new job or sweep later, set model.init \
-             to the file above",
+        emit(
+            &Diagnostic::warning(
+                Code::OTHER,
+                "the job in model.init may continue training, which would change these starting \
+                 weights",
+            )
+            .hint(
+                "to be able to resume the new job or sweep later, set model.init to the file above",
+            ),
         );
     }
     Ok(())

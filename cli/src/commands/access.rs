@@ -62,11 +62,9 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
             if is_interactive {
                 return block_on(serve_runs(work_dir));
             }
-            let hint = format!(
-                "no cluster is reachable; use --work-dir {} to show local runs",
-                work_dir.display()
-            );
-            return Err(anyhow::Error::from(error).context(hint));
+            let hint = format!("use --work-dir {} to show local runs", work_dir.display());
+            let diagnostic = error.diagnostic().context("no cluster is reachable");
+            return Err(diagnostic.hint(hint).into());
         }
         (status, _) => status?,
     };

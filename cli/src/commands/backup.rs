@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use convoy_cli::formatting::grouped;
 use convoy_cli::result_file;
 use convoy_client::Caller;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_coordinator::backup::{Backup, summarize_state};
 use convoy_launch::archive::download_backup;
 use convoy_output::{eprint_line, print_line};
@@ -16,8 +17,11 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     result_file::check("FILE", file)?;
     ensure!(
         !file.exists() || file.is_file(),
-        "{} is not a regular file: specify a file for the backup",
-        file.display()
+        Diagnostic::error(
+            Code::FILE_ACCESS,
+            format!("{} is not a regular file", file.display())
+        )
+        .hint("specify a file for the backup")
     );
     let bytes = download_backup(caller, stale).await?;
     let backup = Backup::decode(&bytes).context("the coordinator sent an invalid backup")?;

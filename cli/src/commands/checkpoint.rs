@@ -7,9 +7,11 @@ use comfy_table::Cell;
 use convoy_checkpoint::{ExportReport, MANIFEST_FILE, Manifest, read_manifest, verify};
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::display::table;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, grouped, size};
 use convoy_cli::result_file;
-use convoy_output::{eprint_line, print_line};
+use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_output::print_line;
 use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
 
@@ -79,7 +81,7 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     }
     super::print_warnings(&job.warnings);
     if let Some(note) = job.best_not_kept {
-        eprint_line(format_args!("note: {note}"));
+        emit(&Diagnostic::note(note));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -118,10 +120,16 @@ pub(super) fn warn_about_extension(file: &Path) {
         .iter()
         .any(|other| extension.eq_ignore_ascii_case(other))
     {
-        eprint_line(format_args!(
-            "warning: {} is a safetensors file, despite its extension; `convoy export` writes .onnx and .pt2 files",
-            file.display()
-        ));
+        emit(
+            &Diagnostic::warning(
+                Code::OTHER,
+                format!(
+                    "{} is a safetensors file, despite its extension",
+                    file.display()
+                ),
+            )
+            .hint("`convoy export` writes .onnx and .pt2 files"),
+        );
     }
 }
 

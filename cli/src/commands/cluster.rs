@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient, JobsClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
@@ -90,7 +92,11 @@ async fn test_webhooks(client: &CoordinatorsClient) -> anyhow::Result<()> {
     let v1::TestWebhooksReply { leader, results } = client.test_webhooks().await?;
     ensure!(
         !results.is_empty(),
-        "coordinator {leader} is the leader and has no webhooks: add [[webhooks]] to the configuration of every coordinator, and restart them"
+        Diagnostic::error(
+            Code::OTHER,
+            format!("coordinator {leader} is the leader and has no webhooks")
+        )
+        .hint("add [[webhooks]] to the configuration of every coordinator, and restart them")
     );
     for v1::WebhookResult { name, error } in &results {
         let outcome = error.as_ref().map(|error| format!("failed: {error}"));
@@ -100,9 +106,14 @@ async fn test_webhooks(client: &CoordinatorsClient) -> anyhow::Result<()> {
     let failed = results.iter().filter(|one| one.error.is_some()).count();
     ensure!(
         failed == 0,
-        "{failed} of {} webhooks failed: check their url_file and format settings on coordinator \
-         {leader}, and that their URLs are reachable from there",
-        results.len()
+        Diagnostic::error(
+            Code::OTHER,
+            format!("{failed} of {} webhooks failed", results.len())
+        )
+        .hint(format!(
+            "check their url_file and format settings on coordinator {leader}, and that their URLs \
+             are reachable from there"
+        ))
     );
     Ok(())
 }
@@ -124,9 +135,14 @@ async fn replace(
         }
         if started.elapsed() > timeout {
             bail!(
-                "the coordinator replacement is still waiting after {} s for {waiting_for}; run \
-                 this command again to continue it",
-                timeout.as_secs()
+                Diagnostic::error(
+                    Code::OTHER,
+                    format!(
+                        "the coordinator replacement is still waiting after {} s for {waiting_for}",
+                        timeout.as_secs()
+                    )
+                )
+                .hint("run this command again to continue it")
             );
         }
         tokio::time::sleep(POLL_PERIOD).await;
@@ -191,9 +207,10 @@ async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
     ));
     let nodes = JobsClient::new(caller.clone()).list_nodes().await?;
     if !nodes.iter().any(|listed| listed.node_id == node.as_str()) {
-        eprint_line(format_args!(
-            "warning: `convoy nodes` lists no node {node}; check the spelling"
-        ));
+        emit(
+            &Diagnostic::warning(Code::OTHER, format!("`convoy nodes` lists no node {node}"))
+                .hint("check the spelling"),
+        );
     }
     Ok(())
 }

@@ -4,8 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_client::{Caller, JobsClient, NodesClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::Node;
@@ -36,12 +38,17 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         };
         explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
         if let Some(withheld) = &withheld {
-            eprint_line(format_args!(
-                "warning: node {node} had slots out of service: {}\nThis command cleared the \
-                 node's recorded faults, but did not repair them. Run `convoy nodes` to see any \
-                 faults that the agent still detects.",
-                one_line(withheld)
-            ));
+            emit(
+                &Diagnostic::warning(
+                    Code::NODES_UNAVAILABLE,
+                    format!(
+                        "node {node} had slots out of service: {}\nThis command cleared the node's \
+                         recorded faults, but did not repair them",
+                        one_line(withheld)
+                    ),
+                )
+                .hint("run `convoy nodes` to see any faults that the agent still detects"),
+            );
         }
         if *wait {
             wait_until_drained(caller, node).await?;

@@ -10,8 +10,10 @@ use std::process::ExitCode;
 use anyhow::Context;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, grouped, percent, printable};
 use convoy_cli::result_file;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::redaction::redacted_path;
 use convoy_common::trained::MetricResult;
 use convoy_data::Split;
@@ -121,10 +123,13 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         Ok(overlap_count) => {
             results.training_samples = (overlap_count > 0).then_some(overlap_count)
         }
-        Err(error) => results.warnings.push(format!(
-            "note: cannot check for overlap with the training images: {error}. Any overlap would \
-             inflate the result"
-        )),
+        Err(error) => results.warnings.push(
+            Diagnostic::note(format!(
+                "cannot check for overlap with the training images: {error}. Any overlap would \
+                 inflate the result"
+            ))
+            .render(),
+        ),
     }
     if let Some(file) = &arguments.report {
         let title = format!(
@@ -143,18 +148,25 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     for warning in &results.warnings {
         eprint_line(printable(warning));
     }
-    overlap_warning(&results).iter().for_each(eprint_line);
+    overlap_warning(&results).iter().for_each(emit);
     Ok(code)
 }
 
-fn overlap_warning(results: &PredictionResults) -> Option<String> {
-    Some(format!(
-        "warning: the job's training split has {} of these {}, so the result is inflated; pass \
-         --data with images that the model has not seen, or with the job's spec to use its test \
-         split",
-        grouped(results.training_samples?),
-        count(results.samples.len() as u64, "sample")
-    ))
+fn overlap_warning(results: &PredictionResults) -> Option<Diagnostic> {
+    Some(
+        Diagnostic::warning(
+            Code::DATA_QUALITY,
+            format!(
+                "the job's training split has {} of these {}, so the result is inflated",
+                grouped(results.training_samples?),
+                count(results.samples.len() as u64, "sample")
+            ),
+        )
+        .hint(
+            "pass --data with images that the model has not seen, or with the job's spec to use \
+             its test split",
+        ),
+    )
 }
 
 fn print_by_metric(results: &PredictionResults, form: ResultFormat) -> anyhow::Result<()> {

@@ -4,12 +4,13 @@ use std::io::{IsTerminal, Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use convoy_cli::failure::ignore_broken_pipe;
+use convoy_cli::failure::{emit, ignore_broken_pipe};
 use convoy_cli::formatting::{MAX_LISTED, count, id_ranges, one_line};
 use convoy_cli::timestamps::utc;
 use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::JobId;
-use convoy_output::{TerminalWriter, eprint_line};
+use convoy_output::TerminalWriter;
 use convoy_status::{Event, JobState};
 use tokio::time::sleep;
 
@@ -108,10 +109,10 @@ fn print(page: EventBatch, output: OutputFormat) -> anyhow::Result<()> {
         events = fold_routine(&events);
     }
     if page.missed > 0 {
-        eprint_line(format_args!(
-            "note: {} already expired from the event log",
+        emit(&Diagnostic::note(format!(
+            "{} already expired from the event log",
             count(page.missed, "earlier event")
-        ));
+        )));
     }
     let names = events.iter().filter_map(|event| event.job.as_deref());
     let width = names.map(str::len).max().unwrap_or_default();

@@ -5,17 +5,19 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_cli::arguments::job_id;
-use convoy_cli::failure::{EXIT_FAILURE, UsageError};
-use convoy_cli::formatting::{printable, printable_lines};
+use convoy_cli::failure::{EXIT_FAILURE, UsageError, diagnose, emit};
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Diagnostic, Severity};
+use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{CommandSpec, JobSpec, PackagesSpec};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
+use convoy_status::job_diagnostic;
 
-use super::submission::{check_size, warn_if_too_large};
+use super::submission::{about_job, check_size, warn_if_too_large};
 use super::{block_on, logs};
 use crate::arguments::{CommandFlags, ExecArguments};
 use crate::job_locator::LocatedJob;
@@ -74,8 +76,10 @@ pub(super) async fn run_command(
     };
     spec.packages = (packages != PackagesSpec::default()).then_some(packages);
     if let Some(folder) = &flags.files_in {
-        let hint = "--files-in needs an absolute path that is valid on the nodes";
-        ensure!(folder.is_absolute(), UsageError::new(hint.to_owned()));
+        ensure!(
+            folder.is_absolute(),
+            UsageError::new("--files-in needs an absolute path that is valid on the nodes")
+        );
         spec.checkpoints.folder.clone_from(folder);
     }
     spec.check_from("the command line")?;
@@ -128,14 +132,11 @@ impl CommandSubmission<'_> {
             return Ok(ExitCode::SUCCESS);
         };
         eprint_line(format_args!("submitted job {id}; Ctrl-C cancels it"));
-        let hint = format!(
-            "stopped following job {id}, which may still be running: follow it with `convoy logs -f {id}`, or cancel it with `convoy cancel {id}`"
-        );
         let attach = async {
             let view = jobs.describe(&id).await?;
             follow(
                 &LocatedJob {
-                    id,
+                    id: id.clone(),
                     jobs,
                     view,
                     work_dir: None,
@@ -144,8 +145,20 @@ impl CommandSubmission<'_> {
             )
             .await
         };
-        attach.await.context(hint)
+        attach
+            .await
+            .map_err(|error| stopped_following(&id, &error).into())
     }
+}
+
+fn stopped_following(id: &JobId, error: &anyhow::Error) -> Diagnostic {
+    diagnose(error)
+        .context(format!(
+            "stopped following job {id}, which may still be running"
+        ))
+        .hint(format!(
+            "follow it with `convoy logs -f {id}`, or cancel it with `convoy cancel {id}`"
+        ))
 }
 
 async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<ExitCode> {
@@ -179,15 +192,12 @@ fn report_end(view: &v1::JobView) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     }
-    // A pid of 0 means that the worker never started. It then printed nothing, so the whole reason
-    // is shown.
-    let cause = if view.workers.iter().all(|worker| worker.pid != 0) {
-        // The remaining lines repeat output that was just shown.
-        printable(view.reason.lines().next().unwrap_or_default())
-    } else {
-        printable_lines(&view.reason)
-    };
-    eprint_line(format_args!("error: job {id}: {cause}"));
+    let mut failure = job_diagnostic(view).with_severity(Severity::Error);
+    // A worker's last lines were just shown, unless it never started, which a pid of 0 means.
+    if view.workers.iter().all(|worker| worker.pid != 0) {
+        failure.place_mut().trace = None;
+    }
+    emit(&about_job(id, failure));
     let code = view.command.and_then(|command| command.exit_code);
     code.and_then(|code| u8::try_from(code).ok())
         .unwrap_or(EXIT_FAILURE)

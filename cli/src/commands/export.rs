@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::WeightsFile;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, diagnose, emit};
 use convoy_cli::formatting::{printable, size};
 use convoy_cli::result_file;
 use convoy_cli::settings::spec_text;
@@ -39,8 +39,11 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     let (out, extension) = (&arguments.out, output_extension(arguments)?);
     ensure!(
         arguments.force || !out.exists(),
-        "{} already exists: choose another file, or overwrite it with --force",
-        out.display()
+        Diagnostic::error(
+            Code::FILE_EXISTS,
+            format!("{} already exists", out.display())
+        )
+        .hint("choose another file, or overwrite it with --force")
     );
     result_file::check("--out", out)?;
     let model = ModelFile::find(&arguments.model)?;
@@ -111,13 +114,17 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
 /// Rejects a model that diverged, as the Python exporter does for the other formats.
 fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
     if WorkerProgram::find().map_or(true, |worker| worker.lacks_libtorch()) {
-        eprint_line(
-            "note: the model's outputs were not checked, because libtorch is missing; run `convoy setup` to install it",
+        emit(
+            &Diagnostic::note("the model's outputs were not checked, because libtorch is missing")
+                .hint("run `convoy setup` to install it"),
         );
         return Ok(());
     }
-    PredictionResults::compute(model, &["--probe".into()], &[])
-        .context("nothing was exported; to write the weights without checking the model, use `convoy checkpoint export`")?;
+    PredictionResults::compute(model, &["--probe".into()], &[]).map_err(|error| {
+        diagnose(&error)
+            .context("nothing was exported")
+            .hint("to write the weights without checking the model, use `convoy checkpoint export`")
+    })?;
     Ok(())
 }
 
@@ -156,7 +163,9 @@ fn export_plan(
         .iter()
         .any(|prediction| matches!(task.kind_of(prediction), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
-        return Err(UsageError::new("this model predicts no boxes: omit --nms".to_owned()).into());
+        return Err(UsageError::new("this model predicts no boxes")
+            .hint("omit --nms")
+            .into());
     }
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(write_run_spec(
@@ -248,10 +257,8 @@ fn write_run_spec(
     file: &Path,
 ) -> anyhow::Result<PathBuf> {
     let missing_data = || {
-        UsageError::new(
-            "--int8 needs calibration images: pass the dataset or the job's spec with --data"
-                .to_owned(),
-        )
+        UsageError::new("--int8 needs calibration images")
+            .hint("pass the dataset or the job's spec with --data")
     };
     let spec = local_run_spec(&arguments.model.locator, model)?
         .filter(|spec| matches!(spec.data_files(), Some(DataFiles::Images(_))))

@@ -23,10 +23,10 @@ use crate::job_locator::{JobSource, LocatedJob};
 
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     if arguments.files {
-        let hint = "a script's output files are not stored in the bucket: specify the job by its id, or omit --files";
         ensure!(
             matches!(arguments.job, JobSource::Id(_)),
-            UsageError::new(hint.to_owned())
+            UsageError::new("a script's output files are not stored in the bucket")
+                .hint("specify the job by its id, or omit --files")
         );
     }
     let fetch = async |job: &LocatedJob| match job.view.kind() {

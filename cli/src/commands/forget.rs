@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use convoy_cli::formatting::{one_line, short_list};
+use convoy_cli::failure::{diagnose, emit};
+use convoy_cli::formatting::short_list;
 use convoy_client::{Caller, ClientError, JobsClient, NodesClient};
 use convoy_common::ids::NodeId;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 
 use super::block_on;
 use crate::arguments::ForgetArguments;
@@ -26,7 +27,7 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
             if nodes.len() == 1 || !is_about_one_node(&error) {
                 return Err(error);
             }
-            eprint_line(format_args!("error: {}", one_line(&format!("{error:#}"))));
+            emit(&diagnose(&error));
             refused.push(node);
         }
         if !refused.is_empty() {

@@ -22,6 +22,7 @@ use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{parse_spec, spec_text};
 use convoy_client::{AccountsClient, JobsClient};
 use convoy_common::accounts::Role;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
 use convoy_output::eprint_line;
@@ -67,8 +68,11 @@ async fn start(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result
                 let identity = AccountsClient::new(caller.clone()).identify().await?;
                 ensure!(
                     identity.role != Some(Role::Admin),
-                    "the spec in {address} would run with your rights as an admin; add \
-                     --as-admin if you trust everyone who can write to that location"
+                    Diagnostic::error(
+                        Code::ACCESS_DENIED,
+                        format!("the spec in {address} would run with your rights as an admin")
+                    )
+                    .hint("add --as-admin if you trust everyone who can write to that location")
                 );
             }
             JobsClient::new(caller)
@@ -235,8 +239,12 @@ async fn prepare_fork(
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     if checkpoint.manifest.is_final {
-        changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit)
-            .map_err(|problem| UsageError::new(format!("{checkpoint} {problem}")))?;
+        changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit).map_err(
+            |mut error| {
+                error.0.headline.insert_str(0, &format!("{checkpoint} "));
+                error
+            },
+        )?;
     }
     // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
     // changed.

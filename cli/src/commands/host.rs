@@ -16,6 +16,7 @@ use convoy_access::tls::{fingerprint_in, has_trusted};
 use convoy_cli::config_file::ConfigFile;
 use convoy_cli::failure::UsageError;
 use convoy_common::accounts::HostRole;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::Document;
 use convoy_output::eprint_line;
 
@@ -83,13 +84,16 @@ impl Host {
                 let is_root = rustix::process::geteuid().is_root();
                 ensure!(
                     is_root,
-                    UsageError::new("--systemd needs root: run it with sudo".to_owned())
+                    UsageError::new("--systemd needs root").hint("run it with sudo")
                 );
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
                     Path::new(SYSTEM_CONFIG).is_dir(),
-                    "{SYSTEM_CONFIG} does not exist; install Convoy's .deb package, or omit \
-                     --systemd"
+                    Diagnostic::error(
+                        Code::FILE_NOT_FOUND,
+                        format!("{SYSTEM_CONFIG} does not exist")
+                    )
+                    .hint("install Convoy's .deb package, or omit --systemd")
                 );
                 (
                     ServiceStart::Systemd,
@@ -132,11 +136,17 @@ impl Host {
             fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected)
                 // The token may name an earlier certificate authority of this host's cluster.
                 || has_trusted(&self.credentials, expected),
-            "this host belongs to another cluster: choose another --dir, or leave that cluster \
-             by removing {}, {credentials} and {}. If this is the same cluster and the node only \
-             missed a rotation of the certificate authority, remove just {credentials}",
-            self.config.file().display(),
-            self.state_dir.display()
+            Diagnostic::error(Code::OTHER, "this host belongs to another cluster")
+                .hint(format!(
+                    "choose another --dir, or leave that cluster by removing {}, {credentials} and \
+                     {}",
+                    self.config.file().display(),
+                    self.state_dir.display()
+                ))
+                .hint(format!(
+                    "if this is the same cluster and the node only missed a rotation of the \
+                     certificate authority, remove just {credentials}"
+                ))
         );
         Ok(())
     }
@@ -205,13 +215,17 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
     match start_mode {
         ServiceStart::External => Err(UsageError::new(format!(
             "--config is for migrating from a shared key to certificates, but {file} has no \
-             cluster_key; omit --config"
-        ))),
+             cluster_key"
+        ))
+        .hint("omit --config")),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
             Err(UsageError::new(format!(
-                "{file} belongs to a cluster with `insecure = true`: give that cluster a \
-                 cluster_key first, or remove that setting to let this command replace the file"
-            )))
+                "{file} belongs to a cluster with `insecure = true`"
+            ))
+            .hint(
+                "give that cluster a cluster_key first, or remove that setting to let this command \
+                 replace the file",
+            ))
         }
         ServiceStart::Systemd | ServiceStart::Foreground => Ok(()),
     }
@@ -234,7 +248,7 @@ fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
     let folder = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     Ok(folder
         .ok_or_else(|| {
-            UsageError::new("cannot find the home folder: specify a folder with --dir".to_owned())
+            UsageError::new("cannot find the home folder").hint("specify a folder with --dir")
         })?
         .join("convoy"))
 }

@@ -20,10 +20,10 @@ use crate::arguments::LoginArguments;
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
-        bail!(UsageError::new(
-            "this token is for `convoy join`: ask an admin to create a login token with `convoy user add`"
-                .to_owned()
-        ));
+        bail!(
+            UsageError::new("this token is for `convoy join`")
+                .hint("ask an admin to create a login token with `convoy user add`")
+        );
     }
     let credentials = Credentials::default().with_token(token.clone());
     let endpoints = Endpoints::from(address.clone())
@@ -75,9 +75,10 @@ pub(super) fn read_token(argument: Option<&str>) -> anyhow::Result<Token> {
         let first = first.context("cannot read the token from standard input as UTF-8")?;
         line = first.unwrap_or_default();
         if line.is_empty() {
-            bail!(UsageError::new(
-                "a token is needed: pass it with --token, or on standard input".to_owned()
-            ));
+            bail!(
+                UsageError::new("a token is needed")
+                    .hint("pass it with --token, or on standard input")
+            );
         }
     }
     line.parse()

@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use convoy_cli::formatting::printable;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::ModelName;
 use convoy_network::{NetworkError, NetworkFile, python_source, write_exporter};
 use convoy_output::print_line;
@@ -20,8 +21,11 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     let out = &arguments.out;
     anyhow::ensure!(
         arguments.force || !out.exists(),
-        "{} already exists: choose another file, or overwrite it with --force",
-        out.display()
+        Diagnostic::error(
+            Code::FILE_EXISTS,
+            format!("{} already exists", out.display())
+        )
+        .hint("choose another file, or overwrite it with --force")
     );
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
     if let Some(folder) = folder.filter(|folder| !folder.is_dir()) {

@@ -7,11 +7,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, one_line};
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
@@ -53,11 +55,18 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
         if arguments.control.locator.work_dir.is_some() {
             let slots: u32 = jobs.list_nodes().await?.iter().map(|node| node.slots).sum();
             if workers.max > slots {
-                eprint_line(format_args!(
-                    "warning: this local run has only {} for workers; to continue with more \
-                     workers, use `convoy fork {job}`",
-                    count(slots.into(), "slot")
-                ));
+                emit(
+                    &Diagnostic::warning(
+                        Code::TOO_FEW_SLOTS,
+                        format!(
+                            "this local run has only {} for workers",
+                            count(slots.into(), "slot")
+                        ),
+                    )
+                    .hint(format!(
+                        "to continue with more workers, use `convoy fork {job}`"
+                    )),
+                );
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -118,9 +127,13 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
         .filter(|node| node.lost.is_none());
     let slots: u64 = nodes.map(|node| u64::from(node.slots)).sum();
     if quotas > slots {
-        eprint_line(format_args!(
-            "warning: the quotas add up to {}, but the cluster has only {slots}, so they cannot all be met at once",
-            count(quotas, "slot")
+        emit(&Diagnostic::warning(
+            Code::TOO_FEW_SLOTS,
+            format!(
+                "the quotas add up to {}, but the cluster has only {slots}, so they cannot all be \
+                 met at once",
+                count(quotas, "slot")
+            ),
         ));
     }
     Ok(())

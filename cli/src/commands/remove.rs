@@ -52,9 +52,8 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     );
     ensure!(
         !arguments.options.files,
-        UsageError::new(
-            "a script's output files are not stored in the bucket: omit --files".to_owned()
-        )
+        UsageError::new("a script's output files are not stored in the bucket")
+            .hint("omit --files")
     );
     bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use convoy_access::TokenKind;
 use convoy_cli::arguments::ClusterFlags;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::one_line;
 use convoy_client::AccountsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
@@ -30,8 +31,10 @@ pub(super) async fn rotate_authority(
     ensure!(
         token.is_none_or(|token| token.kind() != TokenKind::Signed),
         UsageError::new(
-            "cannot rotate the certificate authority with a token from `convoy token`, which would become invalid during the rotation; use an admin's login".to_owned()
+            "cannot rotate the certificate authority with a token from `convoy token`, which would \
+             become invalid during the rotation"
         )
+        .hint("use an admin's login")
     );
     let mut request = v1::RotateAuthorityRequest {
         may_begin: true,
@@ -58,9 +61,10 @@ pub(super) async fn rotate_authority(
         }
         let skipped = summarize(&reply.skipped_nodes, reply.skipped_count, ", ");
         if reply.skipped_count > 0 && printed.insert(skipped.clone()) {
-            eprint_line(format_args!(
-                "warning: skipping {skipped}; a node that misses the rotation must join again with a new token"
-            ));
+            emit(
+                &Diagnostic::warning(Code::OTHER, format!("skipping {skipped}"))
+                    .hint("a node that misses the rotation must join again with a new token"),
+            );
         }
         if reply.waiting_count == 0 {
             continue;

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_cli::worker_program::{WorkerProgram, fetch_libtorch};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::print_line;
 use convoy_setup::libtorch::{self, VERSION};
 use convoy_setup::{SYSTEM_FOLDER, commands, data_folder};
@@ -23,7 +24,11 @@ pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
     let folder = if arguments.system {
         ensure!(
             geteuid().is_root(),
-            "only root may write to {SYSTEM_FOLDER}: use sudo, or omit --system"
+            Diagnostic::error(
+                Code::FILE_ACCESS,
+                format!("only root may write to {SYSTEM_FOLDER}")
+            )
+            .hint("use sudo, or omit --system")
         );
         // The services must be able to read the files.
         umask(Mode::from_raw_mode(0o022));

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::ensure;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, one_line, printable_lines};
-use convoy_output::{eprint_line, print_line};
+use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_output::print_line;
 use convoy_status::JobState;
 
 use super::block_on;
@@ -14,10 +16,14 @@ use crate::job_locator::{LocatedJob, needs_steps};
 pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> {
     let job = &arguments.job;
     let read = async |located: &LocatedJob| {
-        let no_workers = format!(
-            "job {job} has no running worker: {}; run `convoy describe {job}` for details",
-            one_line(&located.view.reason)
-        );
+        let no_workers = Diagnostic::error(
+            Code::JOB_STATE,
+            format!(
+                "job {job} has no running worker: {}",
+                one_line(&located.view.reason)
+            ),
+        )
+        .hint(format!("run `convoy describe {job}` for details"));
         let is_over = JobState::from(located.view.state()).has_ended();
         ensure!(!is_over && !located.has_stopped(), no_workers);
         let stacks = located.jobs.stacks(job).await?;
@@ -38,7 +44,7 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
     }
     if stacks.omitted_groups > 0 {
         let omitted = count(stacks.omitted_groups, "more stack trace");
-        eprint_line(format_args!("note: {omitted} omitted"));
+        emit(&Diagnostic::note(format!("{omitted} omitted")));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -6,14 +6,17 @@ use std::time::Instant;
 
 use convoy_cli::Interrupts;
 use convoy_cli::display::OutputStyle;
-use convoy_cli::formatting::one_line;
+use convoy_cli::failure::emit;
+use convoy_cli::formatting::printable_lines;
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, SpecTooLong, check_message_size};
 use convoy_launch::bucket::Lineage;
 use convoy_launch::run::follow_cluster_job;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
+use convoy_status::job_diagnostic;
 
 use super::track::background::Exporter;
 
@@ -79,9 +82,25 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
             .scheduling
             .is_some_and(|scheduling| scheduling.never_fits)
     {
-        eprint_line(format_args!(
-            "warning: job {job}: {}",
-            one_line(&view.reason)
-        ));
+        let reason = job_diagnostic(&view).with_severity(Severity::Warning);
+        emit(&about_job(job.as_str(), reason));
     }
+}
+
+/// Names the job in its diagnostic. Removes control characters, since the job may have chosen the
+/// text.
+pub(super) fn about_job(job: &str, mut diagnostic: Diagnostic) -> Diagnostic {
+    diagnostic.headline = format!("job {job}: {}", diagnostic.headline);
+    let mut texts = vec![&mut diagnostic.headline];
+    texts.extend(&mut diagnostic.causes);
+    texts.extend(&mut diagnostic.hints);
+    if let Some(place) = diagnostic.place.as_deref_mut() {
+        texts.extend(&mut place.context);
+        texts.extend(&mut place.trace);
+        texts.extend(&mut place.log);
+    }
+    for text in texts {
+        *text = printable_lines(text);
+    }
+    diagnostic
 }

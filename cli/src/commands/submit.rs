@@ -7,10 +7,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, diagnose, emit};
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::inputs::InputKind;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{DataFiles, JobSpec, PORTING_HINT};
@@ -48,10 +49,11 @@ fn submit_training(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
 
 fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.track.is_some() || arguments.resume_or_start {
-        let reason = format!(
-            "--track and --resume-or-start are not supported for a plain command; {PORTING_HINT}"
-        );
-        return Err(UsageError::new(reason).into());
+        let headline = "--track and --resume-or-start are not supported for a plain command";
+        let diagnostic = Diagnostic::error(Code::WRONG_JOB_KIND, headline)
+            .hint("omit these flags")
+            .hint(PORTING_HINT);
+        return Err(UsageError(diagnostic).into());
     }
     let submission = CommandSubmission {
         spec,
@@ -163,7 +165,14 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyh
     ) {
         Ok((_, notes)) => notes.iter().for_each(eprint_line),
         Err(error) if is_uploaded => return Err(error),
-        Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
+        Err(error) => warn_about_this_machine(&error),
     }
     Ok(())
+}
+
+/// Reports an error that the nodes may not have, since their files and credentials may differ.
+fn warn_about_this_machine(error: &anyhow::Error) {
+    let mut warning = diagnose(error).with_severity(Severity::Warning);
+    warning.headline.insert_str(0, "on this machine, ");
+    emit(&warning);
 }

@@ -4,20 +4,19 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::Context;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::count;
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::CommandSpec;
-use convoy_output::eprint_line;
 
 use super::block_on;
 use super::exec::run_command;
 use crate::arguments::{ProcessCount, TorchrunArguments};
 
 pub(crate) fn torchrun(arguments: &TorchrunArguments) -> anyhow::Result<ExitCode> {
-    check(arguments).map_err(UsageError::new)?;
+    check(arguments)?;
     print_notes(arguments);
     let mut command = CommandSpec::new(command_line(arguments));
     command.torchrun = true;
@@ -38,26 +37,37 @@ pub(crate) fn torchrun(arguments: &TorchrunArguments) -> anyhow::Result<ExitCode
     })
 }
 
-fn check(arguments: &TorchrunArguments) -> Result<(), String> {
+fn check(arguments: &TorchrunArguments) -> Result<(), UsageError> {
     if let Some(rank) = arguments
         .replaced
         .node_rank
         .as_ref()
         .filter(|rank| *rank != "0")
     {
-        return Err(format!(
-            "--node-rank {rank} would submit the job a second time: run this command only once, and Convoy will start it on all nodes"
-        ));
+        return Err(UsageError::new(format!(
+            "--node-rank {rank} would submit the job a second time"
+        ))
+        .hint("run this command only once, and Convoy will start it on all nodes"));
     }
     if arguments.virtual_local_rank {
-        let hint = "--virtual-local-rank is not supported; to let each rank see only its own GPU, use --nproc-per-node 1 and raise --nnodes";
-        return Err(hint.to_owned());
+        return Err(
+            UsageError::new("--virtual-local-rank is not supported").hint(
+                "to let each rank see only its own GPU, use --nproc-per-node 1 and raise --nnodes",
+            ),
+        );
     }
     let is_file = !arguments.module && !arguments.no_python;
     let script = Path::new(&arguments.script[0]);
     if is_file && script.is_relative() && (!script.exists() || script.starts_with("..")) {
-        return Err(format!(
-            "{script:?} is not in the current folder, and only that folder is copied to the nodes; run this command from the project's folder"
+        return Err(UsageError(
+            Diagnostic::error(
+                Code::FILE_NOT_FOUND,
+                format!(
+                    "{script:?} is not in the current folder, and only that folder is copied to \
+                     the nodes"
+                ),
+            )
+            .hint("run this command from the project's folder"),
         ));
     }
     Ok(())
@@ -66,24 +76,25 @@ fn check(arguments: &TorchrunArguments) -> Result<(), String> {
 fn print_notes(arguments: &TorchrunArguments) {
     let replaced = &arguments.replaced.names;
     if !replaced.is_empty() {
-        eprint_line(format_args!(
-            "note: ignoring {}: Convoy schedules and starts the ranks itself, and collects their \
-             logs",
+        emit(&Diagnostic::note(format!(
+            "ignoring {}: Convoy schedules and starts the ranks itself, and collects their logs",
             replaced.join(", ")
-        ));
+        )));
     }
     let min = arguments.nnodes.min_workers();
     if min < arguments.nnodes.max {
-        eprint_line(format_args!(
-            "note: elastic node ranges are not supported for commands; using --nnodes {min}"
-        ));
+        emit(&Diagnostic::note(format!(
+            "elastic node ranges are not supported for commands; using --nnodes {min}"
+        )));
     }
     let flags = &arguments.flags;
     if min > 1 && (flags.max_restarts > 0 || flags.resumable) && flags.files_in.is_none() {
-        eprint_line(
-            "note: each node has its own copy of this folder, so a checkpoint that one node \
-             saves there is not visible to the others; if all ranks need to read it, add \
-             --files-in SHARED_FOLDER",
+        emit(
+            &Diagnostic::note(
+                "each node has its own copy of this folder, so a checkpoint that one node saves \
+                 there is not visible to the others",
+            )
+            .hint("if all ranks need to read it, add --files-in SHARED_FOLDER"),
         );
     }
 }
@@ -107,16 +118,18 @@ async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyh
     nodes.retain(|node| node.lost.is_none() && request.matches(&node.labels));
     nodes.sort_by_key(|node| std::cmp::Reverse(node.slots));
     // With the largest nodes first, the `wanted`-th is the smallest that the job must use.
-    let smallest = nodes.get(wanted as usize - 1).with_context(|| {
+    let smallest = nodes.get(wanted as usize - 1).ok_or_else(|| {
         let wanted = count(wanted.into(), "whole node");
         let present = count(nodes.len() as u64, "node");
-        let cure =
-            "lower --nnodes, or set --nproc-per-node to a number so that several of them can share a machine";
-        format!("the job needs {wanted}, but can use only {present}: {cure}")
+        let headline = format!("the job needs {wanted}, but can use only {present}");
+        Diagnostic::error(Code::TOO_FEW_SLOTS, headline).hint(
+            "lower --nnodes, or set --nproc-per-node to a number so that several of them can share \
+             a machine",
+        )
     })?;
-    eprint_line(format_args!(
-        "note: using --nproc-per-node {}",
+    emit(&Diagnostic::note(format!(
+        "using --nproc-per-node {}",
         smallest.slots
-    ));
+    )));
     Ok(smallest.slots)
 }

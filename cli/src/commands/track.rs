@@ -12,12 +12,12 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::owner_of;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_client::{EventReader, EventsFrom};
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::owner::OwnerToken;
 use convoy_common::redaction::masked_spec;
-use convoy_output::eprint_line;
 use convoy_status::JobState;
 use serde_json::{Value, json};
 
@@ -118,8 +118,9 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
                     if model_attempts < MAX_MODEL_ATTEMPTS {
                         return Ok(false);
                     }
-                    eprint_line(format_args!(
-                        "warning: the model was not sent to the tracker: {error:#}"
+                    emit(&Diagnostic::warning(
+                        Code::OTHER,
+                        format!("the model was not sent to the tracker: {error:#}"),
                     ));
                 }
             }
@@ -140,7 +141,8 @@ fn wait_for_success(python: &mut Child, tracker: Tracker) -> anyhow::Result<()> 
     let name = tracker.name();
     ensure!(
         status.success(),
-        "sending to {name} failed ({status}); fix the cause and run the command again to send the rest"
+        Diagnostic::error(Code::OTHER, format!("sending to {name} failed ({status})"))
+            .hint("fix the cause and run the command again to send the rest")
     );
     Ok(())
 }

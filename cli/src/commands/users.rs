@@ -7,11 +7,12 @@ use anyhow::ensure;
 use comfy_table::Cell;
 use convoy_access::{Fingerprint, Token, TokenKind, unix_seconds};
 use convoy_cli::display::list::{Column, list, or_dash};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::one_line;
 use convoy_cli::timestamps::utc;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, JobsClient};
 use convoy_common::accounts::{HostRole, Role};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::UserName;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
@@ -58,7 +59,14 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
             UserCommand::Revoke { name } => {
                 ensure!(
                     accounts.identify().await?.user != name.as_str(),
-                    "you are logged in as {name}, and would lock yourself out: ask another admin to revoke this user, or create an admin with `convoy user add NAME --role admin`"
+                    Diagnostic::error(
+                        Code::OTHER,
+                        format!("you are logged in as {name}, and would lock yourself out")
+                    )
+                    .hint(
+                        "ask another admin to revoke this user, or create an admin with `convoy \
+                         user add NAME --role admin`"
+                    )
                 );
                 accounts
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
@@ -88,10 +96,13 @@ async fn print_open_jobs(caller: &Caller, owner: &UserName) {
                 "cancel them with `convoy cancel --owner {owner}`"
             ));
         }
-        Err(error) => eprint_line(format_args!(
-            "warning: any active jobs of this user continue, but they can't be listed: {error}; \
-             try `convoy ps --owner {owner}`"
-        )),
+        Err(error) => emit(
+            &Diagnostic::warning(
+                Code::OTHER,
+                format!("any active jobs of this user continue, but they can't be listed: {error}"),
+            )
+            .hint(format!("try `convoy ps --owner {owner}`")),
+        ),
     }
 }
 
@@ -211,7 +222,17 @@ async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {
-        UsageError::new("cannot create a token because you are not logged in; run `convoy login` as an admin. A cluster that uses a shared key or no authentication does not support tokens; to create one that does, use `convoy cluster init`".to_owned())
+        UsageError(
+            Diagnostic::error(
+                Code::ACCESS_DENIED,
+                "cannot create a token because you are not logged in",
+            )
+            .hint("run `convoy login` as an admin")
+            .hint(
+                "a cluster that uses a shared key or no authentication does not support tokens; to \
+                 create one that does, use `convoy cluster init`",
+            ),
+        )
     })?)
 }
 

@@ -9,8 +9,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::Digest;
-use convoy_cli::failure::{EXIT_FAILURE, UsageError};
+use convoy_cli::failure::{EXIT_FAILURE, UsageError, emit};
 use convoy_cli::formatting::{count, grouped, one_line, printable, short_list};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 use serde_json::json;
@@ -79,10 +80,10 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
         };
         // The first interval is always reported, so that there is a result for the verdict.
         if checked > 0 && bounds.is_err() && was_pruned(job, interval).await? {
-            eprint_line(format_args!(
-                "note: {steps} and later ones were not verified, because the job has since \
-                 replaced their checkpoints with newer ones"
-            ));
+            emit(&Diagnostic::note(format!(
+                "{steps} and later ones were not verified, because the job has since replaced \
+                 their checkpoints with newer ones"
+            )));
             break;
         }
         checked += 1;

@@ -10,16 +10,17 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use convoy_cleanup::names::INPUTS_FOLDER;
 use convoy_cli::display::TransferBar;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_cli::packages::LocalPython;
 use convoy_client::AccountsClient;
 use convoy_client::inputs::RemoteStore;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{Digest, InputKind, InputSource};
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_data::stream::{BlockServer, SOCKET_VARIABLE};
 use convoy_data::{DataSource, Delivery};
 use convoy_inputs::{Claim, PinnedFiles, Progress, Store};
-use convoy_output::eprint_line;
 use tempfile::TempDir;
 
 use super::{ReplayFlags, write_state};
@@ -134,9 +135,9 @@ impl Stager<'_> {
         if !is_pinned {
             let noun = kind.noun(spec);
             let doubt = format!("the {noun} on this machine may not be what the job used");
-            eprint_line(format_args!(
-                "note: {doubt}, because the job's saved copy is not available ({reason})"
-            ));
+            emit(&Diagnostic::note(format!(
+                "{doubt}, because the job's saved copy is not available ({reason})"
+            )));
             self.staged.unpinned.push(doubt);
         }
         Ok(())

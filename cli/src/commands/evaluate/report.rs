@@ -45,7 +45,7 @@ pub(super) fn render_page(title: &str, results: &PredictionResults) -> anyhow::R
         )?;
     }
     if let Some(warning) = overlap_warning(results) {
-        write!(html, "; <strong>{}</strong>", escape(&warning))?;
+        write!(html, "; <strong>{}</strong>", escape(&warning.to_string()))?;
     }
     html += ".</p>";
     for warning in &results.warnings {

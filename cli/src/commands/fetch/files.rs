@@ -11,12 +11,14 @@ use anyhow::{Context, bail, ensure};
 use convoy_cleanup::OpenFolder;
 use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_cli::display::TransferBar;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, one_line, size};
 use convoy_common::command::WORKING_FOLDER;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_files::{CreateOutcome, FileError};
 use convoy_inputs::Progress;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 use convoy_proto::v1;
 use convoy_status::JobViewKind;
 
@@ -76,11 +78,10 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         }
         Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
         Err(_) => match job.view.kind() {
-            JobKind::Training => eprint_line(format_args!(
-                "note: job {} has no checkpoint, so only the files that its script wrote are \
-                 fetched",
+            JobKind::Training => emit(&Diagnostic::note(format!(
+                "job {} has no checkpoint, so only the files that its script wrote are fetched",
                 job.id
-            )),
+            ))),
             JobKind::Command(_) => {}
         },
     }
@@ -113,7 +114,8 @@ fn check_nothing_is_replaced<'a>(
     let mut paths = paths.map(|path| out.join(path));
     if let Some(existing) = paths.find(|path| path.symlink_metadata().is_ok()) {
         bail!(
-            "{existing:?} already exists: add --force to replace it, or choose another folder with --out"
+            Diagnostic::error(Code::FILE_EXISTS, format!("{existing:?} already exists"))
+                .hint("add --force to replace it, or choose another folder with --out")
         );
     }
     Ok(())
@@ -129,6 +131,8 @@ struct Destination {
     /// The number of files saved under `from-NODE/`, because their original path was taken.
     moved_files: u64,
     failures: u64,
+    /// Where the first [`INCOMPLETE_COPY_FILE`] was saved.
+    incomplete_copy_note: Option<PathBuf>,
 }
 
 impl Destination {
@@ -144,6 +148,7 @@ impl Destination {
             saved_bytes: 0,
             moved_files: 0,
             failures: 0,
+            incomplete_copy_note: None,
         })
     }
 
@@ -190,13 +195,17 @@ impl Destination {
             let written = self.path.join(&target.path);
             self.write(&target.path, spool)
                 .with_context(|| format!("cannot write {written:?}"))?;
+            if path.ends_with(INCOMPLETE_COPY_FILE) {
+                self.incomplete_copy_note
+                    .get_or_insert_with(|| written.clone());
+            }
             if target.path != path {
                 self.moved_files += 1;
                 if self.moved_files <= MAX_MESSAGES {
-                    eprint_line(format_args!(
-                        "note: another file has the path {path:?}, so the one from node {origin} \
-                         is saved as {written:?}"
-                    ));
+                    emit(&Diagnostic::note(format!(
+                        "another file has the path {path:?}, so the one from node {origin} is \
+                         saved as {written:?}"
+                    )));
                 }
             }
         }
@@ -238,7 +247,10 @@ impl Destination {
     fn fail(&mut self, reason: &str) {
         self.failures += 1;
         if self.failures <= MAX_MESSAGES {
-            eprint_line(one_line(reason));
+            emit(&Diagnostic::warning(
+                Code::INCOMPLETE_FILES,
+                one_line(reason),
+            ));
         }
     }
 
@@ -251,31 +263,48 @@ impl Destination {
         ));
         if self.moved_files > MAX_MESSAGES {
             let moved = count(self.moved_files, "file");
-            eprint_line(format_args!(
-                "note: a total of {moved} had conflicting paths and were saved under from-NODE/"
-            ));
+            emit(&Diagnostic::note(format!(
+                "a total of {moved} had conflicting paths and were saved under from-NODE/"
+            )));
         }
         for node in &listing.absent_nodes {
-            eprint_line(format_args!(
-                "warning: node {node} is offline, so files stored only on that node are missing"
+            emit(&Diagnostic::warning(
+                Code::INCOMPLETE_FILES,
+                format!("node {node} is offline, so files stored only on that node are missing"),
             ));
         }
         ensure!(
             self.failures == 0,
-            "{folder} is incomplete because of {} (see above): fix the cause and run the command again with --force",
-            count(self.failures, "problem")
+            Diagnostic::error(
+                Code::INCOMPLETE_FILES,
+                format!(
+                    "{folder} is incomplete because of {} (see above)",
+                    count(self.failures, "problem")
+                )
+            )
+            .hint("fix the cause and run the command again with --force")
         );
         ensure!(
             listing.has_response || listing.absent_nodes.is_empty(),
-            "none of the script's files were saved in {folder}, because all nodes of the job are \
-             offline; when a node is back, run the command again with --force"
+            Diagnostic::error(
+                Code::INCOMPLETE_FILES,
+                format!(
+                    "none of the script's files were saved in {folder}, because all nodes of the \
+                     job are offline"
+                )
+            )
+            .hint("when a node is back, run the command again with --force")
         );
-        let mut paths = listing.files.keys();
-        if let Some(note) = paths.find(|path| path.ends_with(INCOMPLETE_COPY_FILE)) {
+        if let Some(note) = &self.incomplete_copy_note {
             bail!(
-                "{folder} is incomplete, because some files were left out when the job's files \
-                 were copied between nodes; {:?} has the reason",
-                self.path.join(note)
+                Diagnostic::error(
+                    Code::INCOMPLETE_FILES,
+                    format!(
+                        "{folder} is incomplete, because some files were left out when the job's \
+                         files were copied between nodes"
+                    )
+                )
+                .hint(format!("{note:?} has the reason"))
             );
         }
         Ok(())

@@ -78,25 +78,29 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
     };
     Err(UsageError::new(format!(
-        "a fork can't {change}. A fork continues from the original job's training state; to \
-         start a new job from the weights alone, {hint}"
+        "a fork can't {change}. A fork continues from the original job's training state"
     ))
+    .hint(format!("to start a new job from the weights alone, {hint}"))
     .into())
 }
 
 /// Checks that a fork can continue a parent that has finished after `step` steps. With early
-/// stopping, the fork needs further steps and, if the parent stopped early, more patience.
+/// stopping, the fork needs further steps and, if the parent stopped early, more patience. The
+/// error's headline lacks its subject, the checkpoint.
 pub(super) fn check_finished_parent(
     parent: &JobSpec,
     fork: &JobSpec,
     step: u64,
     audit: &Audit,
-) -> Result<(), String> {
+) -> Result<(), UsageError> {
     let has_patience = parent.training.patience.is_some();
     if !step.is_multiple_of(audit.steps_per_epoch) && (has_patience || parent.has_ranks()) {
         // The epoch can't be continued: its evaluation has already counted towards the patience, or
         // the script has already ended it.
-        return Err("ended in the middle of an epoch and can't be continued; fork an earlier checkpoint with --step".to_owned());
+        return Err(
+            UsageError::new("ended in the middle of an epoch and can't be continued")
+                .hint("fork an earlier checkpoint with --step"),
+        );
     }
     if !has_patience {
         return Ok(());
@@ -112,7 +116,7 @@ pub(super) fn check_finished_parent(
     } else {
         fork.training.length_key()
     };
-    Err(format!("has nothing left to train: raise {key} with --set"))
+    Err(UsageError::new("has nothing left to train").hint(format!("raise {key} with --set")))
 }
 
 /// Allows a change of `model.freeze_epochs` only if neither the old nor the new value is before the
@@ -128,10 +132,19 @@ pub(super) fn check_freeze_epochs(
     if old_epoch == new_epoch || old_epoch.min(new_epoch) >= started_epochs {
         return Ok(());
     }
-    Err(UsageError::new(match old_epoch < started_epochs {
-        true => "a fork can't change model.freeze_epochs after the backbone was unfrozen: fork an earlier checkpoint with --step".to_owned(),
-        false => format!("a fork can't unfreeze the backbone in an epoch that the original job has already started; set model.freeze_epochs to {started_epochs} or more"),
-    }))
+    Err(match old_epoch < started_epochs {
+        true => UsageError::new(
+            "a fork can't change model.freeze_epochs after the backbone was unfrozen",
+        )
+        .hint("fork an earlier checkpoint with --step"),
+        false => UsageError::new(
+            "a fork can't unfreeze the backbone in an epoch that the original job has already \
+             started",
+        )
+        .hint(format!(
+            "set model.freeze_epochs to {started_epochs} or more"
+        )),
+    })
 }
 
 /// The settings that add tensors to the state, and whether each is enabled.

@@ -8,11 +8,12 @@ use anyhow::{Context, ensure};
 use convoy_access::tls::Authority;
 use convoy_access::{Access, ClusterKey, Fingerprint, Token};
 use convoy_cli::arguments::ClusterFlags;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::profile;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::config::CoordinatorConfig;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::UserName;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, StartMode};
 use convoy_output::{eprint_line, print_line};
@@ -102,20 +103,24 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
             // A recovery from a backup adds a suffix to the cluster's name.
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
             UsageError::new(format!(
-                "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; omit the flag, or create another cluster with --dir"
+                "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed"
             ))
+            .hint("omit the flag, or create another cluster with --dir")
         );
     }
     if let (Some(admin), ExistingSetup::Credentials) = (&arguments.admin, host.existing) {
-        let hint = format!(
-            "--admin {admin} cannot add a user to an existing cluster: omit it, and run `convoy user add {admin} --role admin`"
-        );
+        let headline = format!("--admin {admin} cannot add a user to an existing cluster");
+        let hint = format!("omit it, and run `convoy user add {admin} --role admin`");
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
-            Ok(first) => ensure!(first == admin.as_str(), UsageError::new(hint)),
+            Ok(first) => ensure!(
+                first == admin.as_str(),
+                UsageError::new(headline).hint(hint)
+            ),
             // Older builds did not write the file; rerunning their command must still work.
-            Err(_) => eprint_line(format_args!(
-                "warning: {hint} if that user does not exist yet"
-            )),
+            Err(_) => emit(
+                &Diagnostic::warning(Code::INVALID_USAGE, headline)
+                    .hint(format!("{hint} if that user does not exist yet")),
+            ),
         }
     }
     Ok(())
@@ -161,7 +166,11 @@ async fn migrate_cluster(
         .context("to migrate to certificates, the cluster must be running, with this version of Convoy on all coordinators")?;
     ensure!(
         users.iter().all(|user| user.is_revoked),
-        "the cluster already has a certificate authority: run `convoy join` here, with a token from `convoy cluster token coordinator`"
+        Diagnostic::error(
+            Code::OTHER,
+            "the cluster already has a certificate authority"
+        )
+        .hint("run `convoy join` here, with a token from `convoy cluster token coordinator`")
     );
     create_initial_tokens(&accounts, fingerprint, arguments).await
 }
@@ -203,8 +212,9 @@ fn log_in_and_print_tokens(
     let admin = admin_name(arguments);
     match profile::save(&login) {
         Ok(saved) => eprint_line(format_args!("you are logged in as {admin}; {saved}")),
-        Err(error) => eprint_line(format_args!(
-            "warning: you are not logged in here: {error:#}"
+        Err(error) => emit(&Diagnostic::warning(
+            Code::ACCESS_DENIED,
+            format!("you are not logged in here: {error:#}"),
         )),
     }
     let flag = match (&arguments.host.config, arguments.host.systemd) {

@@ -60,7 +60,10 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
         .find(|(_, owner, is_set)| *is_set && *owner != role)
     {
         Some((flag, owner, _)) => Err(UsageError::new(format!(
-            "{flag} is for a {owner}, and this token is for a {role}: omit the flag, or use the command printed by `convoy cluster token {owner}`"
+            "{flag} is for a {owner}, and this token is for a {role}"
+        ))
+        .hint(format!(
+            "omit the flag, or use the command printed by `convoy cluster token {owner}`"
         ))),
         None => Ok(()),
     }

@@ -5,11 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::{Context, ensure};
 use convoy_access::tls::fingerprint_in;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::host::{default_address, source_address_for};
 use convoy_cli::profile;
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::CoordinatorConfig;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::eprint_line;
 
 use super::{ExistingSetup, Host, ServiceStart, is_empty, path_str};
@@ -51,8 +52,14 @@ impl Host {
     ) -> anyhow::Result<CoordinatorAddress> {
         ensure!(
             is_empty(&self.state_dir),
-            "{} holds the data of an earlier coordinator: remove it if that cluster is gone, or choose another --dir",
-            self.state_dir.display()
+            Diagnostic::error(
+                Code::FILE_EXISTS,
+                format!(
+                    "{} holds the data of an earlier coordinator",
+                    self.state_dir.display()
+                )
+            )
+            .hint("remove it if that cluster is gone, or choose another --dir")
         );
         let own_ip = own_address(options, peer)?;
         // By default, listen on all IPv4 interfaces, or on the host's own IPv6 address.
@@ -84,8 +91,10 @@ impl Host {
         ensure!(
             self.existing == ExistingSetup::Credentials,
             UsageError::new(format!(
-                "coordinator {id} can't change its address from {old} while migrating to certificates: omit --advertise and --listen, or edit {file}"
+                "coordinator {id} can't change its address from {old} while migrating to \
+                 certificates"
             ))
+            .hint(format!("omit --advertise and --listen, or edit {file}"))
         );
         // Under systemd the coordinator is still running and holds its port, so test only the IP
         // address, by binding to port 0.
@@ -108,9 +117,13 @@ impl Host {
             if let Some(Err(error)) =
                 ca_fingerprint.map(|fingerprint| profile::move_coordinator(fingerprint, &old, &new))
             {
-                eprint_line(format_args!(
-                    "warning: cannot update your saved login: {error:#}; run `convoy login {new}`"
-                ));
+                emit(
+                    &Diagnostic::warning(
+                        Code::OTHER,
+                        format!("cannot update your saved login: {error:#}"),
+                    )
+                    .hint(format!("run `convoy login {new}`")),
+                );
             }
         }
         Ok(())

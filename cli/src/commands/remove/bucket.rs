@@ -3,6 +3,7 @@
 
 use anyhow::{bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::JobSpec;
 use convoy_coordinator::JobRecord;
@@ -34,7 +35,17 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
             let step = needed.step;
             let Some(successor) = needed.successor else {
                 bail!(
-                    "nothing was removed: another job resumed from {address} at step {step}, and still needs that checkpoint; wait until that job has uploaded a checkpoint, or add --force if it was abandoned"
+                    Diagnostic::error(
+                        Code::JOB_STATE,
+                        format!(
+                            "nothing was removed: another job resumed from {address} at step \
+                             {step}, and still needs that checkpoint"
+                        )
+                    )
+                    .hint(
+                        "wait until that job has uploaded a checkpoint, or add --force if it was \
+                         abandoned"
+                    )
                 );
             };
             bail!(
@@ -76,7 +87,11 @@ fn checkpoints_to_keep(
     };
     ensure!(
         options.unfinished || record.as_ref().is_some_and(|record| record.is_finished),
-        "nothing was removed: {address} is unfinished, and may still be running; add --unfinished to remove it anyway"
+        Diagnostic::error(
+            Code::JOB_STATE,
+            format!("nothing was removed: {address} is unfinished, and may still be running")
+        )
+        .hint("add --unfinished to remove it anyway")
     );
     // `FinalAnd` keeps the final model and the listed steps. Only a job that has a final model also
     // keeps its best checkpoint.

@@ -115,7 +115,13 @@ fn select(
         Selection::Named(jobs) => {
             let ids = check_removable(jobs, known_jobs, options.forgotten)?;
             if let Some(job) = ids.iter().find(|id| has_other_owner(id)) {
-                bail!("job {job} is not yours, so nothing was removed: ask its owner or an admin");
+                bail!(
+                    Diagnostic::error(
+                        Code::ACCESS_DENIED,
+                        format!("job {job} is not yours, so nothing was removed")
+                    )
+                    .hint("ask its owner or an admin")
+                );
             }
             Ok((ids, Duration::ZERO))
         }
@@ -141,7 +147,13 @@ fn check_removable(
         {
             Some(state) => ensure!(
                 state.has_ended(),
-                "job {job} is {state}, so nothing was removed: wait for it to finish, or stop it with `convoy cancel {job}`"
+                Diagnostic::error(
+                    Code::JOB_STATE,
+                    format!("job {job} is {state}, so nothing was removed")
+                )
+                .hint(format!(
+                    "wait for it to finish, or stop it with `convoy cancel {job}`"
+                ))
             ),
             None if forgotten => {}
             None => {
@@ -150,9 +162,12 @@ fn check_removable(
                     format!(" (did you mean {suggestion}?)")
                 });
                 bail!(
-                    "nothing was removed: there is no job {job}{suggestion}; if it was started \
-                     with `convoy run`, add --work-dir .convoy; if the coordinators no longer \
-                     list it, add --forgotten"
+                    Diagnostic::error(
+                        Code::UNKNOWN_JOB,
+                        format!("nothing was removed: there is no job {job}{suggestion}")
+                    )
+                    .hint("if it was started with `convoy run`, add --work-dir .convoy")
+                    .hint("if the coordinators no longer list it, add --forgotten")
                 );
             }
         }

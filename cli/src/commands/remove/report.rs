@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use convoy_cli::formatting::{count, one_line, size};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
@@ -123,9 +124,15 @@ impl RemovalReport {
         self.kept_outputs.print_summary();
         ensure!(
             self.failures == 0,
-            "{} (see above) prevented some files from being {}: fix the cause and run the same command again",
-            count(self.failures, "problem"),
-            if self.dry_run { "listed" } else { "deleted" }
+            Diagnostic::error(
+                Code::FILE_ACCESS,
+                format!(
+                    "{} (see above) prevented some files from being {}",
+                    count(self.failures, "problem"),
+                    if self.dry_run { "listed" } else { "deleted" }
+                )
+            )
+            .hint("fix the cause and run the same command again")
         );
         Ok(())
     }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_bucket::{CheckpointBucket, folder_name};
 use convoy_cleanup::WorkFolder;
 use convoy_cleanup::names::{COORDINATOR_FOLDER, INPUTS_FOLDER};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 use convoy_inputs::Store;
@@ -35,7 +36,8 @@ pub(super) fn remove(
     let path = work_dir.display();
     ensure!(
         work_dir.is_dir(),
-        "there is no folder {path}: pass the same --work-dir as for `convoy run`"
+        Diagnostic::error(Code::FILE_NOT_FOUND, format!("there is no folder {path}"))
+            .hint("pass the same --work-dir as for `convoy run`")
     );
     let is_selected = |job: &JobId| match selection {
         Selection::Named(jobs) => jobs.contains(job),

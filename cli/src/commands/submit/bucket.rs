@@ -10,8 +10,9 @@ use std::time::Instant;
 use anyhow::ensure;
 use convoy_bucket::CheckpointBucket;
 use convoy_cli::Interrupts;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::JobSpec;
@@ -34,8 +35,11 @@ pub(super) async fn prepare(
     exporter: Option<&Exporter>,
 ) -> anyhow::Result<ControlFlow<ExitCode, Option<Lineage>>> {
     if spec.checkpoints.bucket.is_none() {
-        let hint = "--resume-or-start needs checkpoints.folder to be in a bucket; to continue a job without a bucket, use `convoy resume JOB`";
-        ensure!(!arguments.resume_or_start, UsageError::new(hint.to_owned()));
+        ensure!(
+            !arguments.resume_or_start,
+            UsageError::new("--resume-or-start needs checkpoints.folder to be in a bucket")
+                .hint("to continue a job without a bucket, use `convoy resume JOB`")
+        );
         return Ok(Continue(None));
     }
     let (folder, mut earlier) = (arguments.spec.folder()?, None);
@@ -59,9 +63,8 @@ pub(super) async fn prepare(
     } else {
         match CheckpointBucket::for_spec(spec).and_then(|bucket| bucket.probe()) {
             Ok(None) => {}
-            Ok(Some(warning)) => eprint_line(format_args!("warning: {warning}")),
-            // This is only a warning, since the nodes may have different credentials.
-            Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
+            Ok(Some(warning)) => emit(&Diagnostic::warning(Code::REMOTE_STORE, warning)),
+            Err(error) => super::warn_about_this_machine(&error),
         }
     }
     if let Some(job) = earlier.as_ref().filter(|job| job.record.is_finished) {

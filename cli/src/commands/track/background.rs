@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::{Args, CommandFactory};
 use convoy_cli::arguments::{ClusterFlags, DEFAULT_WORK_DIR};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_launch::run::RunOptions;
 use convoy_output::eprint_line;
@@ -111,8 +112,9 @@ impl Exporter {
                 eprint_line(format_args!("sending to {name} in the background: {hint}"));
                 self.started.get_or_init(|| (child, hint));
             }
-            Err(error) => eprint_line(format_args!(
-                "warning: cannot start `convoy {line}`: {error}"
+            Err(error) => emit(&Diagnostic::warning(
+                Code::OTHER,
+                format!("cannot start `convoy {line}`: {error}"),
             )),
         }
     }
@@ -126,10 +128,17 @@ impl Exporter {
         while matches!(child.try_wait(), Ok(None)) && started.elapsed() < FINISH_TIMEOUT {
             std::thread::sleep(Duration::from_millis(50));
         }
-        eprint_line(match child.try_wait() {
-            Ok(Some(status)) if status.success() => format!("finished sending to {name}"),
-            Ok(None) => format!("note: sending to {name} continues in the background: {hint}"),
-            Ok(Some(_)) | Err(_) => format!("warning: sending to {name} failed: {hint}"),
-        });
+        match child.try_wait() {
+            Ok(Some(status)) if status.success() => {
+                eprint_line(format_args!("finished sending to {name}"))
+            }
+            Ok(None) => emit(
+                &Diagnostic::note(format!("sending to {name} continues in the background"))
+                    .hint(hint),
+            ),
+            Ok(Some(_)) | Err(_) => emit(
+                &Diagnostic::warning(Code::OTHER, format!("sending to {name} failed")).hint(hint),
+            ),
+        }
     }
 }

@@ -11,10 +11,11 @@ use std::io::{self, Read};
 use anyhow::ensure;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::output_files::{ImageId, MAX_IMAGE_BYTES, check_png};
 use convoy_inputs::Progress;
-use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
 use serde_json::{Value, json};
@@ -119,8 +120,9 @@ impl ImageMerger {
         *attempts = attempts.saturating_add(1);
         if *attempts == MAX_ATTEMPTS {
             let reason = one_line(&reason);
-            eprint_line(format_args!(
-                "warning: some logged images may be missing from the tracker: {reason}"
+            emit(&Diagnostic::warning(
+                Code::INCOMPLETE_FILES,
+                format!("some logged images may be missing from the tracker: {reason}"),
             ));
         }
         Ok((*attempts >= MAX_ATTEMPTS).then_some(listing))
@@ -164,8 +166,9 @@ async fn download(
         Ok(bytes) => Ok(Some(BASE64_STANDARD.encode(bytes))),
         Err(error) => {
             let reason = one_line(&node_failure(error)?);
-            eprint_line(format_args!(
-                "warning: image {name:?} of step {step} was skipped: {reason}"
+            emit(&Diagnostic::warning(
+                Code::INCOMPLETE_FILES,
+                format!("image {name:?} of step {step} was skipped: {reason}"),
             ));
             Ok(None)
         }

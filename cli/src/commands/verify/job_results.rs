@@ -3,10 +3,10 @@
 //! formats the verdict.
 
 use anyhow::{Context, ensure};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::{grouped, printable, short_list};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{JobSpec, Reproducibility};
-use convoy_output::eprint_line;
 use serde::Serialize;
 
 use super::format_steps;
@@ -80,9 +80,15 @@ impl JobResults {
         // recorded results can show that different versions are harmless.
         ensure!(
             is_repeatable || changed_versions.is_empty(),
-            "job {id} is not exactly reproducible, so it can't be used to verify different \
-             package versions ({}); use --python to select the Python that the job ran with",
-            printable(&short_list(&changed_versions))
+            Diagnostic::error(
+                Code::CHANGED_CODE,
+                format!(
+                    "job {id} is not exactly reproducible, so it can't be used to verify different \
+                     package versions ({})",
+                    printable(&short_list(&changed_versions))
+                )
+            )
+            .hint("use --python to select the Python that the job ran with")
         );
         // If this machine can't match the job exactly, the recorded results are skipped in two
         // cases: the job is not repeatable at all, or only the hardware differs.
@@ -132,14 +138,21 @@ impl JobResults {
         if self.needs_checkpoint && self.skip_reason.is_none() {
             ensure!(
                 trained.extend_to_checkpoint(&mut ranges),
-                "job {id} has no checkpoint to compare with, and its losses alone are not enough to verify this change: try again after it has saved a checkpoint"
+                Diagnostic::error(
+                    Code::JOB_STATE,
+                    format!(
+                        "job {id} has no checkpoint to compare with, and its losses alone are not \
+                         enough to verify this change"
+                    )
+                )
+                .hint("try again after it has saved a checkpoint")
             );
         }
         if !self.changed_versions.is_empty() {
             let versions = printable(&short_list(&self.changed_versions));
-            eprint_line(format_args!(
-                "note: package versions differ from the job's: this Python has {versions}"
-            ));
+            emit(&Diagnostic::note(format!(
+                "package versions differ from the job's: this Python has {versions}"
+            )));
         }
         Ok(ranges)
     }

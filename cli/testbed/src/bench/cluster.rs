@@ -4,9 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_cli::inputs::InputUploader;
 use convoy_client::{Caller, JobWatch, JobsClient, RemovalsClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
@@ -66,8 +68,11 @@ impl JobRunner {
         let labels = Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}")));
         if slots.is_empty() && !labels.is_empty() {
             bail!(
-                "no available node has the labels {}: `convoy nodes` lists each node's labels",
-                labels.join(", ")
+                Diagnostic::error(
+                    Code::NO_MATCHING_NODE,
+                    format!("no available node has the labels {}", labels.join(", "))
+                )
+                .hint("`convoy nodes` lists each node's labels")
             );
         }
         slots.sort_unstable_by(|a, b| b.cmp(a));
@@ -143,9 +148,10 @@ impl JobRunner {
         };
         let result = timeout(CLEAN_UP_TIMEOUT, self.remove(&job)).await;
         if let Err(error) = result.context("it took too long").flatten() {
-            eprint_line(format_args!(
-                "warning: job {job} was not removed: {error:#}; run `convoy cancel {job}` and `convoy rm {job}`"
-            ));
+            emit(
+                &Diagnostic::warning(Code::OTHER, format!("job {job} was not removed: {error:#}"))
+                    .hint(format!("run `convoy cancel {job}` and `convoy rm {job}`")),
+            );
         }
         self.submission.clear();
     }

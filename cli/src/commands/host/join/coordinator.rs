@@ -7,8 +7,10 @@ use anyhow::{Context, bail};
 use convoy_access::Token;
 use convoy_access::tls::{Authority, Credentials};
 use convoy_cli::coordinators::add_coordinator;
+use convoy_cli::failure::emit;
 use convoy_client::{AccountsClient, Caller, CoordinatorsClient, Endpoints};
 use convoy_common::config::CoordinatorConfig;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_coordinator::CertificateSettings;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
@@ -103,9 +105,16 @@ async fn update_peer(
     let caller = coordinator_caller(arguments, Authority::read(&host.credentials)?)?;
     let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
-        eprint_line(format_args!(
-            "warning: no coordinator of this cluster responds at {join_address}, so the address was not saved; if a coordinator has moved there, start it and rerun this command"
-        ));
+        emit(
+            &Diagnostic::warning(
+                Code::NO_CLUSTER,
+                format!(
+                    "no coordinator of this cluster responds at {join_address}, so the address was \
+                     not saved"
+                ),
+            )
+            .hint("if a coordinator has moved there, start it and rerun this command"),
+        );
         return Ok(());
     };
     let members = convoy_status::Cluster::from(status).coordinators;
