@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use crate::diagnostic::{Code, Diagnostic};
 use crate::ids::{Rank, ShardIndex};
 
 /// BatchNorm needs two samples to have a variance.
@@ -21,24 +22,48 @@ pub struct EpochPlan {
 
 /// Why an epoch can't be split into steps and shards.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.diagnostic())]
 pub enum PlanError {
     /// The training split has fewer than two samples.
-    #[error(
-        "the training split is too small: BatchNorm needs at least {MIN_SHARD_SAMPLES} samples \
-         (got {samples})"
-    )]
     NoBatch { samples: u64 },
     /// Even a single step with all samples would have undersized shards.
-    #[error(
-        "the training set's {samples} samples cannot be split into {data_shards} data shards, because BatchNorm needs at least {MIN_SHARD_SAMPLES} samples per shard; lower training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
-    )]
     TooFewSamples { samples: u64, data_shards: u32 },
     /// The job takes only full batches, and the samples don't fill one.
-    #[error(
-        "the training set has {samples} samples, fewer than one batch of {global_batch}, and \
-         this job drops incomplete batches; lower training.global_batch"
-    )]
     NoFullBatch { samples: u64, global_batch: u64 },
+}
+
+impl PlanError {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let error = |headline: String| Diagnostic::error(Code::BATCH_SIZE, headline);
+        match *self {
+            Self::NoBatch { samples } => error(format!(
+                "the training split is too small: BatchNorm needs at least {MIN_SHARD_SAMPLES} \
+                 samples (got {samples})"
+            )),
+            Self::TooFewSamples {
+                samples,
+                data_shards,
+            } => {
+                let max_shards = samples / MIN_SHARD_SAMPLES;
+                error(format!(
+                    "the training set's {samples} samples cannot be split into {data_shards} data \
+                     shards, because BatchNorm needs at least {MIN_SHARD_SAMPLES} samples per shard"
+                ))
+                .hint(format!(
+                    "lower training.data_shards to {max_shards} or fewer"
+                ))
+            }
+            Self::NoFullBatch {
+                samples,
+                global_batch,
+            } => error(format!(
+                "the training set has {samples} samples, fewer than one batch of {global_batch}, \
+                 and this job drops incomplete batches"
+            ))
+            .hint("lower training.global_batch"),
+        }
+    }
 }
 
 impl EpochPlan {

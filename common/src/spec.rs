@@ -37,6 +37,7 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::diagnostic::{Code, Diagnostic};
 use crate::document;
 use crate::inputs::{InputKind, Pins};
 use crate::job_kind::JobKind;
@@ -177,13 +178,22 @@ pub struct JobSpec {
 
 /// The number of class weights differs from the number of classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "training.class_weights has {weights} values, but the data has {classes} classes: give one \
-     weight per class, or remove the key to weight all classes equally"
-)]
+#[error("{}", self.diagnostic())]
 pub struct ClassWeightsMismatch {
     pub weights: usize,
     pub classes: u32,
+}
+
+impl ClassWeightsMismatch {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let Self { weights, classes } = self;
+        let headline = format!(
+            "training.class_weights has {weights} values, but the data has {classes} classes"
+        );
+        Diagnostic::error(Code::INVALID_VALUE, headline)
+            .hint("give one weight per class, or remove the key to weight all classes equally")
+    }
 }
 
 /// Limits on the number of workers, and how the job handles their failures.

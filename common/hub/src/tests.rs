@@ -238,7 +238,7 @@ fn damaged_and_short_files_leave_nothing() {
 fn missing_private_and_renamed_repositories_are_distinguished() {
     let fixture = Fixture::new();
     let error = fixture.download("hf://me/typo").unwrap_err();
-    assert!(error.contains("does not exist: check the names"), "{error}");
+    assert!(error.contains("does not exist; check the names"), "{error}");
     fixture.respond(
         "HEAD /me/private/resolve/main/model.safetensors",
         "401 Unauthorized\r\ncontent-length: 0",

@@ -21,6 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_common::units::{short_list, size};
@@ -161,27 +162,32 @@ impl CodeFiles {
         self.generated.insert(name.into(), content);
     }
 
-    /// Lines for the user about the files with secrets.
+    /// Rendered messages for the user about the files with secrets.
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
         let quote = |name: &PathBuf| format!("{name:?}");
         let mut notes = Vec::new();
         if !self.secrets.is_empty() {
-            notes.push(format!(
-                "note: these files are not uploaded with the code, because they may contain secrets: {}. \
-                 Pass secrets in [env], or upload a file by adding the line !NAME to .convoyignore",
+            let note = Diagnostic::note(format!(
+                "these files are not uploaded with the code, because they may contain secrets: {}",
                 short_list(self.secrets.iter().map(quote))
+            ));
+            notes.push(note.hint(
+                "pass secrets in [env], or upload a file by adding the line !NAME to .convoyignore",
             ));
         }
         if !self.exposed.is_empty() {
-            notes.push(format!(
-                "warning: a secret from the spec is also in {}. Other users of the cluster can \
-                 read a job's code, so read the secret from os.environ instead. If this code was \
-                 already submitted, revoke the secret",
-                short_list(self.exposed.iter().map(quote))
-            ));
+            let names = short_list(self.exposed.iter().map(quote));
+            let headline = format!(
+                "a secret from the spec is also in {names}. Other users of the cluster can read a \
+                 job's code"
+            );
+            let warning = Diagnostic::warning(Code::CODE_UPLOAD, headline)
+                .hint("read the secret from os.environ instead")
+                .hint("if this code was already submitted, revoke the secret");
+            notes.push(warning);
         }
-        notes
+        notes.iter().map(Diagnostic::render).collect()
     }
 
     /// The number of files, and their total size.

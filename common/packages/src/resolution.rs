@@ -7,6 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::decode_text;
 use convoy_common::spec::{JobSpec, PackagesSpec, is_python_version};
 use convoy_files::FileError;
@@ -23,10 +24,18 @@ use crate::{Lock, PackagesError, SharedLocks, Uv, build_settings};
 const DEFAULT_PLATFORM: &str = "manylinux_2_28";
 const STRATEGY_VARIABLE: &str = "UV_INDEX_STRATEGY";
 /// Not the default, because it lets anyone replace a private package by publishing a later version.
-const STRATEGY_ADVICE: &str = "Unlike pip, uv takes each package only from the first index that has \
+const STRATEGY_HINT: &str = "unlike pip, uv takes each package only from the first index that has \
     it, and extra indexes come first. If you trust all indexes equally, set \
-    UV_INDEX_STRATEGY=unsafe-best-match in [env] or with --env. For PyTorch's index, set \
-    UV_TORCH_BACKEND instead of naming it, for example to cu128";
+    UV_INDEX_STRATEGY=unsafe-best-match in [env] or with --env";
+const TORCH_INDEX_HINT: &str =
+    "for PyTorch's index, set UV_TORCH_BACKEND instead of naming it, for example to cu128";
+/// What uv prints if a file has a syntax error.
+const SYNTAX_MARKERS: [&str; 2] = [
+    "error: Failed to parse",
+    "error: Couldn't parse requirement",
+];
+/// What uv prints if no index has a package of that name.
+const UNKNOWN_PACKAGE_MARKER: &str = "not found in the package registry";
 /// The first line of a script's inline metadata.
 const METADATA_START: &str = "# /// script";
 /// File name endings of other package managers' files, which uv can't read.
@@ -65,7 +74,7 @@ pub fn pin(
     spec: &JobSpec,
     shared: Option<&SharedLocks>,
     progress: &Progress,
-) -> Result<Option<String>, PackagesError> {
+) -> Result<Option<Diagnostic>, PackagesError> {
     let Some((packages, name)) = spec.packages.as_ref().zip(spec.packages_file()) else {
         return Ok(None);
     };
@@ -91,19 +100,22 @@ pub fn pin(
         None => resolve()?,
     };
     code.add_generated(LOCK_FILE, lock.to_toml().into_bytes());
+    let warning = |headline: String| Diagnostic::warning(Code::PACKAGES, headline);
     if lock.package_count() == 0 {
-        return Ok(Some(format!(
-            "warning: uv found no packages in {name:?}, so none will be installed"
-        )));
+        return Ok(Some(warning(format!(
+            "uv found no packages in {name:?}, so none will be installed"
+        ))));
     }
     if let Some(address) = lock.address_with_query() {
-        return Ok(Some(format!(
-            "warning: other users can read the job's lock file, which contains the URL {address} \
-             including its query string; revoke any token in that URL"
-        )));
+        let headline = format!(
+            "other users can read the job's lock file, which contains the URL {address} including \
+             its query string"
+        );
+        return Ok(Some(warning(headline).hint("revoke any token in that URL")));
     }
     Ok(resolver.may_differ_from_pip().then(|| {
-        format!("warning: {name:?} may get older versions than with pip. {STRATEGY_ADVICE}")
+        warning(format!("{name:?} may get older versions than with pip"))
+            .hints([STRATEGY_HINT, TORCH_INDEX_HINT])
     }))
 }
 
@@ -170,9 +182,10 @@ impl Resolver<'_> {
     }
 
     fn resolve(&self) -> Result<Lock, PackagesError> {
-        let python_version = self
-            .python_version()
-            .map_err(PackagesError::NoPythonVersion)?;
+        let python_version = self.python_version().map_err(|output| {
+            self.syntax_error(&output)
+                .unwrap_or(PackagesError::NoPythonVersion(output))
+        })?;
         let mut command = self.command();
         match self.format {
             // A pylock file is already resolved, so uv is not run on it.
@@ -205,13 +218,32 @@ impl Resolver<'_> {
         }
         match capture(command, self.progress) {
             Ok(text) => Lock::for_python(text.as_bytes(), python_version),
-            Err(output) => Err(PackagesError::Unresolved {
-                file: self.file.clone(),
-                python_version,
-                output,
-                hints: self.hints(),
-            }),
+            Err(output) => {
+                Err(self
+                    .syntax_error(&output)
+                    .unwrap_or_else(|| PackagesError::Unresolved {
+                        file: self.file.clone(),
+                        python_version,
+                        hints: self.hints(&output),
+                        output,
+                    }))
+            }
         }
+    }
+
+    /// The error for uv's `output`, if uv can't parse the packages file.
+    fn syntax_error(&self, output: &str) -> Option<PackagesError> {
+        let name = self.file.file_name()?.to_str()?;
+        let is_about_file = |line: &str| {
+            line.contains(name) && SYNTAX_MARKERS.iter().any(|marker| line.starts_with(marker))
+        };
+        output
+            .lines()
+            .any(is_about_file)
+            .then(|| PackagesError::InvalidSyntax {
+                file: self.file.clone(),
+                output: output.to_owned(),
+            })
     }
 
     fn platform(&self) -> &str {
@@ -223,20 +255,26 @@ impl Resolver<'_> {
 
     /// Names the reasons why a file that pip installs may have no resolution. uv's own hints name
     /// flags that Convoy lacks.
-    fn hints(&self) -> String {
-        let mut hints = String::new();
+    fn hints(&self, output: &str) -> Vec<String> {
+        // uv wraps its explanation at any word.
+        let words = Vec::from_iter(output.split_whitespace()).join(" ");
+        if words.contains(UNKNOWN_PACKAGE_MARKER) {
+            return vec![
+                "check the spelling of that package, and that your index has it".to_owned(),
+            ];
+        }
+        let mut hints = Vec::new();
         if self.format == Format::Requirements {
-            hints = format!(
-                "\nhint: wheels must fit {}. If a package has none, and the nodes have a newer \
-                 glibc, set packages.platform or --platform, for example to manylinux_2_35 for \
-                 Ubuntu 22.04",
+            hints.push(format!(
+                "wheels must fit {}. If a package has none, and the nodes have a newer glibc, set \
+                 packages.platform or --platform, for example to manylinux_2_35 for Ubuntu 22.04",
                 self.platform()
-            );
+            ));
         }
-        if self.has_index_strategy() {
-            return hints;
+        if !self.has_index_strategy() {
+            hints.extend([STRATEGY_HINT, TORCH_INDEX_HINT].map(str::to_owned));
         }
-        format!("{hints}\nhint: {STRATEGY_ADVICE}")
+        hints
     }
 
     fn may_differ_from_pip(&self) -> bool {

@@ -90,9 +90,9 @@ pub(super) fn check_listener(
         )
         .note(
             "set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \
-             \"FILE\" (the same file on every node). To allow access without a key, set insecure \
-             = true",
-        ),
+             \"FILE\" (the same file on every node)",
+        )
+        .note("to allow access without a key, set insecure = true"),
     )
 }
 
@@ -307,10 +307,10 @@ pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
     // An even count is normal during a membership change, but pointless for a new cluster.
     if !config.join && count > 0 && count.is_multiple_of(2) {
         let reason = format!(
-            "{count} coordinators tolerate no more failures than {}: use 1, 3 or 5",
+            "{count} coordinators tolerate no more failures than {}",
             count - 1
         );
-        findings.push(Finding::value(path("peers"), reason));
+        findings.push(Finding::value(path("peers"), reason).note("use 1, 3 or 5"));
     }
     findings
 }

@@ -368,7 +368,7 @@ fn inconsistent_peers_are_reported() {
     check_coordinator(
         "    { id = 3, address = \"http://10.0.0.3:7700\" },\n",
         "",
-        &["5:9 peers: 2 coordinators tolerate no more failures than 1: use 1, 3 or 5"],
+        &["5:9 peers: 2 coordinators tolerate no more failures than 1"],
     );
     let joining = replace_once(
         COORDINATOR,

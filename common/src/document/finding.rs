@@ -19,8 +19,9 @@ pub struct Finding {
     pub(crate) paths: Vec<KeyPath>,
     pub(crate) focus: Focus,
     pub(crate) reason: String,
-    /// A hint on how to fix the error.
-    pub(crate) note: Option<String>,
+    code: Code,
+    /// Hints on how to fix the error.
+    notes: Vec<String>,
 }
 
 /// Collects up to [`MAX_SPEC_PROBLEMS`] findings and counts the rest.
@@ -74,14 +75,16 @@ impl Finding {
             paths: vec![path],
             focus: Focus::Value,
             reason: reason.into(),
-            note: None,
+            code: Code::INVALID_VALUE,
+            notes: Vec::new(),
         }
     }
 
-    /// An error in the last key of `path`.
+    /// The last key of `path` does not exist, or does not belong there.
     pub fn key(path: KeyPath, reason: impl Into<String>) -> Self {
         Self {
             focus: Focus::Key,
+            code: Code::UNKNOWN_KEY,
             ..Self::value(path, reason)
         }
     }
@@ -89,16 +92,18 @@ impl Finding {
     /// `key` is the one of its paths that `place` points at.
     pub(super) fn into_diagnostic(self, mut place: Place, key: Option<String>) -> Diagnostic {
         place.key = key.filter(|key| !key.is_empty());
-        let code = match self.focus {
-            Focus::Key => Code::UNKNOWN_KEY,
-            Focus::Value => Code::INVALID_VALUE,
-        };
-        let diagnostic = Diagnostic::error(code, self.reason);
-        diagnostic.hints(self.note).at(place)
+        let diagnostic = Diagnostic::error(self.code, self.reason);
+        diagnostic.hints(self.notes).at(place)
     }
 
+    pub(crate) fn with_code(mut self, code: Code) -> Self {
+        self.code = code;
+        self
+    }
+
+    /// Adds a hint.
     pub fn note(mut self, note: impl Into<String>) -> Self {
-        self.note = Some(note.into());
+        self.notes.push(note.into());
         self
     }
 

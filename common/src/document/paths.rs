@@ -3,8 +3,9 @@
 use std::path::{Component, Path, PathBuf};
 
 use super::Document;
+use super::errors::DocumentErrors;
 use super::finding::quoted;
-use super::problem::DocumentErrors;
+use crate::diagnostic::{Code, Diagnostic};
 
 /// Resolves relative paths against `folder`, the document's folder. An absolute `folder` makes them
 /// absolute.
@@ -35,11 +36,11 @@ pub fn expand_home(
         let rest = path.strip_prefix("~");
         let (Some(home), Ok(rest)) = (home, rest) else {
             let (quoted_path, first) = (quoted(&path.to_string_lossy()), first.to_string_lossy());
-            let reason = format!(
-                "cannot expand the home folder in {quoted_path}: write the full path, or \
-                 \"./{first}\" if a folder really has this name"
-            );
-            return Err(DocumentErrors::whole_file(file_name, reason));
+            let headline = format!("cannot expand the home folder in {quoted_path}");
+            let diagnostic = Diagnostic::error(Code::INVALID_VALUE, headline).hint(format_args!(
+                "write the full path, or \"./{first}\" if a folder really has this name"
+            ));
+            return Err(DocumentErrors::new(file_name, vec![diagnostic], 0));
         };
         // Unlike `join`, this leaves no trailing slash if `rest` is empty.
         *path = home.components().chain(rest.components()).collect();

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
+use crate::diagnostic::{Code, Diagnostic};
 
 /// Upper bound for step and sample counts, far above any real job.
 const MAX_COUNT: u64 = 1_000_000_000_000;
@@ -55,10 +56,29 @@ pub struct EarlierCode {
 
 /// A fork is incompatible with its parent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the fork can't continue job {parent}: {reason}")]
+#[error("{}", self.diagnostic())]
 pub struct ForkMismatch {
     parent: String,
     reason: String,
+    hint: Option<String>,
+}
+
+impl ForkMismatch {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let Self {
+            parent,
+            reason,
+            hint,
+        } = self;
+        let headline = format!("the fork can't continue job {parent}: {reason}");
+        Diagnostic::error(Code::INVALID_VALUE, headline).hints(hint)
+    }
+
+    fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
 }
 
 impl ForkSpec {
@@ -66,7 +86,11 @@ impl ForkSpec {
     #[must_use]
     pub fn mismatch(&self, reason: String) -> ForkMismatch {
         let parent = self.job.clone();
-        ForkMismatch { parent, reason }
+        ForkMismatch {
+            parent,
+            reason,
+            hint: None,
+        }
     }
 }
 
@@ -81,29 +105,27 @@ impl JobSpec {
             return Ok(());
         };
         if (samples, steps_per_epoch) != (fork.samples, fork.steps_per_epoch) {
-            return Err(fork.mismatch(format!(
-                "an epoch has {samples} samples in {steps_per_epoch} steps, but the original job \
-                 had {} samples in {} steps. To change the data or batch size, start a new job \
-                 with model.init",
-                fork.samples, fork.steps_per_epoch
-            )));
-        }
-        if self
-            .training
-            .steps
-            .is_some_and(|steps| fork.step > steps.into())
-        {
-            let reason = format!("set training.steps to at least {}", fork.step);
-            return Err(fork.mismatch(reason));
-        }
-        let started_epochs = fork.step.div_ceil(steps_per_epoch);
-        if started_epochs > self.training.epochs.into() {
             let reason = format!(
-                "step {} is in epoch {started_epochs}: set training.epochs to at least \
-                 {started_epochs}",
-                fork.step
+                "an epoch has {samples} samples in {steps_per_epoch} steps, but the original job \
+                 had {} samples in {} steps",
+                fork.samples, fork.steps_per_epoch
             );
-            return Err(fork.mismatch(reason));
+            let hint = "to change the data or batch size, start a new job with model.init";
+            return Err(fork.mismatch(reason).hint(hint));
+        }
+        let step = fork.step;
+        if let Some(steps) = self.training.steps
+            && step > steps.into()
+        {
+            let reason = format!("it would start after step {step}, but end at step {steps}");
+            let hint = format!("set training.steps to at least {step}");
+            return Err(fork.mismatch(reason).hint(hint));
+        }
+        let started_epochs = step.div_ceil(steps_per_epoch);
+        if started_epochs > self.training.epochs.into() {
+            let reason = format!("step {step} is in epoch {started_epochs}");
+            let hint = format!("set training.epochs to at least {started_epochs}");
+            return Err(fork.mismatch(reason).hint(hint));
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Checks that a job spec fits in the message with which the coordinator assigns workers to a
 //! node's agent. That message holds one copy of the spec per worker.
 
+use crate::diagnostic::{Code, Diagnostic};
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_SLOTS, MAX_SPEC_JSON_BYTES};
 
 /// The bytes that the check adds to each copy of the spec. A larger number would refuse specs that
@@ -9,10 +10,7 @@ const OVERHEAD_BYTES: usize = 512;
 
 /// The spec is too large for the requested number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the job spec is too long {}shorten the spec by trimming env, command.arguments or \
-     training.class_weights", self.explanation()
-)]
+#[error("{}", self.diagnostic())]
 pub struct SpecTooLong {
     /// Workers requested on one agent.
     pub workers: u32,
@@ -30,14 +28,23 @@ impl SpecTooLong {
         MAX_MESSAGE_BYTES / (self.bytes + OVERHEAD_BYTES)
     }
 
-    fn explanation(&self) -> String {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
         let Self { workers, bytes } = self;
+        let shorten =
+            "shorten the spec by trimming env, command.arguments or training.class_weights";
+        let error = |headline: String| Diagnostic::error(Code::LIMIT_REACHED, headline);
         match self.max_workers() {
-            0 => format!("({bytes} bytes as JSON). The limit is {MAX_SPEC_JSON_BYTES} bytes; "),
-            max => format!(
-                "for {workers} workers ({bytes} bytes as JSON). One copy per worker must fit in a \
-                 message of {MAX_MESSAGE_BYTES} bytes; start at most {max} workers, or "
-            ),
+            0 => error(format!(
+                "the job spec is too long ({bytes} bytes as JSON). The limit is \
+                 {MAX_SPEC_JSON_BYTES} bytes"
+            ))
+            .hint(shorten),
+            max => error(format!(
+                "the job spec is too long for {workers} workers ({bytes} bytes as JSON). One copy \
+                 per worker must fit in a message of {MAX_MESSAGE_BYTES} bytes"
+            ))
+            .hint(format!("start at most {max} workers, or {shorten}")),
         }
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::weights::{WeightsSource, weights_source};
 use super::{MAX_IMAGE_SIZE_PX, is_default};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::document::file_path;
 use crate::limits::MAX_CLASSES;
 
@@ -187,10 +188,7 @@ pub enum NetworkSource<'s> {
 
 /// The dataset's images are too small for the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{model} needs images of at least {min_side}x{min_side} pixels, but the dataset has \
-     {height}x{width}; use a dataset with larger images or another model.name"
-)]
+#[error("{}", self.diagnostic())]
 pub struct ImagesTooSmall {
     pub model: ModelName,
     /// Smallest side, in pixels.
@@ -199,6 +197,24 @@ pub struct ImagesTooSmall {
     pub height: usize,
     /// Width of the dataset's images.
     pub width: usize,
+}
+
+impl ImagesTooSmall {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let Self {
+            model,
+            min_side,
+            height,
+            width,
+        } = self;
+        let headline = format!(
+            "{model} needs images of at least {min_side}x{min_side} pixels, but the dataset has \
+             {height}x{width}"
+        );
+        Diagnostic::error(Code::INVALID_MODEL, headline)
+            .hint("use a dataset with larger images or another model.name")
+    }
 }
 
 /// The built-in networks.

@@ -13,6 +13,7 @@ mod training;
 use std::fmt::Display;
 
 use super::{DataSpec, Freeze, JobSpec, ModelName, Stem};
+use crate::diagnostic::Code;
 use crate::document::{Finding, KeyPath, quoted};
 use crate::ids::is_id;
 use crate::job_kind::JobKind;
@@ -111,9 +112,10 @@ fn check_network_source(spec: &JobSpec) -> Option<Finding> {
     let model = &spec.model;
     match (model.name, &model.file) {
         (None, None) => {
-            Some(Finding::key(path("model"), "no model is specified").note(
-                "set model.name = \"resnet18\", for example, or model.file to a custom model",
-            ))
+            let note =
+                "set model.name = \"resnet18\", for example, or model.file to a custom model";
+            let finding = Finding::key(path("model"), "no model is specified");
+            Some(finding.with_code(Code::INVALID_VALUE).note(note))
         }
         (Some(_), Some(_)) => Some(
             Finding::value(path("model.file"), "conflicts with model.name")
@@ -213,6 +215,8 @@ fn check_worker_bounds(spec: &JobSpec) -> Option<Finding> {
             path("elastic.min_workers"),
             format!("must not exceed elastic.max_workers = {max} (got {min})"),
         )
+        .with_code(Code::WORKER_COUNT)
+        .note(format!("lower it, or set elastic.max_workers = {min}"))
     })
 }
 
@@ -224,6 +228,7 @@ fn check_enough_shards(spec: &JobSpec) -> Option<Finding> {
              training.data_shards is {shards}. Each worker needs at least one shard"
         );
         Finding::value(path("elastic.max_workers"), reason)
+            .with_code(Code::WORKER_COUNT)
             .or_at(path("training.data_shards"))
             .note(format!(
                 "set elastic.max_workers = {shards} or training.data_shards = {workers}"
@@ -270,7 +275,7 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
             )
         }
     };
-    let finding = Finding::value(path("training.global_batch"), reason);
+    let finding = Finding::value(path("training.global_batch"), reason).with_code(Code::BATCH_SIZE);
     Some(finding.or_at(path("training.data_shards")).note(note))
 }
 
@@ -281,6 +286,7 @@ fn unequal_shards(spec: &JobSpec) -> Finding {
     // The next larger batch that splits evenly into shards of at least the minimum size.
     let suitable = batch.div_ceil(shards).max(spec.min_shard_samples()) * shards;
     Finding::value(path("training.global_batch"), reason)
+        .with_code(Code::BATCH_SIZE)
         .or_at(path("training.data_shards"))
         .note(format!("set training.global_batch = {suitable}"))
 }
@@ -309,10 +315,10 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
         ));
     }
     if name.starts_with("CONVOY_") {
-        return Some(Finding::key(
-            key_path,
-            "names that start with CONVOY_ are reserved",
-        ));
+        return Some(
+            Finding::key(key_path, "names that start with CONVOY_ are reserved")
+                .note("rename the variable, or remove it"),
+        );
     }
     if value == MASK {
         let reason = "this is a placeholder: the real value was masked, since only the job's owner and admins may see it";

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::job_kind::JobKind;
 use crate::limits::MAX_DATA_SHARDS;
 
@@ -18,24 +19,56 @@ pub struct WorkerBounds {
 
 /// Why a job can't run with the requested number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{}", self.diagnostic())]
 pub enum WorkerCountError {
     /// Some worker would own no shard.
-    #[error(
-        "more workers than data shards: {workers} workers cannot share {data_shards} data \
-         shards, since each worker needs at least one. Use at most {data_shards} workers, or \
-         raise training.data_shards and elastic.max_workers"
-    )]
     MoreThanShards { workers: u32, data_shards: u32 },
     /// Below `elastic.min_workers`.
-    #[error(
-        "too few workers: {workers} requested, but the job has elastic.min_workers = {min_workers}"
-    )]
     TooFew { workers: u32, min_workers: u32 },
     /// Above `elastic.max_workers`.
-    #[error(
-        "too many workers: {workers} requested, but the job has elastic.max_workers = {max_workers}"
-    )]
     TooMany { workers: u32, max_workers: u32 },
+}
+
+impl WorkerCountError {
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let (headline, hint) = match *self {
+            Self::MoreThanShards {
+                workers,
+                data_shards,
+            } => (
+                format!(
+                    "more workers than data shards: {workers} workers cannot share {data_shards} \
+                     data shards, since each worker needs at least one"
+                ),
+                format!(
+                    "use at most {data_shards} workers, or raise training.data_shards and \
+                     elastic.max_workers"
+                ),
+            ),
+            Self::TooFew {
+                workers,
+                min_workers,
+            } => (
+                format!(
+                    "too few workers: {workers} requested, but the job has elastic.min_workers = \
+                     {min_workers}"
+                ),
+                format!("use {min_workers} or more workers, or lower elastic.min_workers"),
+            ),
+            Self::TooMany {
+                workers,
+                max_workers,
+            } => (
+                format!(
+                    "too many workers: {workers} requested, but the job has elastic.max_workers = \
+                     {max_workers}"
+                ),
+                format!("use at most {max_workers} workers, or raise elastic.max_workers"),
+            ),
+        };
+        Diagnostic::error(Code::WORKER_COUNT, headline).hint(hint)
+    }
 }
 
 impl WorkerBounds {

@@ -38,11 +38,11 @@ fn check_cluster(scenario: &Scenario) -> Vec<Finding> {
     let mut findings = Vec::new();
     if size.coordinators.is_multiple_of(2) {
         let reason = format!(
-            "{} coordinators tolerate no more failures than {}: use 1, 3 or 5",
+            "{} coordinators tolerate no more failures than {}",
             size.coordinators,
             size.coordinators.saturating_sub(1)
         );
-        findings.push(Finding::value(path("cluster.coordinators"), reason));
+        findings.push(Finding::value(path("cluster.coordinators"), reason).note("use 1, 3 or 5"));
     }
     let slots = size.nodes.saturating_mul(size.slots);
     if workers > slots {

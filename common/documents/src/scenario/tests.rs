@@ -178,9 +178,7 @@ fn cluster_needs_enough_slots_and_an_odd_coordinator_count() {
     check(
         "nodes = 4",
         "nodes = 4\ncoordinators = 2",
-        &[
-            "5:16 cluster.coordinators: 2 coordinators tolerate no more failures than 1: use 1, 3 or 5",
-        ],
+        &["5:16 cluster.coordinators: 2 coordinators tolerate no more failures than 1"],
     );
 }
 

@@ -4,5 +4,9 @@
 echo "$(basename "$PWD"): $*" >> "$UV_TEST_FOLDER/calls"
 case "$*" in
 *"python find"*) exec cat "$UV_TEST_FOLDER/python-version" ;;
-*) exec cat "$UV_TEST_FOLDER/resolved" ;;
 esac
+if [ -f "$UV_TEST_FOLDER/error" ]; then
+    cat "$UV_TEST_FOLDER/error" >&2
+    exit 1
+fi
+exec cat "$UV_TEST_FOLDER/resolved"

@@ -29,6 +29,7 @@ fn project() -> Option<Project> {
 fn resolve(project: &Project) -> Result<Pinned, PackagesError> {
     let mut code = project.code();
     let warning = pin(&mut code, &project.spec, None, &Progress::default())?;
+    let warning = warning.as_ref().map(ToString::to_string);
     let lock = project.pinned_lock(&code);
     Ok(Pinned { lock, warning })
 }
@@ -125,6 +126,26 @@ fn unresolved_requirements_name_the_settings_in_which_convoy_differs_from_pip() 
     let error = resolve(&project).err().unwrap().to_string();
     for setting in ["packages.platform", "UV_INDEX_STRATEGY=unsafe-best-match"] {
         assert!(error.contains(setting), "{error}");
+    }
+}
+
+#[test]
+fn mistake_that_uv_names_gets_only_the_hint_that_fits_it() {
+    let Some(project) = project() else { return };
+    for (output, hint) in [
+        (
+            "error: Couldn't parse requirement in `requirements.txt` at position 0",
+            "correct the mistake",
+        ),
+        (
+            "Because nmupy was not found in the\n    package registry",
+            "check the spelling",
+        ),
+    ] {
+        project.write("error", output);
+        let diagnostic = resolve(&project).err().unwrap().diagnostic();
+        assert_eq!(diagnostic.hints.len(), 1, "{diagnostic}");
+        assert!(diagnostic.hints[0].starts_with(hint), "{diagnostic}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Cross-field validation of a job spec's `[data]` with `format = "images"`.
 
 use super::path;
+use crate::diagnostic::Code;
 use crate::document::Finding;
 use crate::spec::{
     AugmentSpec, Balance, DataFiles, DataSpec, HeldOutSplit, ImagesSpec, JobSpec, is_remote,
@@ -108,6 +109,8 @@ fn check_crop_conflict(augment: &AugmentSpec) -> Option<Finding> {
         let reason =
             "random_resized_crop (set directly or by a preset) can't be used with scale_jitter or \
              mosaic";
-        Finding::key(path("data.augment"), reason).note("remove one of them")
+        Finding::key(path("data.augment"), reason)
+            .with_code(Code::INVALID_VALUE)
+            .note("remove one of them")
     })
 }

@@ -2,6 +2,7 @@
 //! command.
 
 use super::{Finding, JobSpec, path};
+use crate::diagnostic::Code;
 
 pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
     let packages = spec.packages.as_ref()?;
@@ -27,7 +28,8 @@ pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
             .then(|| finding.note("remove this key, or the other keys of [packages]"));
     }
     let Some(file) = &packages.file else {
-        let finding = Finding::key(path("packages"), "must set either `file` or `environment`");
+        let finding = Finding::key(path("packages"), "must set either `file` or `environment`")
+            .with_code(Code::INVALID_VALUE);
         return Some(
             finding.note("set file = \"requirements.txt\", for example, or remove the table"),
         );

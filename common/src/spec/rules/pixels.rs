@@ -1,6 +1,7 @@
 //! Cross-field validation of a job spec's `[data.pixels]` and `[data.masks]`.
 
 use super::path;
+use crate::diagnostic::Code;
 use crate::document::Finding;
 use crate::spec::{AugmentSpec, DataFiles, DataSpec, MasksSpec};
 
@@ -38,10 +39,12 @@ fn check_no_colour_augmentation(augment: &AugmentSpec) -> Option<Finding> {
              data.pixels.bands",
             enabled.join(", ")
         );
-        Finding::key(path("data.augment"), reason).note(
-            "remove any preset, and use only random_resized_crop, scale_jitter, mosaic, \
+        Finding::key(path("data.augment"), reason)
+            .with_code(Code::INVALID_VALUE)
+            .note(
+                "remove any preset, and use only random_resized_crop, scale_jitter, mosaic, \
              crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
-        )
+            )
     })
 }
 

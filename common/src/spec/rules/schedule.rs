@@ -26,7 +26,8 @@ fn check_warmup(spec: &JobSpec) -> Option<Finding> {
     if warmup >= f64::from(epochs) {
         let reason =
             format!("the warm-up ({warmup}) must be shorter than training.epochs ({epochs})");
-        return Some(Finding::value(key_path, reason).or_at(path("training.epochs")));
+        let finding = Finding::value(key_path, reason).or_at(path("training.epochs"));
+        return Some(finding.note("lower schedule.warmup_epochs, or raise training.epochs"));
     }
     match spec.schedule.name {
         ScheduleName::OneCycle => (warmup > 0.0).then(|| {
@@ -61,7 +62,8 @@ fn check_milestones(spec: &JobSpec) -> Option<Finding> {
     let epochs = spec.training.epochs;
     if *last >= f64::from(epochs) {
         let reason = format!("milestone {last} must be less than training.epochs ({epochs})");
-        return Some(Finding::value(key_path(), reason).or_at(path("training.epochs")));
+        let finding = Finding::value(key_path(), reason).or_at(path("training.epochs"));
+        return Some(finding.note("lower schedule.milestones, or raise training.epochs"));
     }
     let warmup = spec.schedule.warmup_epochs;
     (*first <= 0.0 || *first < warmup).then(|| {

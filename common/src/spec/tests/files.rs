@@ -118,7 +118,7 @@ fn tilde_is_the_home_folder_in_every_path() {
     let error = with_folder("~bob/x").unwrap_err().to_string();
     assert_eq!(
         error,
-        "job.toml: cannot expand the home folder in \"~bob/x\": write the full path, or \
+        "job.toml: cannot expand the home folder in \"~bob/x\"; write the full path, or \
          \"./~bob\" if a folder really has this name"
     );
 }
