@@ -38,7 +38,7 @@ pub enum AccessDenied {
         "this coordinator has not caught up with the leader and has no user list yet; try again"
     )]
     NotCaughtUp,
-    #[error("user {0} was revoked: {}", self.advice())]
+    #[error("user {0} was revoked: {advice}", advice = self.advice())]
     RevokedUser(UserName),
     #[error("node {0} was revoked: {JOIN_AGAIN}")]
     RevokedNode(NodeId),
