@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from convoy_worker.process import versions
-from convoy_worker.process.errors import NodeError
+from convoy_worker.process.errors import Code, NodeError
 from convoy_worker.process.versions import Library
 
 
@@ -82,8 +82,9 @@ class Patch:
     def unsupported_version(self, missing: str) -> NodeError:
         name, oldest, newest = self.library
         return NodeError(
-            f"the {name} in {sys.executable} has no {missing}, which Convoy needs: install a "
-            f"version from {versions.to_text(oldest)} to {versions.to_text(newest)}"
+            f"the {name} in {sys.executable} has no {missing}, which Convoy needs",
+            hint=f"install a version from {versions.to_text(oldest)} to {versions.to_text(newest)}",
+            code=Code.MISSING_PROGRAM,
         )
 
 

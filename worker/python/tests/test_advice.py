@@ -80,3 +80,16 @@ Module.validation_step = lambda self, batch, index: self.log_dict(
     error = write_main(project, "lightning_main.py", code, "--lr=0.1").error()
     assert_contains(error, "20 metrics", "log fewer")
     assert_names_no_function_of_convoy(error)
+
+
+def test_long_warnings_that_change_the_training_come_first_and_once(lightning, project):
+    code = """
+import functools
+Module.on_train_epoch_end = lambda self: None
+lightning.Trainer = functools.partial(lightning.Trainer, max_time="00:01:00:00")"""
+    warnings = write_main(project, "lightning_main.py", code, "--lr=0.1").validate()["warnings"]
+    assert len(set(warnings)) == len(warnings)
+    text = "\n".join(warnings)
+    assert "Timer" not in text
+    for change in ("on_train_epoch_end", "max_time"):
+        assert text.index(change) < text.index("Convoy takes over from the Trainer")

@@ -1,80 +1,172 @@
 """Whom the message of an exception blames, and what it shows first."""
 
+import json
+import pickle
+from pathlib import Path
+
+import convoy_native
 import pytest
-from convoy_worker.process.errors import EXCEPTION_MARKER, MAX_CAUSE_BYTES
+import torch
+from convoy_worker import interface
+from convoy_worker.process.errors import (
+    EXCEPTION_MARKER,
+    MAX_MESSAGE_BYTES,
+    Code,
+    ScriptError,
+    classify,
+)
 from support.projects import assert_contains
 
 BUG = "bug in Convoy"
 
 
-def message_of(project):
-    """The lines of the failed check's output, from its error on."""
-    output = project.error()
-    return output[output.index("error: ") :].splitlines()
+def diagnostic_of(project):
+    """The diagnostic for importing the script and calling its `fail`, which must raise."""
+    project.spec["python"]["script"] = str(Path("train.py").absolute())
+    try:
+        replica = interface.import_script(json.dumps(project.spec), False, False, None, 4)
+        replica.script.module.fail()
+    except BaseException as error:  # noqa: BLE001 - the result describes it
+        return json.loads(classify(error).diagnostic_json())
+    raise AssertionError("the script did not fail")
+
+
+def test_every_code_is_one_of_rusts():
+    assert {code.value for code in Code} <= set(convoy_native.diagnostic_codes())
+
+
+def test_error_keeps_its_parts_when_a_loader_process_sends_it():
+    error = ScriptError("bad \udc80 name", cause="why", hint=["a", "b"], code=Code.INVALID_DATA)
+    received = pickle.loads(pickle.dumps(error))
+    assert str(received) == "bad \udc80 name: why; a; b"
+    assert json.loads(received.diagnostic_json()) == {
+        "severity": "error",
+        "code": "invalid-data",
+        "headline": "bad ? name",
+        "causes": ["why"],
+        "hints": ["a", "b"],
+        "place": None,
+    }
 
 
 def test_exception_in_convoys_own_code_is_called_a_bug(project):
     code = """
-from convoy_worker.loss.replica import LossReplica
-LossReplica.keeping_state = None"""
-    message = "\n".join(message_of(project.tiny(code)))
-    assert_contains(
-        message,
-        "internal error: Convoy raised TypeError",
-        f"This is a {BUG}",
-        "`convoy --version`",
-        'File "<convoy_worker.loss.',
-    )
-    assert EXCEPTION_MARKER not in message
+from convoy_worker.script.script import Script
+Script.check_functions = None"""
+    diagnostic = diagnostic_of(project.tiny(code))
+    assert (diagnostic["severity"], diagnostic["code"]) == ("bug", "internal-error")
+    assert diagnostic["headline"].startswith("internal error: Convoy raised TypeError")
+    assert_contains(diagnostic["hints"][0], BUG, "`convoy --version`")
+    assert_contains(diagnostic["place"]["trace"], 'File "<convoy_worker.script.')
 
 
 def test_exception_in_a_replaced_function_names_both_the_line_and_convoy(project):
     code = """
 def step(state, batch, progress):
     torch.distributed.all_gather_into_tensor(torch.zeros(3), torch.zeros(2))"""
-    summary, line, advice, *_ = message_of(project.linear(code))
-    assert EXCEPTION_MARKER in summary
-    assert_contains(line, "At train.py:", "in step: torch.distributed.all_gather_into_tensor(")
-    assert_contains(advice, "check its arguments", BUG)
+    assert_contains(
+        project.linear(code).error(),
+        EXCEPTION_MARKER,
+        "At train.py:",
+        "in step: torch.distributed.all_gather_into_tensor(",
+        "check its arguments",
+        BUG,
+    )
 
 
-def test_line_of_the_script_comes_first_although_the_traceback_is_cut(project):
+def test_whole_statement_of_the_script_is_named_although_the_traceback_is_cut(project):
     code = """
-def loss(model, batch, progress):
+def fail():
     layers = torch.nn.Linear(3, 1)
     for _ in range(30):
         layers = torch.nn.Sequential(layers)
-    return layers(torch.zeros(2, 5))"""
-    lines = message_of(project.tiny(code))
-    assert EXCEPTION_MARKER in lines[0]
-    assert_contains(lines[1], "At train.py:", "in loss: return layers(torch.zeros(2, 5))")
-    message = "\n".join(lines)
-    assert BUG not in message
-    assert len(message) < MAX_CAUSE_BYTES + 100
+    return layers(
+        torch.zeros(2, 5),
+    )"""
+    diagnostic = diagnostic_of(project.tiny(code))
+    place = diagnostic["place"]
+    assert (diagnostic["code"], place["file"]) == ("script-exception", "train.py")
+    line = f"At train.py:{place['line']}, in fail: return layers(torch.zeros(2, 5))"
+    assert place["context"] == [line]
+    assert len(diagnostic["headline"] + line + place["trace"]) < MAX_MESSAGE_BYTES
 
 
 def test_exception_that_the_script_raises_itself_gets_only_its_traceback(project):
-    lines = message_of(project.tiny("def loss(model, batch, progress):\n    raise KeyError(7)"))
-    assert lines[0].endswith(f"{EXCEPTION_MARKER}KeyError: 7")
-    assert lines[1].startswith("Traceback")
-    assert "convoy_worker" not in "\n".join(lines)
+    diagnostic = diagnostic_of(project.tiny("raise KeyError(7)"))
+    assert diagnostic["headline"] == f"{EXCEPTION_MARKER}KeyError: 7"
+    assert diagnostic["place"].keys() == {"file", "line", "trace"}
+    assert not diagnostic["hints"]
+    assert "convoy_worker" not in diagnostic["place"]["trace"]
 
 
-@pytest.mark.usefixtures("lightning")
+def test_syntax_error_shows_only_its_line(project):
+    place = diagnostic_of(project.tiny("def broken(:"))["place"]
+    assert place["file"] == "train.py"
+    assert Path("train.py").read_text().splitlines()[place["line"] - 1] == "def broken(:"
+    assert "convoy_worker" not in place["trace"] and "<frozen" not in place["trace"]
+
+
 @pytest.mark.parametrize(
-    "mistake",
+    ("mistake", "code", "cure"),
     [
-        "Module.training_step = lambda self, batch, index, optimizer_index: None",
-        "Module.training_step = lambda self, batch, index: self.trainer.no_such_attribute",
+        ("import no_such_module", "missing-module", "install it"),
+        ("torch.empty(1 << 60, dtype=torch.uint8)", "out-of-memory", ""),
+        ("torch.zeros(1).cuda()", "no-gpu", "remove .cuda()"),
     ],
 )
-def test_long_mistake_of_the_script_is_no_bug_although_convoy_raises_it(project, mistake):
-    output = project.write("lightning_hooks.py", mistake).error()
-    assert EXCEPTION_MARKER in output
+def test_known_exception_gets_its_code_and_cure(project, mistake, code, cure):
+    if code == "no-gpu" and torch.cuda.is_available():
+        return
+    diagnostic = diagnostic_of(project.tiny(mistake))
+    assert diagnostic["code"] == code
+    assert diagnostic["headline"].startswith(EXCEPTION_MARKER)
+    assert_contains(" ".join(diagnostic["hints"]), cure)
+
+
+def test_long_hook_with_wrong_parameters_shows_no_frame_of_convoy(lightning, project):
+    code = "Module.training_step = lambda self, batch, index, optimizer_index: None"
+    output = project.write("lightning_hooks.py", code).error()
+    assert_contains(output, EXCEPTION_MARKER, "'optimizer_index'", "change its parameters")
+    assert BUG not in output
+    assert "convoy_worker" not in output
+
+
+@pytest.mark.parametrize(
+    ("use", "cure"),
+    [
+        ("self.trainer.no_such_attribute", "constructor"),
+        ("self.trainer.strategy.reduce(batch)", "python.ranks = true"),
+        ("self.logger.experiment", "self.log()"),
+    ],
+)
+def test_long_missing_part_of_the_trainer_is_called_unsupported(lightning, project, use, cure):
+    code = f"""
+def training_step(self, batch, index):
+    assert self.logger is None and not hasattr(self.trainer.strategy, "launcher")
+    return {use}
+Module.training_step = training_step"""
+    output = project.write("lightning_hooks.py", code).error()
+    assert_contains(output, "is not available here, since Convoy", f"return {use}", cure)
+    assert EXCEPTION_MARKER not in output
     assert BUG not in output
 
 
+def test_long_vector_that_is_logged_in_validation_is_named(lightning, project):
+    code = "Module.validation_step = lambda self, batch: self.log('iou', torch.ones(4))"
+    output = project.write("lightning_hooks.py", code).error()
+    assert_contains(output, "self.log('iou') gets an array of shape [4]", "log its mean")
+    assert BUG not in output
+
+
+def test_long_ported_lightning_script_without_data_is_sent_to_dataset(lightning, project):
+    output = project.write("lightning_hooks.py", "del Module.train_dataloader").error()
+    assert_contains(output, "the script has no data", "define dataset()")
+
+
 UNUSABLE_VALUES = {
+    "TensorDataset(X, y)": "def dataset():\n    return torch.randn(80, 8), torch.zeros(80)",
+    "Dataset.from_dict": "def dataset():\n    return {'text': ['a'] * 80, 'label': [0] * 80}",
+    "one of its splits": "def dataset():\n    return {'train': Points(80, 0)}",
     "While reading training sample": "def dataset():\n    return {f'id{n}': n for n in range(80)}",
     "as an int": """
 class Halved(list):

@@ -85,7 +85,10 @@ def load(
     """The last samples in each of three epochs, and the warnings if there are no loaders."""
     dataset = Samples(data, read)
     script = types.SimpleNamespace(
-        has_data=False, bound={"collate": collate}, call=lambda name: wrap(dataset)
+        has_data=False,
+        has_sampler=False,
+        bound={"collate": collate},
+        call=lambda name: wrap(dataset),
     )
     warnings = []
     seeder = Seeder(0)
@@ -236,7 +239,7 @@ def test_changes_in_place_are_refused():
     assert_refused(
         annotations(),
         lambda self, index: self.data[index][0].pop("box"),
-        "KeyError: 'box'\nThe first read worked, but",
+        "KeyError: 'box': the first read worked, but",
     )
     assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"))
     assert_refused([Image.new("L", (64, 1)) for _ in range(SAMPLES)], paint)
@@ -312,7 +315,7 @@ def test_unseeded_randomness_is_refused_only_in_bitwise_training():
     def read(self, index):
         return random.SystemRandom().random()
 
-    assert_refused(None, read, "Draw random numbers")
+    assert_refused(None, read, "draw random numbers")
     for options in [{"is_bitwise": False}, {"is_training": False}]:
         _, warnings = load(None, read, loaders=0, **options)
         assert len(warnings) == 1 and "differ when they are read again" in warnings[0], warnings

@@ -61,7 +61,7 @@ Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)""",
     ),
     "unseeded generator": (
         "factor = lambda model, progress: random.Random().random()",
-        ["same micro-batch twice", "Draw random numbers"],
+        ["same micro-batch twice", "draw random numbers"],
     ),
     "weight that loss changes": (
         """

@@ -99,3 +99,16 @@ def sampler(dataset):
     return Triples()"""
     chosen = project.tiny(code).choose("python.sampler", "training.global_batch")
     assert chosen == {"python.sampler": True, "training.global_batch": 24}
+
+
+def test_epoch_without_a_full_batch_is_refused_with_the_numbers_and_a_cure(project):
+    code = """
+class Shrinking:
+    def set_epoch(self, epoch):
+        self.draws = range(3 if epoch else 32)
+    def __iter__(self):
+        return iter(self.draws)
+def sampler(dataset):
+    return Shrinking()"""
+    error = project.tiny(code).set(python={"sampler": True}).error()
+    assert_contains(error, "epoch 1: fewer than 4, but a step needs 16", "training.global_batch")

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from convoy_worker.script.importing import is_code_in
+from convoy_worker.process.job_code import is_code_in
 from convoy_worker.script.sources import Sources
 from support.forks import fork, wait_for
 

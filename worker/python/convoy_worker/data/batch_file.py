@@ -19,8 +19,8 @@ from convoy_worker.process.errors import requiring
 from convoy_worker.process.memfd import memfd_create
 
 PICKLE_RULE = (
-    "A batch must be picklable, since a loader process sends it to the worker. Build it from "
-    "tensors, lists, dicts and classes that are defined at the top level of a module."
+    "a batch must be picklable, since a loader process sends it to the worker: build it from "
+    "tensors, lists, dicts and classes that are defined at the top level of a module"
 )
 LENGTH_BYTES = 8
 

@@ -5,7 +5,7 @@ from Convoy's built-in data readers, and moves them to the device.
 import copy
 import dataclasses
 import os
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Mapping, MutableMapping
 from typing import Any
 
 import convoy_native
@@ -15,9 +15,20 @@ from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset,
 from convoy_worker.data.batch_file import should_pin
 from convoy_worker.data.loading import Request
 from convoy_worker.data.samples import Image, file_of, find_images, innermost
-from convoy_worker.process.errors import SAMPLE_ATTRIBUTE, ScriptError, explaining_sizes, requiring
+from convoy_worker.process.errors import (
+    SAMPLE_ATTRIBUTE,
+    Code,
+    ScriptError,
+    explaining_sizes,
+    list_names,
+    requiring,
+)
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
+
+# A longer tuple or dict is taken for a collection of samples, and not of columns or splits.
+MAX_TUPLE_COLUMNS = 3
+MAX_DICT_COLUMNS = 32
 
 # A function that returns a new copy of one batch on each call.
 BatchSource = Callable[[], Any]
@@ -53,21 +64,25 @@ class Datasets:
         subject = "the training dataset" if name == "dataset" else "the validation dataset"
         if isinstance(dataset, DataLoader):
             raise ScriptError(
-                f"{name}() returns a DataLoader: return its dataset instead, and move any "
-                "collate_fn into collate()"
+                f"{name}() returns a DataLoader",
+                hint="return its dataset instead, and move any collate_fn into collate()",
             )
         if isinstance(dataset, IterableDataset) or not (
             hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")
         ):
             raise ScriptError(
-                f"{subject} is of type {type(dataset).__name__}, but workers load samples by "
-                "index: use a Dataset with __getitem__ and __len__"
+                f"{subject} is of type {type(dataset).__name__}, but workers load samples by index",
+                hint="use a Dataset with __getitem__ and __len__",
+                code=Code.UNSUPPORTED_FEATURE,
             )
-        with requiring(f"__len__ of {subject} must return its number of samples, as an int."):
+        with requiring(f"__len__ of {subject} must return its number of samples, as an int"):
             samples = len(dataset)
+        reject_columns(dataset, subject, has_own_keys=self.script.has_sampler and name == "dataset")
         if not samples:
             raise ScriptError(
-                f"{subject} has no samples: check its paths, which are relative to {os.getcwd()}"
+                f"{subject} has no samples",
+                hint=f"check its paths, which are relative to {os.getcwd()}",
+                code=Code.INVALID_DATA,
             )
         return dataset
 
@@ -80,7 +95,8 @@ class Datasets:
         if len(self.training) != self.samples:
             raise ScriptError(
                 f"set_epoch({epoch}) changes the number of samples from {self.samples} to "
-                f"{len(self.training)}: keep it the same"
+                f"{len(self.training)}",
+                hint="keep it the same",
             )
         self.epoch = epoch
         # `set_epoch` may have built new transforms, so search for random generators again.
@@ -134,6 +150,42 @@ class Datasets:
         if not isinstance(names, list | tuple):
             return []
         return [os.fsencode(str(name)).decode(errors="replace") for name in names]
+
+
+def reject_columns(dataset: Any, subject: str, has_own_keys: bool) -> None:
+    """Rejects a tuple or dict of columns, which would pass for a dataset with very few samples.
+    `has_own_keys` means that a sampler chooses the keys, which then need not be indexes.
+    """
+    if isinstance(dataset, tuple) and 2 <= len(dataset) <= MAX_TUPLE_COLUMNS:
+        lengths = {column_length(column) for column in dataset}
+        if len(lengths) == 1 and None not in lengths:
+            raise ScriptError(
+                f"{subject} is a tuple of {len(dataset)} columns, but must have one item for each "
+                "sample",
+                hint="instead of (X, y), use TensorDataset(X, y) for tensors, or list(zip(X, y))",
+            )
+    if has_own_keys or not isinstance(dataset, Mapping) or len(dataset) > MAX_DICT_COLUMNS:
+        return
+    names = list(dataset.keys())
+    if not names or len(names) != len(dataset) or not all(isinstance(name, str) for name in names):
+        return
+    if "train" in names:
+        cures = ['use one of its splits, as in splits["train"]']
+    else:
+        cures = [
+            "to take a part of a Hugging Face dataset, use select(range(n)) instead of a slice",
+            'for a dict of columns, use datasets.Dataset.from_dict(columns).with_format("torch")',
+        ]
+    raise ScriptError(
+        f"{subject} is a dict with the keys {list_names(names)}, but workers load samples by index",
+        hint=cures,
+    )
+
+
+def column_length(value: Any) -> int | None:
+    """The length of a list, or of an array that is not a scalar."""
+    dimensions: int = getattr(value, "ndim", 0)
+    return len(value) if isinstance(value, list) or dimensions else None
 
 
 def read_samples(dataset: Any, request: Request) -> list[Any]:

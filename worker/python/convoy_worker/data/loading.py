@@ -29,7 +29,7 @@ import torch
 
 from convoy_worker.data.batch_file import read_batch, write_batch
 from convoy_worker.data.open_files import InheritedFiles, Offsets, read_offsets
-from convoy_worker.process.errors import ConvoyError, NodeError, classify
+from convoy_worker.process.errors import Code, ConvoyError, NodeError, Place, classify
 from convoy_worker.process.lifecycle import SHUTDOWN_SIGNALS
 from convoy_worker.process.memfd import memfd_create
 
@@ -191,7 +191,9 @@ class LoaderProcess:
             self.report_exit()
         if not files:
             raise NodeError(
-                "the worker has too many open files to receive a batch: raise `ulimit -n`"
+                "the worker has too many open files to receive a batch",
+                hint="raise `ulimit -n`",
+                code=Code.MACHINE_RESOURCES,
             )
         if self.pending[0].request.is_training:
             (self.training_batch_ns,) = REPLY.unpack(message)
@@ -204,8 +206,8 @@ class LoaderProcess:
         samples = convoy_native.list_samples(request.is_training, request.indexes)
         message = f"the data loader process (pid {self.pid}) {how} while loading {samples}"
         if stack := os.pread(self.crash_log, MAX_CRASH_LOG_BYTES, 0):
-            raise NodeError(f"{message}\n{stack.decode(errors='replace').rstrip()}")
-        raise NodeError(f"{message}; if it ran out of memory, lower training.data_threads")
+            raise NodeError(message, place=Place(trace=stack.decode(errors="replace").rstrip()))
+        raise NodeError(message, hint="if it ran out of memory, lower training.data_threads")
 
 
 def serve(

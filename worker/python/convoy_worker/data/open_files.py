@@ -10,7 +10,7 @@ import fcntl
 import os
 import stat
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 
 DESCRIPTORS = "/proc/self/fd"
 # The flags to keep when reopening a file. Others, such as O_TMPFILE and O_NOFOLLOW, would make
@@ -62,9 +62,11 @@ class InheritedFiles:
                 if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:
                     name = os.readlink(f"{DESCRIPTORS}/{descriptor}")
                     raise ScriptError(
-                        f"the data loader processes share one file offset in {name}, so their reads"
-                        f" interfere. They could not reopen the file: {reason}. Keep the file "
-                        "readable, or read it with os.pread() or mmap"
+                        f"the data loader processes share one file offset in {name}, so their "
+                        "reads interfere",
+                        cause=f"they could not reopen the file: {reason}",
+                        hint="keep the file readable, or read it with os.pread() or mmap",
+                        code=Code.INVALID_DATA,
                     )
 
 

@@ -27,6 +27,8 @@ from convoy_worker.process.errors import (
     DATASET_CURE,
     NODE_ERRORS,
     RANDOMNESS_CURE,
+    Code,
+    Note,
     ScriptError,
     classify,
     list_names,
@@ -43,10 +45,10 @@ MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
 IN_PLACE_CURE = (
-    "If __getitem__ or the collate function changes stored data in place, copy the data first with "
-    "clone(), copy() or copy.deepcopy()."
+    "if __getitem__ or the collate function changes stored data in place, copy the data first with "
+    "clone(), copy() or copy.deepcopy()"
 )
-OPT_OUT_HINT = "To make this only a warning, set checks.recompute_every_steps = 0."
+OPT_OUT_CURE = "to make this only a warning, set checks.recompute_every_steps = 0"
 
 
 class Reference(NamedTuple):
@@ -139,10 +141,8 @@ class SampleCheck:
             # The extra read succeeded, so reading may have damaged the dataset. Say so if it
             # changes attributes.
             if first_read is not None and (paths := self.search.find(request).paths):
-                raise classify(
-                    error,
-                    f"The first read worked, but {describe_fault(request, paths)}. {IN_PLACE_CURE}",
-                ) from None
+                cause = f"the first read worked, but {describe_fault(request, paths)}"
+                raise classify(error, Note(cause, [IN_PLACE_CURE])) from None
             raise
         if len(split.references) == MAX_REFERENCES:
             del split.references[self.generator.randrange(MAX_REFERENCES)]
@@ -179,15 +179,15 @@ class SampleCheck:
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)
         if mutations.accumulate:
-            cure = f"{IN_PLACE_CURE} {DATASET_CURE}"
+            cures = [IN_PLACE_CURE, DATASET_CURE]
         else:
-            cure = f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
+            cures = [DATASET_CURE, IN_PLACE_CURE if mutations.paths else RANDOMNESS_CURE]
         must_be_equal = self.rules.is_bitwise and request.is_training
         is_error = mutations.accumulate or (must_be_equal and split.latest_differed)
         if self.rules.keeps_comparing and is_error:
-            raise ScriptError(f"{fault}\n{cure} {OPT_OUT_HINT}")
+            raise ScriptError(fault, hint=[*cures, OPT_OUT_CURE], code=Code.NONDETERMINISTIC)
         if not split.has_warned:
-            self.warn(f"{fault}. {cure}")
+            self.warn("; ".join([fault, *cures]))
         split.has_warned = True
         split.is_unreproducible = split.latest_differed
         split.latest_differed = True

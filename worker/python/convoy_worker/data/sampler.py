@@ -21,7 +21,7 @@ from typing import Any
 
 from convoy_worker.data.loading import Request
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.attributes import Attributes, Snapshot, differences
 from convoy_worker.script.script import Script
@@ -71,8 +71,10 @@ class Sampler:
         if len(first_pass) < data_shards:
             drawn = sum(map(len, first_pass))
             raise ScriptError(
-                f"the sampler draws {drawn} samples in full batches, too few for a step: lower "
-                "training.global_batch or training.data_shards"
+                f"the sampler draws {drawn} samples in full batches, too few for a step of "
+                f"{self.shard_size * data_shards}",
+                hint="lower training.global_batch or training.data_shards",
+                code=Code.BATCH_SIZE,
             )
         # The data shards in each pass, rounded down to whole steps.
         self.batch_count = len(first_pass) - len(first_pass) % data_shards
@@ -91,9 +93,10 @@ class Sampler:
         # `first_pass` was not cached, so this lists pass 0 a second time.
         if self.batches(0) != planned:
             raise ScriptError(
-                "the sampler draws different samples when it is asked for the same epoch again; "
-                "its order must depend only on set_epoch() and on random numbers from torch, "
-                "random, np.random or its own generator"
+                "the sampler draws different samples when it is asked for the same epoch again",
+                hint="its order must depend only on set_epoch() and on random numbers from torch, "
+                "random, np.random or its own generator",
+                code=Code.NONDETERMINISTIC,
             )
 
     def find_seed_ranks(self) -> dict[str, list[int]]:
@@ -170,7 +173,7 @@ class Sampler:
         )
         if self.is_cut_off and not self.covers_dataset(batches):
             raise ScriptError(
-                f"{problem}, so the job would never reach the remaining samples: {cure}"
+                f"{problem}, so the job would never reach the remaining samples", hint=cure
             )
         self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
 
@@ -202,8 +205,10 @@ class Sampler:
         batches = self.list_pass(epoch)
         if not batches:
             raise ScriptError(
-                f"the sampler draws too few samples for a step in epoch {epoch}: a step needs "
-                f"{self.shard_size * self.data_shards}. Draw more, or lower training.global_batch"
+                f"the sampler draws too few samples for a step in epoch {epoch}: fewer than "
+                f"{self.shard_size}, but a step needs {self.shard_size * self.data_shards}",
+                hint="draw more, or lower training.global_batch",
+                code=Code.BATCH_SIZE,
             )
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
             self.script.warnings.append(
@@ -326,8 +331,10 @@ class Sampler:
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
             raise ScriptError(
-                f"each batch of the sampler has {size} samples, but must match the data shard size "
-                f"of {self.shard_size}; set training.global_batch = {size * self.data_shards}"
+                f"each batch of the sampler has {size} samples, but must match the data shard "
+                f"size of {self.shard_size}",
+                hint=f"set training.global_batch = {size * self.data_shards}",
+                code=Code.BATCH_SIZE,
             )
         return batches if len(batches[-1]) == size else batches[:-1]
 

@@ -6,7 +6,7 @@ shard's batch and of what the model computes from it. To explain a mismatch, the
 Python attributes outside the saved state that have changed since startup.
 
 "bitwise" and "fast" are the values of `training.reproducibility`. Only "bitwise" requires equal
-results from the model. A *cure* is the advice at the end of an error message.
+results from the model. A *cure* is the text of a hint.
 """
 
 import hashlib
@@ -23,6 +23,7 @@ from convoy_worker.diagnostics.kernel_probe import kernel_digest
 from convoy_worker.process.errors import (
     DATASET_CURE,
     RANDOMNESS_CURE,
+    Code,
     ConvoyError,
     ScriptError,
     list_names,
@@ -37,7 +38,10 @@ from convoy_worker.training.reports import save_model_files
 # The digests "batch" and "result" of one shard. Some checks compare other digests in this form.
 Probe = dict[str, str]
 
-GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
+GPU_CURE = 'if an operator has no deterministic GPU kernel, set training.reproducibility = "fast"'
+VARYING_VALUES = "these values vary but are not saved with the job's state"
+# More advice would hide the likeliest fix.
+MAX_CURES = 2
 
 
 class Checks(ABC):
@@ -50,7 +54,7 @@ class Checks(ABC):
     # a description of what a probe digests, and the advice for a model that is not reproducible.
     function: str
     result: str
-    model_cure: str
+    model_cures: list[str]
 
     # Set by `check_start`:
     # The attributes after startup. `drift` compares later snapshots with this one.
@@ -200,8 +204,8 @@ class Checks(ABC):
             self.replica.report(steps)
             if changed := differences(state, self.state_digests()):
                 raise ScriptError(
-                    f"report() changes {list_names(changed)}, but only one worker calls report(); "
-                    "modify a copy instead"
+                    f"report() changes {list_names(changed)}, but only one worker calls report()",
+                    hint="modify a copy instead",
                 )
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
@@ -209,8 +213,8 @@ class Checks(ABC):
         name = {"loss": self.function, "evaluate": self.terms.evaluate}[function]
         if changed := differences(state, self.state_digests()):
             raise ScriptError(
-                f"{name} changes {list_names(changed)}, which would make "
-                f"the workers diverge; {self.terms.changed_model_cure}"
+                f"{name} changes {list_names(changed)}, which would make the workers diverge",
+                hint=self.terms.changed_model_cure,
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
@@ -245,17 +249,20 @@ class Checks(ABC):
         # the datasets' otherwise.
         unrelated_roots = ("model",) if is_data else ("dataset", "validation_dataset")
         related = [path for path in suspects if root_of(path) not in unrelated_roots]
-        cure = DATASET_CURE if is_data else self.model_cure
+        cures = [DATASET_CURE] if is_data else self.model_cures
         if self.replica.device.type != "cpu" and not is_data:
-            cure += f" {GPU_CURE}"
+            # If no attribute is to blame, a kernel is likelier than a value that the model keeps.
+            cures = [*cures, GPU_CURE] if related else [GPU_CURE]
         if related:
-            return ScriptError(
-                f"{subject} differ {when}. The likely cause is that these values vary but are not "
-                f"saved with the job's state: {list_names(map(container_of, related))}\n{cure}"
-            )
+            cause = f"{VARYING_VALUES}: {list_names(map(container_of, related))}"
+        else:
+            cause = "the script depends on values that are not saved with the job's state"
+            cures = [RANDOMNESS_CURE, *cures]
         return ScriptError(
-            f"{subject} differ {when}: the script depends on values that are not saved with the "
-            f"job's state\n{RANDOMNESS_CURE} {cure}"
+            f"{subject} differ {when}",
+            cause=cause,
+            hint=cures[:MAX_CURES],
+            code=Code.UNSAVED_STATE if related else Code.NONDETERMINISTIC,
         )
 
     def drift(self) -> Snapshot:
@@ -325,8 +332,13 @@ class Checks(ABC):
         """Always raises. `probes` holds the stored probe, and the differing one after loading."""
         fault = self.fault(f"before and after restoring the checkpoint of step {step}", probes, [])
         raise ScriptError(
-            f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can "
-            "also cause this. To continue anyway, use `convoy fork`."
+            fault.headline,
+            cause=f"{fault.causes[0]}, or its data or code was modified",
+            hint=[
+                "check earlier logs for attributes that changed",
+                "to continue anyway, use `convoy fork`",
+            ],
+            code=Code.UNSAVED_STATE,
         )
 
 

@@ -22,7 +22,7 @@ from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from convoy_worker.script.importing import is_job_code
+from convoy_worker.process.job_code import is_job_code
 
 # (root mean square, largest absolute value). Both are NaN or infinite if any value is.
 Size = tuple[float, float]

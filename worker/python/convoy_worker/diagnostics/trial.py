@@ -21,7 +21,7 @@ from convoy_worker.data.loading import Request
 from convoy_worker.diagnostics.batch_advice import bytes_per_sample
 from convoy_worker.diagnostics.checks import Checks, Probe, batch_digest
 from convoy_worker.diagnostics.inspection import ShardInStep
-from convoy_worker.process.errors import RANDOMNESS_CURE, ScriptError, list_names
+from convoy_worker.process.errors import RANDOMNESS_CURE, Code, ScriptError, list_names
 from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
 from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.script.stated_batch import stated_batch
@@ -91,7 +91,9 @@ class Trial:
         if lost := differences(saved_digests, self.checks.state_digests()):
             raise ScriptError(
                 "load_state_dict() does not restore what state_dict() returned for "
-                f"{list_names(lost)}: make the two match"
+                f"{list_names(lost)}",
+                hint="make the two match",
+                code=Code.UNSAVED_STATE,
             )
         return engine
 
@@ -122,7 +124,9 @@ class Trial:
             # Also name the attributes that differ, since one of them may be the cause.
             names = list_names([*differing_at_start, *map(container_of, differing)])
             raise ScriptError(
-                f"two processes start with different values for {names}\n{RANDOMNESS_CURE}"
+                f"two processes start with different values for {names}",
+                hint=RANDOMNESS_CURE,
+                code=Code.NONDETERMINISTIC,
             )
         self.check_set_epoch()
 
@@ -206,5 +210,5 @@ class Trial:
         return (
             json.dumps(script.defaults),
             list(dict.fromkeys(script.notes)),
-            list(dict.fromkeys(script.warnings)),
+            self.replica.warning_log.by_importance(),
         )

@@ -15,7 +15,7 @@ from convoy_worker.distributed import gradient_average, sync_batch_norm
 from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.distributed.process_group import outside_graphs, refuse
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.script.importing import calling_line
+from convoy_worker.process.job_code import calling_line
 
 # Options that are ignored without a warning. They change only the speed or the memory use of
 # PyTorch's DDP, except for `process_group`, which is harmless because every group has all ranks.

@@ -28,7 +28,7 @@ from torch import Tensor
 
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import Call, Rank, contributing
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.tensors.bucket_sums import ABSENT, magnitudes_of
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.packing import flat_bytes, words_for
@@ -64,7 +64,9 @@ class Gather(Call):
         )
         if tensor.layout != torch.strided:
             raise ScriptError(
-                f"{self.line}: {name} of a sparse tensor is not supported: call to_dense() first"
+                f"{self.line}: {name} of a sparse tensor is not supported",
+                hint="call to_dense() first",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         self.tensor = tensor.detach()
 
@@ -106,7 +108,8 @@ class Broadcast(Gather):
         if not 0 <= source < Rank.world.size:
             raise ScriptError(
                 f"{self.line}: {name} from rank {source} is out of range for world size "
-                f"{Rank.world.size}: increase training.data_shards"
+                f"{Rank.world.size}",
+                hint="increase training.data_shards",
             )
         self.source = source
 
@@ -134,7 +137,9 @@ class Broadcast(Gather):
         ):
             raise ScriptError(
                 f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make "
-                "that call; make the same calls on all ranks"
+                "that call",
+                hint="make the same calls on all ranks",
+                code=Code.RANKS_DISAGREE,
             )
         rank.received_broadcasts += 1
         return rank.broadcasts[rank.received_broadcasts - 1].to(self.tensor.device)
@@ -158,8 +163,9 @@ class AllReduce(Gather):
         super().__init__(f"{name} ({operation})", tensor)
         if operation not in REDUCTIONS:
             raise ScriptError(
-                f"{self.line}: {name} with {operation} is not supported: use one of "
-                f"{', '.join(REDUCTIONS)}"
+                f"{self.line}: {name} with {operation} is not supported",
+                hint=f"use one of {', '.join(REDUCTIONS)}",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         self.operation = operation
 

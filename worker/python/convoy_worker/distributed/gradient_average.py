@@ -35,8 +35,8 @@ from convoy_worker.distributed.lockstep import MAX_MAGNITUDES
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.pending_gradients import unmark_cleared
 from convoy_worker.distributed.rank import Call, Rank, contributing
-from convoy_worker.process.errors import ScriptError
-from convoy_worker.script.importing import calling_line
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.job_code import calling_line
 from convoy_worker.tensors.bucket_sums import (
     ABSENT,
     BucketSums,
@@ -131,9 +131,10 @@ class GradientAverage:
         bucket = self.sums.bucket_of[index]
         if bucket < self.next_bucket:
             raise ScriptError(
-                f"{self.names[index]} got two gradients in one backward pass: pass "
-                "use_reentrant=False to torch.utils.checkpoint, or static_graph=True to "
-                "DistributedDataParallel"
+                f"{self.names[index]} got two gradients in one backward pass",
+                hint="pass use_reentrant=False to torch.utils.checkpoint, or static_graph=True to "
+                "DistributedDataParallel",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         awaited[bucket].discard(index)
         while self.overlaps and self.next_bucket < len(awaited) and not awaited[self.next_bucket]:
@@ -225,12 +226,14 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
         raise ScriptError(
             f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from "
-            "rank 0's: build the same module on all ranks"
+            "rank 0's",
+            hint="build the same module on all ranks",
+            code=Code.RANKS_DISAGREE,
         )
     if any(parameter.device.type != world.device.type for parameter in parameters):
         raise ScriptError(
-            f"{calling_line(world.script)}: the module is not on {world.device}: add a `device` "
-            "argument to setup(), and call .to(device)"
+            f"{calling_line(world.script)}: the module is not on {world.device}",
+            hint="add a `device` argument to setup(), and call .to(device)",
         )
     return sums
 

@@ -29,7 +29,7 @@ from torch import Tensor
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Call, Rank
 from convoy_worker.distributed.rank_threads import RankThread, idle_threads
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.tensors.packing import pack_text, unpack_text
 
@@ -38,10 +38,15 @@ from convoy_worker.tensors.packing import pack_text, unpack_text
 HASH_WORDS = 4
 # With the hash words, this makes a header of 256 int32 values.
 MAX_MAGNITUDES = 252
-DISAGREEMENT_CURE = (
-    "All ranks must call the same collectives and backward passes in the same order, with equal "
-    "shapes. If a random choice decides which calls are made, broadcast it from rank 0, because "
-    "each rank draws different random numbers"
+DISAGREEMENT_CURES = (
+    (
+        "all ranks must call the same collectives and backward passes in the same order, with "
+        "equal shapes"
+    ),
+    (
+        "if a random choice decides which calls are made, broadcast it from rank 0, because each "
+        "rank draws different random numbers"
+    ),
 )
 
 
@@ -251,6 +256,7 @@ def disagreement(descriptions: dict[int, str]) -> ScriptError:
         # All described calls agree, and only a spare's call is left out of the descriptions.
         difference = "the spare worker that mirrors rank 0 made a different call"
     return ScriptError(
-        f"the ranks disagree: rank {rank} is at {signature} in {line}, but "
-        f"{difference}\n{DISAGREEMENT_CURE}"
+        f"the ranks disagree: rank {rank} is at {signature} in {line}, but {difference}",
+        hint=DISAGREEMENT_CURES,
+        code=Code.RANKS_DISAGREE,
     )

@@ -17,7 +17,7 @@ import convoy_native
 import torch
 from torch import Tensor
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 
 Operation = Literal["sum", "max"]
 
@@ -130,6 +130,8 @@ class ReplayingPeers(Peers):
         if not self.results or self.results[0].shape != buffer.shape:
             raise ScriptError(
                 "a rank makes different collective calls depending on whether it shares a worker "
-                "with another rank; check for globals that a step modifies"
+                "with another rank",
+                hint="check for globals that a step modifies",
+                code=Code.RANKS_DISAGREE,
             )
         buffer.copy_(self.results.popleft())

@@ -22,8 +22,8 @@ from torch import Tensor
 from convoy_worker import patches
 from convoy_worker.distributed.exchanges import AllReduce, Barrier, Broadcast, Gather
 from convoy_worker.distributed.rank import Rank, World
-from convoy_worker.process.errors import NodeError, ScriptError
-from convoy_worker.script.importing import calling_line
+from convoy_worker.process.errors import Code, NodeError, ScriptError
+from convoy_worker.process.job_code import calling_line
 
 BACKEND = "convoy"
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
@@ -166,8 +166,9 @@ def one_for_each_rank(name: str, tensors: list[Tensor]) -> list[Tensor]:
     if len(tensors) != Rank.world.size:
         line = calling_line(Rank.world.script)
         raise ScriptError(
-            f"{line}: {name} got a list of {len(tensors)} tensors, but there are {Rank.world.size} "
-            "ranks: use get_world_size()"
+            f"{line}: {name} got a list of {len(tensors)} tensors, but there are "
+            f"{Rank.world.size} ranks",
+            hint="use get_world_size()",
         )
     return tensors
 
@@ -179,10 +180,14 @@ def stack(name: str, tensors: list[Tensor]) -> Tensor:
 
 
 def refuse(subject: str, cure: str, *_arguments: Any, **_options: Any) -> NoReturn:
-    """Rejects an unsupported feature. `cure` is the advice that ends the message. Further arguments
-    are ignored, so that this can replace any function of torch.
+    """Rejects an unsupported feature. `cure` is the hint. Further arguments are ignored, so that
+    this can replace any function of torch.
     """
-    raise ScriptError(f"{calling_line(Rank.world.script)}: {subject} is not supported: {cure}")
+    raise ScriptError(
+        f"{calling_line(Rank.world.script)}: {subject} is not supported",
+        hint=cure,
+        code=Code.UNSUPPORTED_FEATURE,
+    )
 
 
 def new_group(ranks: Iterable[int] | None = None, *_arguments: Any, **_options: Any) -> Any:
@@ -204,8 +209,9 @@ def join_world(world: World) -> None:
     """
     if not dist.is_available():
         raise NodeError(
-            f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a"
-            " build with distributed support"
+            f"torch {torch.__version__} lacks torch.distributed, which this script needs",
+            hint="install a build with distributed support",
+            code=Code.MISSING_PROGRAM,
         )
     Rank.world = world
     # The placeholder rank that is current while the script is imported, and whenever no real rank

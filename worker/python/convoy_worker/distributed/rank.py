@@ -19,8 +19,8 @@ from torch import Tensor
 from convoy_worker import patches
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank_globals import RankGlobals
-from convoy_worker.process.errors import ScriptError
-from convoy_worker.script.importing import calling_line
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.job_code import calling_line
 from convoy_worker.tensors.bucket_sums import BucketSums
 
 if TYPE_CHECKING:
@@ -145,10 +145,18 @@ class Call:
         """Fails by default: outside a step, ranks are built independently and can't communicate."""
         raise ScriptError(
             f"{self.line}: {self.signature} is called outside a step, where only barrier() and "
-            "broadcasts from rank 0 are allowed. Move the call into the step, or compute the "
-            "value on each rank; all ranks start from the same seed. If setup() makes this call "
-            "only because training changed a global variable, add that variable to the dict that "
-            "setup() returns"
+            "broadcasts from rank 0 are allowed",
+            hint=[
+                (
+                    "move the call into the step, or compute the value on each rank; all ranks "
+                    "start from the same seed"
+                ),
+                (
+                    "if setup() makes this call only because training changed a global variable, "
+                    "add that variable to the dict that setup() returns"
+                ),
+            ],
+            code=Code.UNSUPPORTED_FEATURE,
         )
 
     def digest(self) -> str:

@@ -87,6 +87,7 @@ class RankGlobals:
         for module, name, key in self.listed:
             if key in self.reassigned or state.get(key) is not values[key]:
                 raise ScriptError(
-                    f"a step assigns to {module.__name__}.{name} or to the state entry `{key}`, but"
-                    " both must stay the same object; modify it in place"
+                    f"a step assigns to {module.__name__}.{name} or to the state entry `{key}`, "
+                    "but both must stay the same object",
+                    hint="modify it in place",
                 )

@@ -42,7 +42,7 @@ class Recipe:
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
             spec_state = "does not set this key" if given is None else f"has {json.dumps(given)}"
-            self.script.warnings.append(
+            self.script.warn_of_change(
                 f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec "
                 f"{spec_state}. The spec takes precedence, so change it to match the Trainer"
             )
@@ -55,7 +55,7 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warnings.append(
+            self.script.warn_of_change(
                 f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not "
                 "use; remove the key to match it"
             )
@@ -96,13 +96,13 @@ class Recipe:
             isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules()
         )
         if has_batch_norm and accumulation > 1:
-            self.script.warnings.append(
+            self.script.warn_of_change(
                 f"BatchNorm's running statistics are updated once per step, not {accumulation} "
                 "times as in the Trainer; in a short job, raise its momentum"
             )
         if shard_size != size:
             effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
-            self.script.warnings.append(
+            self.script.warn_of_change(
                 f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}. "
                 f"This {effect} a loss that compares samples or sums over them. To match the "
                 f"Trainer, set training.data_shards = {batches_per_step} with a global batch of "

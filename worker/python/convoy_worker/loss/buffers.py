@@ -11,7 +11,7 @@ from typing import cast
 import torch
 from torch import Tensor, nn
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 
 # The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
 # value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
@@ -68,8 +68,9 @@ class BufferGroup:
             buffer = find_buffer(module, key)
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
                 raise ScriptError(
-                    f"the buffer model.{name} changed its shape or type: keep both fixed, or use a "
-                    "plain attribute for a cache"
+                    f"the buffer model.{name} changed its shape or type",
+                    hint="keep both fixed, or use a plain attribute for a cache",
+                    code=Code.UNSUPPORTED_FEATURE,
                 )
             buffers.append(buffer)
         return buffers
@@ -140,8 +141,9 @@ class Buffers:
                 name = f"{path}.{key}".lstrip(".")
                 if buffer.layout != torch.strided:
                     raise ScriptError(
-                        f"the buffer model.{name} is sparse, so it can't be saved; make it a plain "
-                        "attribute if it is constant, or else call to_dense()"
+                        f"the buffer model.{name} is sparse, so it can't be saved",
+                        hint="make it a plain attribute if it is constant, or else call to_dense()",
+                        code=Code.UNSUPPORTED_FEATURE,
                     )
                 if 0 in buffer.stride():
                     # An expanded tensor can't be written to.

@@ -39,7 +39,7 @@ class LossChecks(Checks):
         self.loss_replica = replica
         self.function = self.terms.loss
         self.result = f"the gradients of {self.function}"
-        self.model_cure = self.terms.unsaved_value_cure
+        self.model_cures = [self.terms.unsaved_value_cure]
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
@@ -49,8 +49,8 @@ class LossChecks(Checks):
             loss = replica.forward(batch, step, shard)
             if any(parameter.grad is not None for parameter in replica.gradients.parameters):
                 raise ScriptError(
-                    f"{self.function} calls backward(), but Convoy runs the backward pass itself: "
-                    "remove the call and return the loss"
+                    f"{self.function} calls backward(), but Convoy runs the backward pass itself",
+                    hint="remove the call and return the loss",
                 )
             # The base class's `choose_attention` reads this result of the probe.
             if replica.kernels.is_strict:
@@ -76,8 +76,8 @@ class LossChecks(Checks):
         self.loss_replica.buffer_check.report(differing_buffers)
         if not (first.has_gradients or other.has_gradients):
             raise ScriptError(
-                "the loss has no gradient for any parameter of the optimizer: look for detach(), "
-                f"item() and no_grad() in {self.function}"
+                "the loss has no gradient for any parameter of the optimizer",
+                hint=f"look for detach(), item() and no_grad() in {self.function}",
             )
 
     def backward_with_digests(

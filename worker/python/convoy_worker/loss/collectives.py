@@ -18,8 +18,8 @@ from typing import Any
 import torch
 
 from convoy_worker import patches
+from convoy_worker.process.job_code import is_job_code
 from convoy_worker.process.needed_keys import need
-from convoy_worker.script.importing import is_job_code
 
 WORLD_SIZE = "get_world_size"
 MAX_WARNINGS = 10

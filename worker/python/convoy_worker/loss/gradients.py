@@ -19,7 +19,7 @@ import convoy_native
 import torch
 from torch import Tensor
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.tensors.autograd_graph import used_leaves
 from convoy_worker.tensors.bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook
 from convoy_worker.tensors.gpu import digest_on
@@ -122,8 +122,9 @@ class GradientSums(BucketSums):
         awaited = self.awaited[self.bucket_of[index]]
         if index not in awaited:
             raise ScriptError(
-                f"model.{self.names[index]} got two gradients in one backward pass: pass "
-                "use_reentrant=False to torch.utils.checkpoint"
+                f"model.{self.names[index]} got two gradients in one backward pass",
+                hint="pass use_reentrant=False to torch.utils.checkpoint",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         awaited.remove(index)
         # All workers must submit the buckets in the same order, whatever order their gradients

@@ -1,26 +1,33 @@
-"""Converts an exception from a user's script into a failure message, and decides whether it ends
-the whole job (`ScriptError`) or only this worker (`NodeError`).
+"""The errors that the worker reports. Each carries a *diagnostic*, as `common/src/diagnostic.rs`
+defines it. `classify` converts any exception into one, and decides whether it ends the whole job
+(`ScriptError`) or only this worker (`NodeError`).
 """
 
 import contextlib
+import dataclasses
+import enum
+import json
 import pickle
 import platform
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from convoy_worker.process.pins import explain_missing
-from convoy_worker.process.tracebacks import Origin, describe_job_line, format_traceback, origin_of
+from convoy_worker.process.tracebacks import Origin, find_job_line, format_traceback, origin_of
 
 # The message is stored in the coordinators' state, so its size is limited. The worker's log gets
 # the whole text.
-MAX_CAUSE_BYTES = 4000
-MAX_SUMMARY_BYTES = 1500
+MAX_MESSAGE_BYTES = 4000
+MAX_HEADLINE_BYTES = 1500
 MAX_JOB_LINE_BYTES = 400
 MAX_SAMPLE_BYTES = 1000
 MAX_LISTED_NAMES = 5
+MAX_HINTS = 3
 # The exception attribute that describes the sample that the dataset was reading.
 SAMPLE_ATTRIBUTE = "convoy_sample"
+# The exception attribute that holds the `Note` of `noting`.
+NOTE_ATTRIBUTE = "convoy_note"
 
 # Must match the marker in `common/src/released_text.rs`.
 EXCEPTION_MARKER = "the script raised "
@@ -33,131 +40,270 @@ DEVICE_ERROR = re.compile(
     r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of"
     r" memory|DefaultCPUAllocator"
 )
+MEMORY_ERROR = re.compile("^MemoryError|out of memory|DefaultCPUAllocator")
+NO_GPU_ERROR = re.compile("not compiled with CUDA|Found no NVIDIA driver|No CUDA GPUs")
 # These library errors may be only a consequence of a kernel that failed earlier.
 LIBRARY_ERROR = re.compile("CUDNN_STATUS|CUBLAS_STATUS")
 # A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
 DEVICE_ASSERT = "device-side assert triggered"
 NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
-# Keyed by a substring of the exception's type or message.
-HINTS = {
-    DEVICE_ASSERT: (
-        "A label or an index is probably out of range, and the traceback may show a later line. Run"
-        " on the CPU to see the invalid value."
-    ),
-    NONDETERMINISTIC_OPERATOR: (
-        "This operator is nondeterministic, and the startup check did not reach it. Avoid it, or "
-        'set training.reproducibility = "fast".'
-    ),
-    "LimitHit": (
-        "torch.compile hit its recompile limit. Pass dynamic=True to torch.compile, or set "
-        'training.reproducibility = "fast".'
-    ),
-}
 # Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
-# A *cure* is the advice at the end of an error message.
+# A *cure* is the text of a hint: it starts in lower case, and has no final full stop.
 DATASET_CURE = (
-    "A sample must depend only on its index, the latest set_epoch() and seeded generators. Sort "
-    "file lists, and keep no state between reads."
+    "a sample must depend only on its index, the latest set_epoch() and seeded generators: sort "
+    "file lists, and keep no state between reads"
 )
 RANDOMNESS_CURE = (
-    "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a "
-    "new default_rng(), the clock or the pid."
+    "draw random numbers from torch, random, np.random or a generator made in __init__, not from a "
+    "new default_rng(), the clock or the pid"
+)
+
+
+class Code(enum.Enum):
+    """Those codes of `common/src/diagnostic/code.rs` that this package uses."""
+
+    BATCH_SIZE = "batch-size"
+    CHANGED_CODE = "changed-code"
+    INTERNAL_ERROR = "internal-error"
+    INVALID_DATA = "invalid-data"
+    INVALID_USAGE = "invalid-usage"
+    MACHINE_RESOURCES = "machine-resources"
+    MISSING_MODULE = "missing-module"
+    MISSING_PROGRAM = "missing-program"
+    NO_GPU = "no-gpu"
+    NONDETERMINISTIC = "nondeterministic"
+    OUT_OF_MEMORY = "out-of-memory"
+    RANKS_DISAGREE = "ranks-disagree"
+    SCRIPT_CONTRACT = "script-contract"
+    SCRIPT_EXCEPTION = "script-exception"
+    STATE_MISMATCH = "state-mismatch"
+    UNKNOWN_KEY = "unknown-key"
+    UNSAVED_STATE = "unsaved-state"
+    UNSUPPORTED_FEATURE = "unsupported-feature"
+    WORKER_FAILED = "worker-failed"
+
+
+@dataclasses.dataclass
+class Place:
+    # Set only together with `trace`.
+    file: str | None = None
+    line: int | None = None
+    # Whole sentences on what was being done.
+    context: list[str] = dataclasses.field(default_factory=list)
+    trace: str | None = None
+
+
+@dataclasses.dataclass
+class Note:
+    """What is known about an exception besides its own message."""
+
+    cause: str | None = None
+    hints: Sequence[str] = ()
+
+
+# Keyed by a substring of the exception's type or message.
+KNOWN_ERRORS = {
+    DEVICE_ASSERT: Note(
+        "a label or an index is probably out of range, and the traceback may show a later line",
+        ["run on the CPU to see the invalid value"],
+    ),
+    NONDETERMINISTIC_OPERATOR: Note(
+        "this operator is nondeterministic, and the startup check did not reach it",
+        ['avoid it, or set training.reproducibility = "fast"'],
+    ),
+    "LimitHit": Note(
+        "torch.compile hit its recompile limit",
+        ['pass dynamic=True to torch.compile, or set training.reproducibility = "fast"'],
+    ),
+    "BdbQuit": Note(hints=["remove breakpoint(), since a worker has no terminal"]),
+}
+NO_GPU_NOTE = Note(
+    "the script uses a GPU, but this worker has none",
+    ['remove .cuda() and "cuda" from the script, or use them only if torch.cuda.is_available()'],
 )
 
 
 class ConvoyError(Exception):
-    """An error with a self-contained message, shown without a traceback."""
+    """An error with a self-contained message. Loader processes pickle it, which passes only the
+    headline to the constructor and then restores the attributes.
+    """
+
+    code = Code.WORKER_FAILED
+
+    def __init__(
+        self,
+        headline: str,
+        *,
+        cause: str | None = None,
+        hint: str | Sequence[str] = (),
+        code: Code | None = None,
+        place: Place | None = None,
+    ) -> None:
+        """`headline` says what happened, without advice. `hint` is one fix or several, with the
+        likeliest first. Without a `code`, the error has that of its class.
+        """
+        super().__init__(headline)
+        self.headline = headline
+        self.causes = [cause] if cause else []
+        self.hints = [hint] if isinstance(hint, str) else list(hint)
+        self.code = code or self.code
+        self.place = place or Place()
+
+    def __str__(self) -> str:
+        """All the text, in the form of Rust's `Display`."""
+        first_line = "; ".join([": ".join([self.headline, *self.causes]), *self.hints])
+        return "\n".join(filter(None, [first_line, *self.place.context, self.place.trace]))
+
+    def diagnostic_json(self) -> str:
+        """Rust's `Diagnostic`."""
+        place = {name: value for name, value in vars(self.place).items() if value}
+        diagnostic = {
+            "severity": "bug" if self.code is Code.INTERNAL_ERROR else "error",
+            "code": self.code.value,
+            "headline": self.headline,
+            "causes": self.causes,
+            "hints": self.hints,
+            "place": place or None,
+        }
+        # A file name that is not UTF-8 contains lone surrogates, which Rust rejects.
+        return json.dumps(diagnostic, ensure_ascii=False).encode(errors="replace").decode()
 
 
 class ScriptError(ConvoyError):
     """The script failed or broke one of Convoy's rules for scripts. This ends the job."""
 
+    code = Code.SCRIPT_CONTRACT
+
 
 class StateMismatch(ScriptError):
     """A stored state does not fit the script."""
+
+    code = Code.STATE_MISMATCH
 
 
 class NodeError(ConvoyError):
     """This worker can't continue, but a worker on another node might succeed."""
 
 
-def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
-    """Wraps `error` in a ScriptError or NodeError, whose message has a summary line, the script's
-    line, any hint and the traceback.
+def classify(error: BaseException, note: Note | None = None) -> ConvoyError:
+    """Wraps `error` in a ScriptError or NodeError, with the script's line and the traceback. A
+    `note` explains the error as the script's fault.
     """
     if isinstance(error, ConvoyError):
+        add_job_line(error)
         return error
     message = f"{type(error).__name__}: {error}"
     if LIBRARY_ERROR.search(message):
         message += pending_gpu_error()
     is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
     is_node_error = isinstance(error, NODE_ERRORS) or is_device_fault
-    if not hint:
-        hint = next((text for part, text in HINTS.items() if part in message), None)
+    note = note or explain(error, message)
     sample = vars(error).get(SAMPLE_ATTRIBUTE)
     # An error with a known cause is not a bug in Convoy, wherever it was raised.
-    origin = Origin.SCRIPT if hint or sample or is_node_error else origin_of(error)
+    origin = Origin.SCRIPT if note or sample or is_node_error else origin_of(error)
+    notes = [
+        part for part in (note, vars(error).get(NOTE_ATTRIBUTE), explain_origin(origin)) if part
+    ]
 
-    lines = [truncate(summary_line(error, origin), MAX_SUMMARY_BYTES)]
-    if job_line := describe_job_line(error):
-        lines.append(truncate(job_line, MAX_JOB_LINE_BYTES))
-    if advice := hint or bug_report_hint(origin):
-        lines.append(advice)
-    if sample:
-        lines.append(truncate(f"While reading {sample}.", MAX_SAMPLE_BYTES))
-    kind = NodeError if is_node_error else ScriptError
-    return kind(with_end_of_traceback("\n".join(lines), format_traceback(error, origin)))
-
-
-def summary_line(error: BaseException, origin: Origin) -> str:
     prefix = BUG_PREFIX if origin is Origin.CONVOY else EXCEPTION_MARKER
-    summary = f"{prefix}{type(error).__name__}: {error}".splitlines()[0]
+    headline = f"{prefix}{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
+    kind = NodeError if is_node_error else ScriptError
+    result = kind(
+        truncate(headline, MAX_HEADLINE_BYTES),
+        hint=[hint for part in notes for hint in part.hints][:MAX_HINTS],
+        code=Code.INTERNAL_ERROR if origin is Origin.CONVOY else code_of(error, message),
+        place=place_of(error, sample),
+    )
+    result.causes += [part.cause for part in notes if part.cause]
+    trace = format_traceback(error, origin)
+    # Without frames, the traceback may only repeat the headline.
+    if result.place.file or trace not in result.headline:
+        result.place.trace = end_of_traceback(trace, after=f"{result}\n")
+    return result
+
+
+def add_job_line(error: ConvoyError) -> None:
+    """Names the line of the job's code that led to `error`, unless its message has a place."""
+    line = find_job_line(error) if error.place == Place() else None
+    if line and f"{line.file}:{line.number}" not in error.headline:
+        error.place.context.append(truncate(line.describe(), MAX_JOB_LINE_BYTES))
+
+
+def place_of(error: BaseException, sample: str | None) -> Place:
+    """All of the place but its trace."""
+    place = Place()
+    if line := find_job_line(error):
+        place.file, place.line = line.file, line.number
+        if not line.is_last:
+            place.context.append(truncate(line.describe(), MAX_JOB_LINE_BYTES))
+    if sample:
+        place.context.append(truncate(f"While reading {sample}.", MAX_SAMPLE_BYTES))
+    return place
+
+
+def code_of(error: BaseException, message: str) -> Code:
+    if isinstance(error, ModuleNotFoundError):
+        return Code.MISSING_MODULE
+    if MEMORY_ERROR.search(message):
+        return Code.OUT_OF_MEMORY
+    return Code.NO_GPU if NO_GPU_ERROR.search(message) else Code.SCRIPT_EXCEPTION
+
+
+def explain(error: BaseException, message: str) -> Note | None:
+    """The cause and the cure of an exception that is known by its type or its `message`."""
+    if missing := explain_missing(error):
+        return Note(missing.cause, [missing.cure])
+    if isinstance(error, ModuleNotFoundError):
+        cure = f"install it for {sys.executable}, or choose another Python with --python"
+        return Note(hints=[cure])
     if isinstance(error, SystemExit):
-        summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
-    if type(error).__name__ == "BdbQuit":
-        # This exception has no message, so `summary` already ends with ": ".
-        summary += "remove breakpoint(), since a worker has no terminal"
-    explanation = explain_missing(error)
-    if explanation:
-        summary += f"; {explanation}"
-    elif isinstance(error, ModuleNotFoundError):
-        summary += f"; install it for {sys.executable}, or choose another Python with --python"
-    return summary
+        cure = 'put code that parses arguments or trains below `if __name__ == "__main__":`'
+        return Note(hints=[cure])
+    if NO_GPU_ERROR.search(message):
+        return NO_GPU_NOTE
+    return next((note for part, note in KNOWN_ERRORS.items() if part in message), None)
 
 
-def bug_report_hint(origin: Origin) -> str | None:
+def explain_origin(origin: Origin) -> Note | None:
     """Asks for a bug report, if Convoy may be at fault."""
     torch_version = getattr(sys.modules.get("torch"), "__version__", "not imported")
     request = (
-        "Please report it with this message, the output of `convoy --version` and, if you can, the "
-        f"script (Python {platform.python_version()}, torch {torch_version})."
+        "please report it with this message, the output of `convoy --version` and, if you can, the "
+        f"script (Python {platform.python_version()}, torch {torch_version})"
     )
     match origin:
         case Origin.SCRIPT:
             return None
+        case Origin.SIGNATURE:
+            return Note(hints=["Convoy calls this function, so change its parameters to match"])
         case Origin.CONVOY_CALLED_BY_SCRIPT:
-            return (
-                "That line called a function that Convoy replaces, so check its arguments. If it "
-                f"works without Convoy, this is a bug in Convoy. {request}"
+            return Note(
+                hints=[
+                    "that line called a function that Convoy replaces, so check its arguments",
+                    f"if it works without Convoy, this is a bug in Convoy; {request}",
+                ]
             )
         case Origin.CONVOY:
-            return f"This is a bug in Convoy, even if the script triggers it. {request}"
+            return Note(
+                hints=[f"this is a bug in Convoy, even if the script triggers it; {request}"]
+            )
 
 
 def truncate(text: str, max_bytes: int) -> str:
     return text.encode(errors="replace")[:max_bytes].decode(errors="ignore")
 
 
-def with_end_of_traceback(head: str, whole_traceback: str) -> str:
-    """Appends as much of the traceback's end as fits. If it is cut, the log gets all of it."""
-    head_bytes = f"{head}\n".encode(errors="replace")
-    traceback_bytes = whole_traceback.encode(errors="replace")
-    available_bytes = MAX_CAUSE_BYTES - len(head_bytes)
-    if len(traceback_bytes) > available_bytes:
-        print(traceback_bytes.decode(), file=sys.stderr)
-    return (head_bytes + traceback_bytes[-available_bytes:]).decode(errors="ignore")
+def end_of_traceback(whole: str, after: str) -> str:
+    """As much of the traceback's end as fits `after` the rest of the message, but at least a line's
+    worth. If it is cut, the log gets all of it.
+    """
+    whole_bytes = whole.encode(errors="replace")
+    free_bytes = max(MAX_MESSAGE_BYTES - len(after.encode(errors="replace")), MAX_JOB_LINE_BYTES)
+    if len(whole_bytes) > free_bytes:
+        print(whole_bytes.decode(), file=sys.stderr)
+    return whole_bytes[-free_bytes:].decode(errors="ignore")
 
 
 def pending_gpu_error() -> str:
@@ -172,13 +318,12 @@ def pending_gpu_error() -> str:
 
 
 @contextlib.contextmanager
-def noting(note: str | None) -> Iterator[None]:
-    """Adds a line below the traceback of an exception, from Python 3.11 on."""
+def noting(note: Note | None) -> Iterator[None]:
+    """Attaches `note` to an exception for `classify`, without changing whom it blames."""
     try:
         yield
     except Exception as error:
-        if note and hasattr(error, "add_note"):
-            error.add_note(note)
+        vars(error).setdefault(NOTE_ATTRIBUTE, note)
         raise
 
 
@@ -190,7 +335,7 @@ def requiring(rule: str) -> Iterator[None]:
     try:
         yield
     except (AttributeError, TypeError, ValueError, pickle.PicklingError) as error:
-        raise classify(error, rule) from None
+        raise classify(error, Note(hints=[rule])) from None
 
 
 @contextlib.contextmanager
@@ -200,7 +345,7 @@ def explaining_sizes(hint: str | None) -> Iterator[None]:
         yield
     except (AssertionError, IndexError, RuntimeError, ValueError) as error:
         if hint and SIZE_ERROR.search(f"{type(error).__name__}: {error}"):
-            raise classify(error, hint) from None
+            raise classify(error, Note(hints=[hint])) from None
         raise
 
 

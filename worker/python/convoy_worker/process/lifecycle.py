@@ -18,9 +18,9 @@ from typing import NoReturn
 
 import convoy_native
 
-from convoy_worker.process.errors import NodeError
+from convoy_worker.process.errors import Code, NodeError
 from convoy_worker.process.pins import redirect_reads
-from convoy_worker.process.versions import OTHER_PYTHON_CURE, TORCH
+from convoy_worker.process.versions import TORCH, or_other_python
 
 # The working directory and environment at startup, before the script can change them.
 START_FOLDER, START_ENVIRONMENT = os.getcwd(), dict(os.environ)
@@ -98,14 +98,16 @@ def importing_torch() -> Iterator[None]:
 def require_torch(on_gpu: bool) -> None:
     if importlib.util.find_spec("torch") is None:
         raise NodeError(
-            f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, "
-            f"{OTHER_PYTHON_CURE}"
+            f"{sys.executable} has no PyTorch",
+            hint=or_other_python(f"run `{sys.executable} -m pip install torch`"),
+            code=Code.MISSING_PROGRAM,
         )
     with importing_torch():
         import torch
     TORCH.require(torch.__version__)
     if on_gpu and not torch.cuda.is_available():
         raise NodeError(
-            f"torch {torch.__version__} in {sys.executable} finds no GPU: install a build for this "
-            f"node's CUDA driver, {OTHER_PYTHON_CURE}"
+            f"torch {torch.__version__} in {sys.executable} finds no GPU",
+            hint=or_other_python("install a build for this node's CUDA driver"),
+            code=Code.NO_GPU,
         )

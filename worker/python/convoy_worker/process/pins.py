@@ -243,7 +243,12 @@ class Pins:
             os.close(descriptor)
 
 
-def explain_missing(error: BaseException) -> str | None:
+class Explanation(NamedTuple):
+    cause: str
+    cure: str
+
+
+def explain_missing(error: BaseException) -> Explanation | None:
     """If `error` is about a module or file that exists locally but not in the pinned copy, returns
     an explanation.
     """
@@ -278,12 +283,12 @@ def explain_missing(error: BaseException) -> str | None:
     if existing is None:
         return None
     if existing.is_relative_to(original):
-        return (
-            f"{existing} was left out of the job's code, or added later: see .gitignore and "
-            ".convoyignore"
+        return Explanation(
+            f"{existing} was left out of the job's code, or added later",
+            "see .gitignore and .convoyignore",
         )
     project = os.path.commonpath([existing, original])
-    return (
-        f"{existing} is not part of the job, which includes only the folder {original}; add the "
-        f"parent folder with `--set python.project={project}`"
+    return Explanation(
+        f"{existing} is not part of the job, which includes only the folder {original}",
+        f"add the parent folder with `--set python.project={project}`",
     )

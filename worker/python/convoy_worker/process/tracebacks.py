@@ -1,18 +1,14 @@
-"""Tells the job's own code, Convoy's code and libraries apart in the traceback of an exception.
-The job's modules are recognised by the loader that imports them.
-"""
+"""Tells the job's own code, Convoy's code and libraries apart in the traceback of an exception."""
 
+import ast
 import contextlib
 import enum
 import linecache
-import os
 import re
 import traceback
-import types
-from importlib import machinery
-from typing import Any
+from typing import NamedTuple
 
-from convoy_worker.process.pins import COPY
+from convoy_worker.process.job_code import Job, short_name
 
 # The importer gives the embedded modules file names such as `<convoy_worker.interface>`.
 CONVOY_FILE_PREFIX = "<convoy_worker"
@@ -22,59 +18,86 @@ INFRASTRUCTURE_FILES = ("<frozen", contextlib.__file__)
 WRONG_ARGUMENTS = re.compile(r"[\w.<>]+\(\) (missing|takes|got) ")
 
 
-class JobCodeLoader(machinery.SourceFileLoader):
-    """Loads every module of the job's own code, and no other."""
-
-    def set_data(self, *arguments: Any, **options: Any) -> None:
-        """Writes no .pyc files, since the pinned code is shared with other workers."""
-
-
 class Origin(enum.Enum):
     """Where an exception was raised."""
 
-    # In the job's code, in a library, or by Convoy on purpose.
+    # In the job's code, or in a library.
     SCRIPT = enum.auto()
+    # In Convoy's call of a function of the script, which has the wrong parameters.
+    SIGNATURE = enum.auto()
     # In a function of Convoy that the job's code called, such as a collective. Either may be wrong.
     CONVOY_CALLED_BY_SCRIPT = enum.auto()
     # In Convoy's code, without any of the job's code on the stack.
     CONVOY = enum.auto()
 
 
+class JobLine(NamedTuple):
+    """The innermost line of the job's code in a traceback."""
+
+    # Relative to the script's folder.
+    file: str
+    number: int
+    function: str
+    # The whole statement, on one line.
+    source: str
+    # Whether the traceback ends with this line, and so shows it plainly.
+    is_last: bool
+
+    def describe(self) -> str:
+        return f"At {self.file}:{self.number}, in {self.function}: {self.source}"
+
+
 def origin_of(error: BaseException) -> Origin:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     if not frames or not frames[-1].f_code.co_filename.startswith(CONVOY_FILE_PREFIX):
         return Origin.SCRIPT
-    is_deliberate = type(error).__module__.startswith("convoy_worker.")
-    has_wrong_arguments = isinstance(error, TypeError) and WRONG_ARGUMENTS.match(str(error))
-    if is_deliberate or has_wrong_arguments:
-        return Origin.SCRIPT
-    return Origin.CONVOY_CALLED_BY_SCRIPT if any(map(is_job_frame, frames)) else Origin.CONVOY
+    has_job_code = any(job_file(frame.f_code.co_filename) for frame in frames)
+    if isinstance(error, TypeError) and WRONG_ARGUMENTS.match(str(error)):
+        return Origin.SCRIPT if has_job_code else Origin.SIGNATURE
+    return Origin.CONVOY_CALLED_BY_SCRIPT if has_job_code else Origin.CONVOY
 
 
-def is_job_frame(frame: types.FrameType) -> bool:
-    return isinstance(frame.f_globals.get("__loader__"), JobCodeLoader)
+def job_file(path: str) -> str | None:
+    """The file's name for a message, or None if it is not the job's code."""
+    return short_name(path, Job.script) if Job.script else None
 
 
-def describe_job_line(error: BaseException) -> str | None:
-    """The innermost line of the job's code, as in "At train.py:12, in loss: return model(x)".
-    Returns None if there is none, or if the traceback ends with it and so shows it plainly.
-    """
+def find_job_line(error: BaseException) -> JobLine | None:
+    # The file with a syntax error never ran, so it has no frame.
+    if isinstance(error, SyntaxError) and error.lineno and (file := job_file(error.filename or "")):
+        return JobLine(file, error.lineno, "<module>", (error.text or "").strip(), is_last=True)
     entries = list(traceback.walk_tb(error.__traceback__))
-    job_entries = [(frame, number) for frame, number in entries if is_job_frame(frame)]
-    if not job_entries or job_entries[-1] == entries[-1]:
-        return None
-    frame, number = job_entries[-1]
-    file = frame.f_code.co_filename
-    name = os.path.relpath(file, COPY) if COPY else os.path.basename(file)
-    source = linecache.getline(file, number).strip()
-    return f"At {name}:{number}, in {frame.f_code.co_name}: {source}"
+    for depth, (frame, number) in enumerate(reversed(entries)):
+        code = frame.f_code
+        # Python gives some instructions no line.
+        if number and (file := job_file(code.co_filename)):
+            source = statement_at(code.co_filename, number)
+            return JobLine(file, number, code.co_name, source, is_last=depth == 0)
+    return None
+
+
+def statement_at(path: str, number: int) -> str:
+    """The source of a line. If it is a part of a longer statement, all of that on one line."""
+    line = linecache.getline(path, number).strip()
+    with contextlib.suppress(SyntaxError, ValueError, RecursionError):
+        # `walk` visits outer nodes first.
+        for node in ast.walk(ast.parse("".join(linecache.getlines(path)))):
+            is_block = hasattr(node, "body") or hasattr(node, "cases")
+            if is_block or not isinstance(node, ast.stmt | ast.expr):
+                continue
+            last = node.end_lineno or node.lineno
+            if node.lineno <= number <= last:
+                return line if node.lineno == last else ast.unparse(node)
+    return line
 
 
 def format_traceback(error: BaseException, origin: Origin) -> str:
-    """Includes Convoy's frames only if they may be at fault, or if there are no others."""
+    """Includes Convoy's frames only if they may be at fault, or if nothing else shows a place."""
     report = traceback.TracebackException.from_exception(error)
-    if origin is Origin.SCRIPT:
+    if origin in (Origin.SCRIPT, Origin.SIGNATURE):
         hidden_files = (CONVOY_FILE_PREFIX, *INFRASTRUCTURE_FILES)
         shown = [frame for frame in report.stack if not frame.filename.startswith(hidden_files)]
-        report.stack[:] = shown or report.stack
+        names_its_place = origin is Origin.SIGNATURE or isinstance(error, SyntaxError)
+        if shown or names_its_place:
+            report.stack[:] = shown
     return "".join(report.format()).rstrip()

@@ -8,14 +8,10 @@ import re
 import sys
 from typing import NamedTuple
 
-from convoy_worker.process.errors import NodeError
+from convoy_worker.process.errors import Code, NodeError
 
 # The major and the minor number.
 Version = tuple[int, int]
-OTHER_PYTHON_CURE = (
-    "or choose another Python with --python. On a cluster node, set `python` in the agent's "
-    "configuration instead"
-)
 
 
 class Library(NamedTuple):
@@ -29,7 +25,9 @@ class Library(NamedTuple):
         if version and version < self.oldest:
             raise NodeError(
                 f"{sys.executable} has {self.name} {installed}, but Convoy needs "
-                f"{to_text(self.oldest)} or newer: upgrade it, {OTHER_PYTHON_CURE}"
+                f"{to_text(self.oldest)} or newer",
+                hint=or_other_python("upgrade it"),
+                code=Code.MISSING_PROGRAM,
             )
 
     def notes(self, installed: str) -> list[str]:
@@ -53,6 +51,14 @@ LIGHTNING = Library("Lightning", (2, 1), (2, 6))
 # These two are patched if a script imports them, but any version is accepted.
 ACCELERATE = Library("accelerate", (1, 5), (1, 16))
 TORCHVISION = Library("torchvision", (0, 20), (0, 29))
+
+
+def or_other_python(cure: str) -> list[str]:
+    """The hints for a Python that lacks something, which `cure` would add."""
+    return [
+        f"{cure}, or choose another Python with --python",
+        "on a cluster node, set `python` in the agent's configuration instead",
+    ]
 
 
 def parse(version: str) -> Version | None:

@@ -12,8 +12,10 @@ MARKER = "script warning: "
 class WarningLog:
     def __init__(self) -> None:
         self.warnings: list[str] = []
-        # How many distinct warnings `new_lines` has returned.
-        self.logged = 0
+        # Those warnings that say that Convoy trains differently from the script on its own.
+        self.changes: set[str] = set()
+        # The warnings that `new_lines` has returned.
+        self.logged: set[str] = set()
         self.worker_pid = os.getpid()
 
     def warn(self, warning: str) -> None:
@@ -28,12 +30,21 @@ class WarningLog:
         if warning not in self.warnings:
             self.warn(warning)
 
+    def warn_of_change(self, warning: str) -> None:
+        """Like `warn_once`, for something that changes the training, such as an ignored hook."""
+        self.changes.add(warning)
+        self.warn_once(warning)
+
+    def by_importance(self) -> list[str]:
+        """Each warning once, with those about changed training first."""
+        # A script with ranks raises the same warnings for each rank.
+        distinct = dict.fromkeys(self.warnings)
+        return sorted(distinct, key=lambda warning: warning not in self.changes)
+
     def new_lines(self) -> list[str]:
         """Returns the log lines that the worker has not written yet."""
-        # Remove duplicates, since a script with ranks raises the same warnings for each rank.
-        distinct = list(dict.fromkeys(self.warnings))
-        new = distinct[self.logged :]
-        self.logged = len(distinct)
+        new = [warning for warning in self.by_importance() if warning not in self.logged]
+        self.logged.update(new)
         return [log_line(warning) for warning in new]
 
 

@@ -8,7 +8,7 @@ outside its state. *Drift* means the unsaved attributes that have changed since 
 The checks run steps on the ranks that also train, but need no undo: they never commit a step, so
 the next `self.ranks.get` restores the rank from the saved state, `self.ranks.snapshot`. That state
 consists of the weights, the *shared* part (optimizers and schedulers), and each rank's *private*
-part (the rest). A *cure* is the advice at the end of an error message.
+part (the rest).
 """
 
 import contextlib
@@ -16,12 +16,17 @@ import re
 from typing import Any
 
 from convoy_worker.data.datasets import BatchSource
-from convoy_worker.diagnostics.checks import GPU_CURE, Checks, Probe, hash_of
+from convoy_worker.diagnostics.checks import GPU_CURE, VARYING_VALUES, Checks, Probe, hash_of
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
-from convoy_worker.process.errors import ConvoyError, ScriptError, list_names, noting
-from convoy_worker.ranks.cures import GLOBAL_CURE, evaluation_cure, model_cure
+from convoy_worker.process.errors import Code, ConvoyError, Note, ScriptError, list_names, noting
+from convoy_worker.ranks.cures import (
+    EQUAL_WEIGHTS_CURES,
+    GLOBAL_CURE,
+    SHARED_VALUE_CURE,
+    STATE_CURE,
+)
 from convoy_worker.ranks.inspection import RankInspection
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.memory import Activations, plan_memory
@@ -66,8 +71,9 @@ class RankChecks(Checks):
         # supplies it for the shorthand, and for Lightning, whose adapter sets `saved_attributes`.
         self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
         self.function = "step()" if self.has_own_setup else self.terms.loss
-        self.model_cure = model_cure(replica.script, self.has_own_setup)
-        self.evaluation_cure = evaluation_cure(replica.script)
+        self.model_cures = [self.terms.unsaved_rank_value_cure]
+        if self.has_own_setup:
+            self.model_cures = [STATE_CURE, GLOBAL_CURE]
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
         # them.
         self.harmless_drift: set[str] = set()
@@ -203,11 +209,11 @@ class RankChecks(Checks):
         setup_globals = self.find_globals_written_by_setup()
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
-        cure = GLOBAL_CURE if self.has_own_setup else ""
-        with noting(
-            "This step passed with one rank but fails with two ranks in one process, where they "
-            f"share all globals. {cure}"
-        ):
+        cause = (
+            "this step passed with one rank but fails with two ranks in one process, where they "
+            "share all globals"
+        )
+        with noting(Note(cause, [GLOBAL_CURE] if self.has_own_setup else [])):
             together = self.trace(works, step, recording)
         # Ranks whose step was interrupted have been released, and are not compared.
         self.require_equal_weights(
@@ -264,21 +270,18 @@ class RankChecks(Checks):
             "the results of a step differ depending on whether a worker has one data shard or "
             "several"
         )
-        if names:
-            shared = list_names(map(container_of, names))
-            problem += f", since the ranks on one worker share {shared}"
-        cure = (
-            "Keep such values in local variables or in the state. A worker's ranks take turns, "
-            "switching at any collective, including DDP's forward pass."
-        )
+        shared = list_names(map(container_of, names))
+        cause = f"the ranks on one worker share {shared}" if names else None
+        cures = [SHARED_VALUE_CURE]
         if names and self.has_own_setup:
-            cure += f" {GLOBAL_CURE}"
+            cures.append(GLOBAL_CURE)
         if replica.device.type != "cpu" and not names:
-            cure += f" {GPU_CURE}"
+            cures.append(GPU_CURE)
+        error = ScriptError(problem, cause=cause, hint=cures, code=Code.NONDETERMINISTIC)
         if replica.is_bitwise:
-            raise ScriptError(f"{problem}\n{cure}")
+            raise error
         if names:
-            replica.script.warnings.append(f"{problem}. {cure}")
+            replica.script.warnings.append(str(error))
 
     def require_equal_weights(self, ranks: list[LocalRank]) -> None:
         digests = [self.shared_digests(local) for local in ranks]
@@ -287,10 +290,9 @@ class RankChecks(Checks):
             if names:
                 raise ScriptError(
                     f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in "
-                    f"{list_names(names)}\nWeights and optimizers must stay equal: call each "
-                    "trained module through DistributedDataParallel or all-reduce its gradients. "
-                    "Don't change weights only on rank 0, or with random numbers that differ "
-                    "between ranks."
+                    f"{list_names(names)}",
+                    hint=EQUAL_WEIGHTS_CURES,
+                    code=Code.RANKS_DISAGREE,
                 )
 
     def shared_digests(self, local: LocalRank) -> Snapshot:
@@ -349,9 +351,10 @@ class RankChecks(Checks):
         if changed_metrics:
             raise ScriptError(
                 f"the results of the evaluation differ {when}. The affected metrics are "
-                f"{list_names(changed_metrics)}. The likely cause is that these values vary but "
-                "are not saved with the job's state: "
-                f"{list_names(map(container_of, drift))}\n{self.evaluation_cure}"
+                f"{list_names(changed_metrics)}",
+                cause=f"{VARYING_VALUES}: {list_names(map(container_of, drift))}",
+                hint=self.terms.unsaved_evaluation_cure,
+                code=Code.UNSAVED_STATE,
             )
         self.harmless_drift.update(map(container_of, drift))
 
@@ -361,10 +364,11 @@ class RankChecks(Checks):
         """
         trained = self.probe_evaluation(validation, step)
         self.ranks.build(0)
-        with noting(
-            "This evaluation passed after a step but fails on a new rank, which lacks attributes "
-            f"set during training. {self.evaluation_cure}"
-        ):
+        cause = (
+            "this evaluation passed after a step but fails on a new rank, which lacks attributes "
+            "set during training"
+        )
+        with noting(Note(cause, [self.terms.unsaved_evaluation_cure])):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)
         # Ignore results that differ on every run, such as timings.

@@ -1,27 +1,21 @@
-"""The advice for a script with ranks whose results depend on values that are not saved."""
+"""The advice for a script with ranks whose results are not reproducible."""
 
-from convoy_worker.script.script import Script
-
-MODULE_CURE = (
-    "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and "
-    "set_extra_state()."
-)
 STATE_CURE = (
-    "Keep everything that a step changes in the dict that setup() returns; a module saves only its "
-    "parameters, buffers and extra state."
+    "keep everything that a step changes in the dict that setup() returns; a module saves only its "
+    "parameters, buffers and extra state"
 )
 GLOBAL_CURE = (
-    "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that "
-    "each rank gets its own copy."
+    "to keep using a global list, dict or tensor, add it to the dict that setup() returns, so that "
+    "each rank gets its own copy"
 )
-EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
-
-
-def model_cure(script: Script, has_own_setup: bool) -> str:
-    if script.is_main:
-        return script.terms.unsaved_value_cure
-    return f"{STATE_CURE} {GLOBAL_CURE}" if has_own_setup else MODULE_CURE
-
-
-def evaluation_cure(script: Script) -> str:
-    return script.terms.unsaved_value_cure if script.is_main else EVALUATION_CURE
+SHARED_VALUE_CURE = (
+    "keep such values in local variables or in the state. A worker's ranks take turns, switching "
+    "at any collective, including DDP's forward pass"
+)
+EQUAL_WEIGHTS_CURES = (
+    (
+        "weights and optimizers must stay equal: call each trained module through "
+        "DistributedDataParallel or all-reduce its gradients"
+    ),
+    "don't change weights only on rank 0, or with random numbers that differ between ranks",
+)

@@ -44,7 +44,8 @@ class RankDecoder(Decoder):
                 if kind is None:
                     raise StateMismatch(
                         f"the saved state contains a {module}.{name}, but no such class is "
-                        "imported: import it at the top of the script"
+                        "imported",
+                        hint="import it at the top of the script",
                     )
                 # Skip `__init__`, whose arguments are not stored.
                 instance: Any = object.__new__(kind)

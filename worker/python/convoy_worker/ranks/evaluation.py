@@ -8,7 +8,7 @@ from typing import Any
 from convoy_worker.distributed.lockstep import Lockstep, Task
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import Call, Rank
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 
 
 def run_alone(task: Task, warn_once: Callable[[str], None]) -> Any:
@@ -16,7 +16,7 @@ def run_alone(task: Task, warn_once: Callable[[str], None]) -> Any:
     try:
         (result,) = EvaluationLockstep(task, warn_once).run()
     except MissingRank as error:
-        raise ScriptError(str(error)) from None
+        raise ScriptError(str(error), code=Code.UNSUPPORTED_FEATURE) from None
     return result
 
 

@@ -23,7 +23,7 @@ from torch.overrides import TorchFunctionMode
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import ScriptError, noting
+from convoy_worker.process.errors import Note, ScriptError, noting
 from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
@@ -34,9 +34,9 @@ from convoy_worker.state.encoding import JSON_NAME, Encoder
 from convoy_worker.state.schedules import follows_metric
 from convoy_worker.tensors.packing import digest
 
-REPEATED_SETUP_NOTE = (
-    "setup() or model() runs again for each new rank, even after training has started: reset any "
-    "globals that the function relies on"
+REPEATED_SETUP_NOTE = Note(
+    "setup() or model() runs again for each new rank, even after training has started",
+    ["reset any globals that the function relies on"],
 )
 
 
@@ -182,8 +182,8 @@ class LocalRanks:
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"
                 raise ScriptError(
-                    f"`{name}` is the same object for two ranks, but each rank needs its own copy; "
-                    "build a new one in each call of setup() or model()"
+                    f"`{name}` is the same object for two ranks, but each rank needs its own copy",
+                    hint="build a new one in each call of setup() or model()",
                 )
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)

@@ -35,13 +35,13 @@ from convoy_worker.distributed.process_group import join_world, warn_of_global_r
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.heap import Heap
+from convoy_worker.process.job_code import calling_line
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import load_with_own_schedules
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
-from convoy_worker.script.importing import calling_line
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.tensors.bucket_sums import magnitudes_of
 from convoy_worker.tensors.gpu import read_vectors
@@ -100,8 +100,8 @@ class RankReplica(Replica):
     def require_evaluate(self) -> None:
         if not self.shorthand and "evaluate" not in self.script.functions:
             raise ScriptError(
-                f"{self.script.path.name} has validation data, but no evaluate(state, batch); "
-                "define that function, which may return None"
+                f"{self.script.path.name} has validation data, but no evaluate(state, batch)",
+                hint="define that function, which may return None",
             )
 
     def setup(self) -> Any:

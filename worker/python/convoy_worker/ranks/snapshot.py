@@ -209,8 +209,8 @@ class Snapshot:
         description = Decoder(tensors, self.device, {}).value
         if len(description["large"]) != len(self.private):
             raise StateMismatch(
-                "the checkpoint was saved with a different number of ranks: set "
-                f"training.data_shards = {len(description['large'])}"
+                "the checkpoint was saved with a different number of ranks",
+                hint=f"set training.data_shards = {len(description['large'])}",
             )
         check_shapes(
             self.model_tensors(),

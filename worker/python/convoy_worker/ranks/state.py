@@ -17,7 +17,7 @@ from torch.utils._pytree import tree_leaves
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import ScriptError, list_names
+from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
 from convoy_worker.ranks.state_parts import StateParts, is_optimizer, is_scheduler, join
 from convoy_worker.ranks.state_values import StateValues, is_data
@@ -64,7 +64,7 @@ class RankState:
         self.others = {path: value for path, value in objects.items() if path not in classified}
         if not modules and not parameters:
             raise ScriptError(
-                "the dict that setup() returns has no torch.nn.Module: add your models to it"
+                "the dict that setup() returns has no torch.nn.Module", hint="add your models to it"
             )
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
@@ -108,8 +108,8 @@ class RankState:
             for key, value in values.items():
                 if any(storage_of(leaf) in storages for leaf in tree_leaves(value)):
                     raise ScriptError(
-                        f"the state entry {join(path, key)} shares memory with a module; clone() "
-                        "it, or read it from the module in each step"
+                        f"the state entry {join(path, key)} shares memory with a module",
+                        hint="clone() it, or read it from the module in each step",
                     )
 
     def constants(self) -> dict[str, Any]:
@@ -168,8 +168,10 @@ class RankState:
         for path, optimizer in self.optimizers.items():
             if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
                 raise ScriptError(
-                    f"the optimizer {path!r} updates a tensor that is not in the dict that setup() "
-                    "returns: add its module, or add the tensor as an nn.Parameter"
+                    f"the optimizer {path!r} updates a tensor that is not in the dict that "
+                    "setup() returns",
+                    hint="add its module, or add the tensor as an nn.Parameter",
+                    code=Code.UNSAVED_STATE,
                 )
             order.append(f"{path} ({type(optimizer).__name__})")
             for parameter in parameters_of(optimizer):
@@ -200,7 +202,9 @@ class RankState:
         if added:
             raise ScriptError(
                 f"a step puts an object into {list_names(added)}, which can't be stored in a "
-                "checkpoint: use only tensors, numbers, strings, lists and dicts"
+                "checkpoint",
+                hint="use only tensors, numbers, strings, lists and dicts",
+                code=Code.UNSAVED_STATE,
             )
         return Captured(weights, shared, buffers | encoder.tensors)
 
@@ -221,8 +225,15 @@ class RankState:
         if changed:
             raise ScriptError(
                 f"a step changes the size or type of {list_names(changed)}, so a new worker could "
-                "not load the state: create all weights, buffers and parameter groups up front, "
-                "at their final size. To start training some of them later, toggle requires_grad"
+                "not load the state",
+                hint=[
+                    (
+                        "create all weights, buffers and parameter groups up front, at their final "
+                        "size"
+                    ),
+                    "to start training some of them later, toggle requires_grad",
+                ],
+                code=Code.UNSUPPORTED_FEATURE,
             )
 
     def describe_shared(self) -> dict[str, Any]:
@@ -290,9 +301,10 @@ class RankState:
         ]
         if changed:
             raise ScriptError(
-                f"a step adds, replaces or removes {list_names(changed)} in the state: create all "
-                "modules, optimizers and objects in setup(), and keep only tensors, numbers, "
-                "strings, lists and dicts in other entries"
+                f"a step adds, replaces or removes {list_names(changed)} in the state",
+                hint="create all modules, optimizers and objects in setup(), and keep only "
+                "tensors, numbers, strings, lists and dicts in other entries",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         return parts
 

@@ -17,9 +17,9 @@ from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.job_code import short_name
 from convoy_worker.script.attributes import MAX_ENTRIES, MODULE_INTERNALS
-from convoy_worker.script.importing import short_name
 
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 TRAINING_TYPES = (torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler)
@@ -86,8 +86,9 @@ class StateParts:
             return is_container(value)
         except RecursionError:
             raise ScriptError(
-                f"the state entry {path} contains itself, so it can't be saved; remove the "
-                "reference that leads back to it"
+                f"the state entry {path} contains itself, so it can't be saved",
+                hint="remove the reference that leads back to it",
+                code=Code.UNSAVED_STATE,
             ) from None
 
     def add_object(self, path: str, value: Any) -> None:

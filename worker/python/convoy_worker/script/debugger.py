@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from convoy_worker.process.errors import ConvoyError, ScriptError
-from convoy_worker.script.importing import is_job_code
+from convoy_worker.process.errors import Code, ConvoyError, ScriptError
+from convoy_worker.process.job_code import is_job_code
 from convoy_worker.tensors.compilation import without_compilation
 
 # The library functions to stop at if a step runs none of the script's own code, as with a Trainer.
@@ -36,8 +36,9 @@ class Debugger:
             commands = os.open(terminal, os.O_RDONLY)
         except OSError as error:
             raise ScriptError(
-                f"the debugger can't read the standard input ({error.strerror}): run this in a "
-                "terminal, or pipe commands into it"
+                f"the debugger can't read the standard input ({error.strerror})",
+                hint="run this in a terminal, or pipe commands into it",
+                code=Code.INVALID_USAGE,
             ) from None
         self.exits.callback(os.dup2, os.dup(0), 0)
         os.dup2(commands, 0)

@@ -1,14 +1,11 @@
 """Imports a user's script as `python script.py` would run it, except that `__name__` is "__main__"
-only if the spec sets `python.main`. Also tells the job's own code apart from libraries.
+only if the spec sets `python.main`.
 
-Workers import from the *pinned copy*: the snapshot of the code taken when the job was submitted.
-`COPY` is its folder, and is empty if the code is not pinned. `START_FOLDER` is the working
-directory in which the worker started.
+`START_FOLDER` is the working directory in which the worker started.
 """
 
 import functools
 import importlib.util
-import inspect
 import os
 import sys
 import types
@@ -19,10 +16,18 @@ from typing import Any
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.job_code import Job, calling_line, code_folder, is_code_in, is_job_code
 from convoy_worker.process.lifecycle import START_FOLDER
-from convoy_worker.process.pins import COPY
-from convoy_worker.process.tracebacks import JobCodeLoader
 from convoy_worker.script.takeover import Takeover, TrainerCall
+
+MAIN_BLOCK_CURE = 'move its training loop under `if __name__ == "__main__":`'
+
+
+class JobCodeLoader(machinery.SourceFileLoader):
+    """Loads every module of the job's own code, and no other."""
+
+    def set_data(self, *arguments: Any, **options: Any) -> None:
+        """Writes no .pyc files, since the pinned code is shared with other workers."""
 
 
 def import_script(
@@ -32,6 +37,7 @@ def import_script(
     intercepted, and ends the import. `is_main` is the spec's `python.main`, which runs an
     unmodified Hugging Face or Lightning script up to that call.
     """
+    Job.script = path
     name = module_name(path, is_main)
     loader = JobCodeLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
@@ -89,47 +95,13 @@ def reject_optimizer_step(script: Path, is_main: bool, *_hook_arguments: Any) ->
     if not is_main:
         raise trains_at_import(script)
     raise ScriptError(
-        f"{calling_line(script)} trains without a Trainer, but python.main requires a Hugging Face "
-        "or Lightning Trainer; port the training loop to Convoy, and remove python.main"
+        f"{calling_line(script)} trains without a Trainer, but python.main requires a Hugging "
+        "Face or Lightning Trainer",
+        hint="port the training loop to Convoy, and remove python.main",
     )
 
 
-def trains_at_import(path: Path) -> ScriptError:
+def trains_at_import(path: Path, *other_cures: str) -> ScriptError:
     return ScriptError(
-        f"{path.name} trains while it is imported; move its training loop under `if __name__ == "
-        '"__main__":`'
+        f"{path.name} trains while it is imported", hint=[MAIN_BLOCK_CURE, *other_cures]
     )
-
-
-def code_folder(script: Path) -> Path:
-    """The root of the job's code: the pinned copy if there is one, else the script's folder."""
-    return Path(COPY).absolute() if COPY else script.parent
-
-
-def is_job_code(file: str, script: Path) -> bool:
-    return is_code_in(file, code_folder(script))
-
-
-def is_code_in(file: str, folder: Path) -> bool:
-    """Whether `file` is in `folder`, excluding any Python environment inside that folder."""
-    if not f"{file}/".startswith(f"{folder}/"):
-        return False
-    prefixes = (sys.prefix, sys.base_prefix)
-    libraries = tuple(f"{prefix}/{name}/" for prefix in prefixes for name in ("lib", "lib64"))
-    return "/site-packages" not in file and not f"{file}/".startswith(libraries)
-
-
-@functools.cache
-def short_name(file: str, script: Path) -> str | None:
-    """The file's path relative to the script's folder, or None if it is not the job's code."""
-    return os.path.relpath(file, script.parent) if is_job_code(file, script) else None
-
-
-def calling_line(script: Path) -> str:
-    """The innermost line of the job's code on this thread's stack, such as `train.py:12`."""
-    frame = inspect.currentframe()
-    while frame and not short_name(frame.f_code.co_filename, script):
-        frame = frame.f_back
-    if frame is None:
-        return script.name
-    return f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}"

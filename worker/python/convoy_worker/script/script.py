@@ -19,7 +19,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.job_code import code_folder, is_code_in
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.command_line import CommandLine, with_hydra_folder
@@ -35,12 +36,7 @@ from convoy_worker.script.contract import (
     contract_for,
     is_function,
 )
-from convoy_worker.script.importing import (
-    code_folder,
-    import_script,
-    is_code_in,
-    trains_at_import,
-)
+from convoy_worker.script.importing import import_script, trains_at_import
 from convoy_worker.script.takeover import starts_a_trainer
 from convoy_worker.script.terms import terms_for
 
@@ -81,6 +77,7 @@ class Script:
         self.notes: list[str] = []
         self.warnings = warning_log.warnings
         self.warn_once = warning_log.warn_once
+        self.warn_of_change = warning_log.warn_of_change
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
         # Set by an adapter that has found a DataLoader for training.
@@ -149,7 +146,7 @@ class Script:
         """Requires that the import has started a Trainer if and only if `python.main` is set."""
         if self.trainer_call and not self.is_main:
             need("python.main", True)
-            raise ScriptError(f"{trains_at_import(self.path)}, or set python.main = true")
+            raise trains_at_import(self.path, "or set python.main = true")
         if self.trainer_call:
             self.warnings.append(
                 f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none of "
@@ -157,8 +154,8 @@ class Script:
             )
         elif self.is_main:
             raise ScriptError(
-                f"{self.path.name} ended without calling train() or fit() of a Trainer: check "
-                "python.arguments for a flag such as --do_train"
+                f"{self.path.name} ended without calling train() or fit() of a Trainer",
+                hint="check python.arguments for a flag such as --do_train",
             )
         elif self.may_need_main():
             need("python.main", True)
@@ -175,10 +172,11 @@ class Script:
         files = [Path(str(module.__file__)) for module in self.modules()]
         return starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
 
-    def warn_of(self, problem: str, subjects: list[str]) -> None:
+    def warn_of(self, problem: str, subjects: list[str], changes_training: bool = True) -> None:
         """Warns once that these subjects have this problem, unless there are none."""
         if subjects:
-            self.warn_once(f"{problem}: {', '.join(subjects)}")
+            warn = self.warn_of_change if changes_training else self.warn_once
+            warn(f"{problem}: {', '.join(subjects)}")
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -204,7 +202,7 @@ class Script:
             need("python.form", "step")
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
-            self.warnings.append(
+            self.warn_of_change(
                 "Convoy does not call sampler(); to enable it, set python.sampler = true"
             )
 
@@ -270,12 +268,12 @@ class Script:
         subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
         if name in PROVIDED:
             raise ScriptError(
-                f"{subject}, which is not known yet when Convoy calls this function; remove the "
-                "argument"
+                f"{subject}, which is not known yet when Convoy calls this function",
+                hint="remove the argument",
             )
         raise ScriptError(
-            f"{subject}: give the argument a default, or pass `--set "
-            f"python.parameters.{name}=VALUE`"
+            subject,
+            hint=f"give the argument a default, or pass `--set python.parameters.{name}=VALUE`",
         )
 
     def check_functions(self) -> None:
@@ -300,12 +298,12 @@ class Script:
                     break
             if self.may_need_main():
                 cure = "to use its Trainer instead, set python.main = true"
-            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
+            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}", hint=cure)
         data_functions = [name for name in self.functions if name.endswith(("dataset", "collate"))]
         if self.has_data and data_functions:
             raise ScriptError(
-                f"{self.path.name} defines {data_functions[0]}(), but the job spec has [data]: "
-                "remove one of them"
+                f"{self.path.name} defines {data_functions[0]}(), but the job spec has [data]",
+                hint="remove one of them",
             )
         for name, function in self.functions.items():
             if not accepts(function, self.contract[name]):
@@ -326,7 +324,7 @@ class Script:
                 and inspect.isfunction(value)
                 and value.__module__ == self.module.__name__
             ):
-                self.warnings.append(f"Convoy does not call {name}(); did you mean {similar[0]}()?")
+                self.warn_of_change(f"Convoy does not call {name}(); did you mean {similar[0]}()?")
 
     def check_parameters(self) -> None:
         for name in self.parameters:
@@ -337,7 +335,9 @@ class Script:
                     known = "it has no parameters"
                 raise ScriptError(
                     f"python.parameters.{name} is not a parameter of any function in "
-                    f"{self.path.name}; {known}"
+                    f"{self.path.name}",
+                    hint=known,
+                    code=Code.UNKNOWN_KEY,
                 )
 
     def modules(self) -> list[types.ModuleType]:

@@ -25,7 +25,7 @@ from pathlib import Path, PurePath
 from typing import Any, NamedTuple
 
 from convoy_worker import patches
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.pins import USED, Pins
 
 # These limits must match `common/src/script.rs`.
@@ -111,13 +111,15 @@ class Sources:
                 "snapshot and is imported after startup; import it at the top of the script"
             )
         if digest not in (None, digest_of(source)):
-            problem = (
+            error = ScriptError(
                 f"{module.path} has changed since this worker started, and the job has no saved "
-                "copy of it; undo the edit, and resume the job"
+                "copy of it",
+                hint="undo the edit, and resume the job",
+                code=Code.CHANGED_CODE,
             )
             # Also warn, because the script may catch the error.
-            self.warn(problem)
-            raise ScriptError(problem)
+            self.warn(str(error))
+            raise error
 
     def add(self, module: Module, source: bytes) -> None:
         path = os.path.realpath(module.path)

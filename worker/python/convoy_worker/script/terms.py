@@ -15,22 +15,41 @@ class Terms(NamedTuple):
     changed_model_cure: str
     # The advice for a result that depends on a value outside the saved state.
     unsaved_value_cure: str
+    # The same for a script with ranks whose `setup()` Convoy supplies, and for its evaluation.
+    unsaved_rank_value_cure: str
+    unsaved_evaluation_cure: str
     # The advice for a collate function that augments validation batches.
     random_collate_cure: str
     # The advice for an update that only the script itself can make, as with two optimizers.
     own_update_cure: str
+    # The advice for a script in which Convoy finds no training data.
+    no_data_cure: str
+    # The function that can take the code of a hook that runs around each step, if there is one.
+    step_hook: str | None
 
+
+LIGHTNING_STEP_CURE = "compute such values from self.global_step or self.current_epoch"
+HUGGING_FACE_STEP_CURE = "compute such values from the Trainer's state.global_step"
 
 PORTED = Terms(
     loss="loss()",
     evaluate="evaluate()",
     changed_model_cure="move the change to model() or after_step()",
     unsaved_value_cure=(
-        "Compute such values from `progress`. Or update them in after_step(), and save them in a "
-        "buffer or with get_extra_state() and set_extra_state()."
+        "compute such values from `progress`, or update them in after_step(), and save them in a "
+        "buffer or with get_extra_state() and set_extra_state()"
+    ),
+    unsaved_rank_value_cure=(
+        "compute such values from `progress`, or save them in a buffer or with get_extra_state() "
+        "and set_extra_state()"
+    ),
+    unsaved_evaluation_cure=(
+        "set such values from `progress` in evaluate() too, or keep them in a buffer"
     ),
     random_collate_cure="define validation_collate() if collate() applies MixUp or CutMix",
     own_update_cure="define setup() and step() instead",
+    no_data_cure="define dataset(), which returns the training samples",
+    step_hook="after_step(model, progress)",
 )
 LIGHTNING = Terms(
     loss="training_step()",
@@ -38,17 +57,25 @@ LIGHTNING = Terms(
     changed_model_cure=(
         "make the change in __init__(), or make it in training_step() and set python.ranks = true"
     ),
-    unsaved_value_cure="Compute such values from self.global_step or self.current_epoch.",
+    unsaved_value_cure=LIGHTNING_STEP_CURE,
+    unsaved_rank_value_cure=LIGHTNING_STEP_CURE,
+    unsaved_evaluation_cure=LIGHTNING_STEP_CURE,
     random_collate_cure="give their DataLoader a collate_fn without MixUp or CutMix",
     own_update_cure="set self.automatic_optimization = False, and step in training_step()",
+    no_data_cure="pass a DataLoader to fit()",
+    step_hook=None,
 )
 HUGGING_FACE = Terms(
     loss="compute_loss()",
     evaluate="prediction_step()",
     changed_model_cure="make the change before train(), or port the script to Convoy",
-    unsaved_value_cure="Compute such values from the Trainer's state.global_step.",
+    unsaved_value_cure=HUGGING_FACE_STEP_CURE,
+    unsaved_rank_value_cure=HUGGING_FACE_STEP_CURE,
+    unsaved_evaluation_cure=HUGGING_FACE_STEP_CURE,
     random_collate_cure="check whether data_collator masks or mixes samples",
     own_update_cure="choose another optimizer",
+    no_data_cure="pass train_dataset to the Trainer",
+    step_hook=None,
 )
 
 

@@ -129,8 +129,8 @@ class Decoder:
                 path = unique_path(stored_path, self.path_uses)
                 if path not in self.objects:
                     raise StateMismatch(
-                        f"{path} can't be stored without pickle: use only tensors, numbers, "
-                        "strings, lists and dicts"
+                        f"{path} can't be stored without pickle",
+                        hint="use only tensors, numbers, strings, lists and dicts",
                     )
                 if state is not None:
                     self.object_states.append((self.objects[path], self.decode(state)))

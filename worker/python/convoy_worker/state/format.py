@@ -9,7 +9,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from convoy_worker.process.errors import ScriptError, StateMismatch, list_names
+from convoy_worker.process.errors import Code, ScriptError, StateMismatch, list_names
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.tensors.packing import DTYPE_NAMES, Tensors, to_text
 
@@ -47,12 +47,13 @@ def check_version(tensors: Tensors, version: int) -> None:
     if stored > RANKS_VERSION:
         raise StateMismatch(
             f"the saved state has format version {stored}, but this worker reads up to "
-            f"{RANKS_VERSION}: upgrade Convoy"
+            f"{RANKS_VERSION}",
+            hint="upgrade Convoy",
         )
     if stored != version:
         raise StateMismatch(
-            "the checkpoint was saved with a different python.form or python.ranks setting: use the"
-            " original settings"
+            "the checkpoint was saved with a different python.form or python.ranks setting",
+            hint="use the original settings",
         )
 
 
@@ -60,8 +61,9 @@ def check_dtypes(weights: Tensors) -> None:
     for name, tensor in weights.items():
         if tensor.dtype not in DTYPE_NAMES:
             raise ScriptError(
-                f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of "
-                f"{', '.join(map(str, DTYPE_NAMES))}"
+                f"{name} is {tensor.dtype}, which checkpoints can't hold",
+                hint=f"use one of {', '.join(map(str, DTYPE_NAMES))}",
+                code=Code.UNSUPPORTED_FEATURE,
             )
 
 
@@ -71,13 +73,15 @@ def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> No
     if names:
         raise StateMismatch(
             "state_dict keys differ between the saved state and the script's model "
-            f"({list_names(names)}): create all parameters and buffers in {function}"
+            f"({list_names(names)})",
+            hint=f"create all parameters and buffers in {function}",
         )
     for name, tensor in own.items():
         if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
             raise StateMismatch(
                 f"{name} has the shape {list(stored[name].shape)} in the saved state, but "
-                f"{list(tensor.shape)} in the script's model"
+                f"{list(tensor.shape)} in the script's model",
+                hint="use the code and the parameters with which the state was saved",
             )
 
 
@@ -86,11 +90,11 @@ def check_order(own: list[str], stored: list[str]) -> None:
     names = sorted(set(own) ^ set(stored))
     if names:
         raise StateMismatch(
-            f"the saved optimizer and the script's optimizer differ in {list_names(names)}: use the"
-            " same optimizer class and parameters"
+            f"the saved optimizer and the script's optimizer differ in {list_names(names)}",
+            hint="use the same optimizer class and parameters",
         )
     if own != stored:
         raise StateMismatch(
-            "the order of the optimizer's parameters differs between processes: collect them in a "
-            "list, not in a set"
+            "the order of the optimizer's parameters differs between processes",
+            hint="collect them in a list, not in a set",
         )

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.state.schedules import parse_schedule
 from convoy_worker.tensors.packing import storage_address
@@ -37,13 +37,16 @@ class Optimization:
         if closure and closure.default is closure.empty:
             raise ScriptError(
                 f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss "
-                f"once per step: {script.terms.own_update_cure}"
+                "once per step",
+                hint=script.terms.own_update_cure,
+                code=Code.UNSUPPORTED_FEATURE,
             )
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
         if any(hasattr(entry, "param_groups") for entry in entries):
             raise ScriptError(
-                "optimizer() returns two optimizers, but only one is supported: use parameter "
-                f"groups, or {script.terms.own_update_cure}"
+                "optimizer() returns two optimizers, but only one is supported",
+                hint=f"use parameter groups, or {script.terms.own_update_cure}",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         self.schedules = [
             parse_schedule(entry, steps, script) for entry in entries if entry is not None
@@ -52,9 +55,10 @@ class Optimization:
         names = {id(parameter): name for name, parameter in model.named_parameters()}
         if any(id(parameter) not in names for parameter in self.parameters()):
             raise ScriptError(
-                "the optimizer has a parameter that the model lacks; make the parameter an "
-                "attribute of the model, so that it is saved in checkpoints and copied to new "
-                "workers"
+                "the optimizer has a parameter that the model lacks",
+                hint="make the parameter an attribute of the model, so that it is saved in "
+                "checkpoints and copied to new workers",
+                code=Code.UNSAVED_STATE,
             )
         # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
@@ -101,8 +105,9 @@ class Optimization:
     def prepare_gradients(self) -> None:
         if len(self.parameters()) != len(self.order):
             raise ScriptError(
-                "parameters were added to the optimizer during training: add them all at the start,"
-                " and toggle their requires_grad instead"
+                "parameters were added to the optimizer during training",
+                hint="add them all at the start, and toggle their requires_grad instead",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         if self.clip_norm is not None:
             nn.utils.clip_grad_norm_(self.trained.values(), self.clip_norm)

@@ -6,7 +6,7 @@ from typing import Any
 
 from torch.optim import lr_scheduler
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 
 # Scripts usually step these once per epoch, so stepping them per batch gets a warning.
@@ -85,20 +85,23 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
 def check_scheduler(scheduler: Any) -> None:
     if not (hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
         raise ScriptError(
-            "the scheduler needs step(), state_dict() and load_state_dict(). "
-            f"Return it directly or as {SCHEDULER_FORM}"
+            "the scheduler needs step(), state_dict() and load_state_dict()",
+            hint=f"return it directly or as {SCHEDULER_FORM}",
         )
     if type(scheduler).__name__ == "PlateauLRScheduler" and not follows_metric(scheduler):
         raise ScriptError(
-            "timm's PlateauLRScheduler does not save its whole state: use "
-            "torch.optim.lr_scheduler.ReduceLROnPlateau"
+            "timm's PlateauLRScheduler does not save its whole state",
+            hint="use torch.optim.lr_scheduler.ReduceLROnPlateau",
+            code=Code.UNSAVED_STATE,
         )
 
 
 def check_options(options: dict[str, Any]) -> None:
     for key in options:
         if key not in Schedule.__annotations__:
-            raise ScriptError(f"the scheduler has the unknown key {key!r}; return {SCHEDULER_FORM}")
+            raise ScriptError(
+                f"the scheduler has the unknown key {key!r}", hint=f"return {SCHEDULER_FORM}"
+            )
     interval = options.get("interval", "step")
     if interval not in ("step", "epoch"):
         raise ScriptError(
@@ -115,8 +118,8 @@ def plateau_schedule(options: dict[str, Any], script: Script) -> Schedule:
     monitor = options.get("monitor") or "loss"
     if scheduler.mode == "max" and monitor == "loss":
         raise ScriptError(
-            'ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler":'
-            ' scheduler, "monitor": NAME_OF_A_METRIC}'
+            'ReduceLROnPlateau has mode "max", but would monitor the loss',
+            hint='return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}',
         )
     frequency = options.get("frequency", 1)
     if options.get("interval") != "step":

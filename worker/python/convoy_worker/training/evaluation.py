@@ -230,7 +230,10 @@ def as_number(name: str, value: Any) -> float:
         return float(value)
     except (TypeError, ValueError, RuntimeError):
         raise ScriptError(
-            f"the metric {name!r} must be one number or a (sum, count) pair, not {str(value)[:100]}"
+            f"the metric {name!r} must be one number or a (sum, count) pair, not "
+            f"{str(value)[:100]}",
+            hint="average a value that has one number per class, or give each class a metric of "
+            "its own",
         ) from None
 
 

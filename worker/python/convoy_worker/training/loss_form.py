@@ -25,8 +25,8 @@ def build_model(script: Script) -> nn.Module:
     lazy = [name for name, value in model.named_parameters() if nn.parameter.is_lazy(value)]
     if lazy:
         raise ScriptError(
-            f"the shape of {list_names(lazy)} is not known yet: call the model once where it is "
-            "built, to initialise its lazy layers"
+            f"the shape of {list_names(lazy)} is not known yet",
+            hint="call the model once where it is built, to initialise its lazy layers",
         )
     if not script.has_ranks and any(
         isinstance(module, nn.SyncBatchNorm) for module in model.modules()
@@ -68,8 +68,8 @@ def split_result(returned: Any) -> tuple[Any, Mapping[Any, Any]]:
     if "loss" not in returned:
         names = list_names(map(repr, returned)) or "no entries"
         raise ScriptError(
-            f'the loss is a dict with {names}, but needs the entry "loss" to train on, as in '
-            '{"loss": sum(terms.values()), **terms}'
+            f'the loss is a dict with {names}, but needs the entry "loss" to train on',
+            hint='return one such as {"loss": sum(terms.values()), **terms}',
         )
     return returned["loss"], returned
 

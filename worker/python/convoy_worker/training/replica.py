@@ -372,7 +372,8 @@ class Replica(ABC):
                 else:
                     cure = "give the script validation data"
                 raise ScriptError(
-                    f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}"
+                    f"the scheduler monitors the metric {monitor!r}, which is not measured",
+                    hint=cure,
                 )
 
 

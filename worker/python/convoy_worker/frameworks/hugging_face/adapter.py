@@ -25,7 +25,7 @@ from transformers.trainer_pt_utils import EvalLoopContainer
 from convoy_worker import patches
 from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, metric_name
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -88,8 +88,9 @@ class Adapter:
         )
         if isinstance(self.train_loader.dataset, data.IterableDataset):
             raise ScriptError(
-                "the Trainer's train_dataset is streamed, but workers load samples by index: load "
-                "it without streaming=True"
+                "the Trainer's train_dataset is streamed, but workers load samples by index",
+                hint="load it without streaming=True",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         sampler = sampler_of(self.train_loader)
         # Convoy's own shuffling replaces a plain shuffle. Any other order needs `python.sampler`.
@@ -101,7 +102,7 @@ class Adapter:
         if not is_plain_shuffle:
             need("python.sampler", True)
             if not script.has_sampler:
-                script.warnings.append(
+                script.warn_of_change(
                     f"the Trainer's {type(sampler).__name__} is not used; to use it, set "
                     "python.sampler = true"
                 )
@@ -144,12 +145,15 @@ class Adapter:
         if callable(getattr(trainer.optimizer, "train", None)):
             raise ScriptError(
                 f"{type(trainer.optimizer).__name__} is not supported because it changes the "
-                "weights for each evaluation: choose another --optim"
+                "weights for each evaluation",
+                hint="choose another --optim",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         if type(trainer.lr_scheduler).__name__ == "GreedyLR":
             raise ScriptError(
-                "Convoy does not support GreedyLR: choose another --lr_scheduler_type, such as "
-                "reduce_lr_on_plateau"
+                "Convoy does not support GreedyLR",
+                hint="choose another --lr_scheduler_type, such as reduce_lr_on_plateau",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
             return trainer.optimizer, {
@@ -296,25 +300,31 @@ def check_supported(script: Script, call: TrainerCall) -> None:
     trainer = call.trainer
     if script.has_ranks:
         raise ScriptError(
-            "python.ranks is not supported with a Hugging Face Trainer: set python.ranks = false "
-            'and python.form = "loss"'
+            "python.ranks is not supported with a Hugging Face Trainer",
+            hint='set python.ranks = false and python.form = "loss"',
+            code=Code.UNSUPPORTED_FEATURE,
         )
     if call.arguments.get("resume_from_checkpoint"):
         raise ScriptError(
             f"{call.line}: Convoy can't resume from the Trainer's own checkpoint "
-            f"{call.arguments['resume_from_checkpoint']}. Remove resume_from_checkpoint or choose "
-            "an empty --output_dir. To start from the checkpoint's weights, load the model from "
-            "that folder"
+            f"{call.arguments['resume_from_checkpoint']}",
+            hint=[
+                "remove resume_from_checkpoint or choose an empty --output_dir",
+                "to start from the checkpoint's weights, load the model from that folder",
+            ],
+            code=Code.UNSUPPORTED_FEATURE,
         )
     if isinstance(trainer.eval_dataset, dict):
         raise ScriptError(
-            "the Trainer has several evaluation sets, but Convoy supports only one: pass one of "
-            "them as eval_dataset"
+            "the Trainer has several evaluation sets, but Convoy supports only one",
+            hint="pass one of them as eval_dataset",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     if trainer.args.batch_eval_metrics:
         raise ScriptError(
-            "batch_eval_metrics is not supported, since each worker sees only some batches: turn it"
-            " off, and compute metrics on all predictions at once"
+            "batch_eval_metrics is not supported, since each worker sees only some batches",
+            hint="turn it off, and compute metrics on all predictions at once",
+            code=Code.UNSUPPORTED_FEATURE,
         )
 
 

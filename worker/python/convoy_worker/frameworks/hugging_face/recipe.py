@@ -34,6 +34,8 @@ UNUSED_METHODS = (
     "_maybe_log_save_evaluate",
     "_save_checkpoint",
 )
+# Callbacks that only send the results to a tracker.
+TRACKING_CALLBACKS = ("MLflowCallback", "TensorBoardCallback", "WandbCallback")
 # Callbacks that Convoy's own features replace.
 REPLACED_CALLBACKS = (
     "DefaultFlowCallback",
@@ -119,12 +121,17 @@ def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
         "training.patience", stopper.early_stopping_patience if stopper else None
     )
     if stopper and stopper.early_stopping_threshold:
-        recipe.script.warnings.append(
+        recipe.script.warn_of_change(
             "early_stopping_threshold has no effect: any improvement counts"
         )
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
+    trackers = [name for name in unused if name in TRACKING_CALLBACKS]
+    others = [name for name in unused if name not in trackers]
+    recipe.script.warn_of("these callbacks are not run", others)
     recipe.script.warn_of(
-        "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run", unused
+        "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run",
+        trackers,
+        changes_training=False,
     )
 
 

@@ -30,7 +30,8 @@ from convoy_worker.frameworks.lightning.hooks import as_list, call_step, overrid
 from convoy_worker.frameworks.lightning.loaders import TRAINING_HOOK, VALIDATION_HOOK, Split
 from convoy_worker.frameworks.lightning.logs import Logs
 from convoy_worker.frameworks.lightning.optimizers import parse_automatic
-from convoy_worker.frameworks.lightning.trainer import Trainer, rank_trainer
+from convoy_worker.frameworks.lightning.trainer import LoneStrategy, Trainer, rank_trainer
+from convoy_worker.frameworks.lightning.unsupported import explaining_missing_logger
 from convoy_worker.frameworks.lightning.validation import (
     Records,
     end_validation,
@@ -63,7 +64,7 @@ class Adapter:
         # Whether the script has its own `evaluate`. Otherwise, `forms.adapt` adds this class's.
         self.has_evaluate = "evaluate" in script.functions
         # The stand-in that hooks see as `self.trainer`. With ranks, each rank gets a copy of it.
-        strategy = SimpleNamespace(all_gather=self.all_gather, barrier=lambda *_: None)
+        strategy = LoneStrategy(all_gather=self.all_gather)
         self.trainer = Trainer(
             current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy
         )
@@ -93,6 +94,7 @@ class Adapter:
         self.script.note_collective("all_gather")
         return tensor
 
+    @explaining_missing_logger()
     def set_up(self, owner: Any) -> None:
         """Runs `prepare_data` and `setup` of a module or data module. Warns of unused hooks."""
         name = type(owner).__name__
@@ -133,8 +135,9 @@ class Adapter:
         module = self.builders.module()
         if not isinstance(module, hooks.module_types()):
             raise ScriptError(
-                "the script has no loss: define loss(model, batch, progress), or a model() that "
-                "returns a LightningModule"
+                "the script has no loss",
+                hint="define loss(model, batch, progress), or a model() that returns a "
+                "LightningModule",
             )
         self.trainer.model = self.trainer.lightning_module = module
         self.set_up(module)
@@ -156,7 +159,9 @@ class Adapter:
         if form != self.script.form:
             need("python.form", form)
             kind = "automatic" if module.automatic_optimization else "manual"
-            raise ScriptError(f'{name} uses {kind} optimization: set python.form = "{form}"')
+            raise ScriptError(
+                f"{name} uses {kind} optimization", hint=f'set python.form = "{form}"'
+            )
 
     def module_for_rank(self) -> Any:
         """Builds a new module for the current rank. With ranks, `self.module` only supplies the
@@ -208,8 +213,8 @@ class Adapter:
         split = self.find_split(self.source, TRAINING_HOOK)
         if split is None:
             raise ScriptError(
-                "the script has no data: define a LightningDataModule, or train_dataloader() in "
-                "the module"
+                "the script has no data",
+                hint=[loaders.DATA_MODULE_CURE, self.script.terms.no_data_cure],
             )
         return split
 
@@ -241,7 +246,9 @@ class Adapter:
     def warn_of_validation_hooks(self, reason: str) -> None:
         names = ("validation_step", "on_validation_epoch_end")
         unused = [name for name in names if overrides(self.module, name)]
-        self.script.warn_of(f"these hooks are not run, since {reason}", unused)
+        self.script.warn_of(
+            f"these hooks are not run, since {reason}", unused, changes_training=False
+        )
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         optimizer, schedulers = parse_automatic(self.script, model.configure_optimizers())
@@ -325,8 +332,11 @@ class Adapter:
         loss = output.get("loss") if isinstance(output, dict) else output
         if loss is None:
             raise ScriptError(
-                'training_step returned no loss: return a tensor or {"loss": tensor}; to skip a '
-                "batch, multiply the loss by 0"
+                "training_step returned no loss",
+                hint=[
+                    'return a tensor or {"loss": tensor}',
+                    "to skip a batch, multiply the loss by 0",
+                ],
             )
         return values | {"loss": loss}
 
@@ -383,6 +393,7 @@ class Adapter:
                 "to track the best epoch, use training.best_by; these attributes set in "
                 "on_validation_epoch_end may be lost before the next epoch",
                 changed,
+                changes_training=False,
             )
         # What `on_validation_epoch_end` has logged takes precedence.
         results |= reduce_logged(self.logs.validation_values, self.module_metrics)

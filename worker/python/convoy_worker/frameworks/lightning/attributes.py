@@ -14,7 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from convoy_worker.frameworks.lightning.hooks import lightning_package
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.originals import CONTAINER_TYPES, is_array
 from convoy_worker.ranks.state_parts import (
     StateParts,
@@ -101,7 +101,9 @@ class ModuleAttributes:
         if unstorable:
             raise ScriptError(
                 f"a step puts an object into self.{unstorable[0]}, which can't be stored in a "
-                "checkpoint: use only tensors, numbers, strings, lists and dicts"
+                "checkpoint",
+                hint="use only tensors, numbers, strings, lists and dicts",
+                code=Code.UNSAVED_STATE,
             )
         # An initial attribute that a step has set to something that can't be stored is described by
         # its initial object, so that only deleted attributes are reported as removed.

@@ -71,8 +71,8 @@ class Discovery:
         names = sorted(kind.__name__ for kind in candidates)
         if len(candidates) > 1:
             raise ScriptError(
-                f"the script has several {bases[0].__name__}s ({', '.join(names)}): choose one "
-                f"with `def {function}(): return {names[0]}(...)`"
+                f"the script has several {bases[0].__name__}s ({', '.join(names)})",
+                hint=f"choose one with `def {function}(): return {names[0]}(...)`",
             )
         ignored_calls = []
         for call in self.calls_of(names[0]):

@@ -35,8 +35,8 @@ def adapt(script: Script) -> None:
     if "evaluate" not in functions:
         if "metrics" in functions or "summarize" in functions:
             raise ScriptError(
-                "metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep"
-                " the metrics in the LightningModule"
+                "metrics() and summarize() need evaluate(model, batch, metrics)",
+                hint="define it, or keep the metrics in the LightningModule",
             )
         functions.update(
             evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize

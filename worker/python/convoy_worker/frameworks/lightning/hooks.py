@@ -11,6 +11,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from convoy_worker.frameworks.lightning.unsupported import explaining_missing_logger
 from convoy_worker.script.script import Script
 
 PACKAGE_NAMES = ("lightning.pytorch", "pytorch_lightning")
@@ -46,7 +47,7 @@ REPLACEMENTS = {
     "sync_batchnorm": "python.ranks",
     "on_fit_start|on_train_start": "setup()",
 }
-# A ported script can move the code of these hooks to `after_step`. One with a Trainer can't.
+# The hooks whose code can move to `Terms.step_hook`.
 STEP_HOOK_NAME = re.compile(r"on_train_(batch|epoch)_(start|end)")
 
 
@@ -86,8 +87,8 @@ def unsupported_hooks(owner: Any, script: Script) -> list[str]:
     for name in dir(type(owner)):
         if not HOOK_NAME.fullmatch(name) or name in supported or not overrides(owner, name):
             continue
-        if STEP_HOOK_NAME.fullmatch(name) and not script.is_main:
-            hooks.append(f"{name} (use after_step(model, progress))")
+        if STEP_HOOK_NAME.fullmatch(name) and script.terms.step_hook:
+            hooks.append(f"{name} (use {script.terms.step_hook})")
         else:
             hooks.append(with_replacement(name, text=name))
     return hooks
@@ -103,6 +104,7 @@ def with_replacement(name: str, text: str) -> str:
     return text
 
 
+@explaining_missing_logger()
 def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
     """Calls `training_step` or `validation_step`, which need not take the batch's index."""
     kinds = [parameter.kind for parameter in inspect.signature(step).parameters.values()]

@@ -13,10 +13,11 @@ from torch.utils import data
 
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.recipe import sampler_of
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
+DATA_MODULE_CURE = "define a LightningDataModule, or train_dataloader() in the module"
 TRAINING_HOOK = "train_dataloader"
 VALIDATION_HOOK = "val_dataloader"
 
@@ -37,8 +38,9 @@ def call_loader_hook(owner: Any, hook: str) -> "data.DataLoader[Any] | None":
         return None
     if len(loaders) > 1 or not isinstance(loaders[0], data.DataLoader):
         raise ScriptError(
-            f"{hook}() must return one DataLoader: join several data sets with ConcatDataset or "
-            "StackDataset"
+            f"{hook}() must return one DataLoader",
+            hint="join several data sets with ConcatDataset or StackDataset",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     return loaders[0]
 
@@ -46,8 +48,9 @@ def call_loader_hook(owner: Any, hook: str) -> "data.DataLoader[Any] | None":
 def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
     if loader.batch_sampler is None:
         raise ScriptError(
-            f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set "
-            "return single samples, and set a batch_size"
+            f"{hook}() has batch_size=None, but Convoy forms the batches",
+            hint="let the data set return single samples, and set a batch_size",
+            code=Code.UNSUPPORTED_FEATURE,
         )
 
 
@@ -105,8 +108,9 @@ def training_sampler(split: Split, dataset: Any) -> Any:
     inner_sampler = getattr(sampler, "sampler", sampler)
     if getattr(inner_sampler, "num_replicas", 1) > 1:
         raise ScriptError(
-            f"the {type(sampler).__name__} of train_dataloader() has only one rank's samples; "
-            "define sampler(dataset) and build it there"
+            f"the {type(sampler).__name__} of train_dataloader() has only one rank's samples",
+            hint="define sampler(dataset) and build it there",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     return sampler
 

@@ -10,7 +10,7 @@ from torchmetrics import Metric
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.trainer import Trainer
 from convoy_worker.frameworks.lightning.validation import REDUCTIONS, LoggedValue
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 
 
 class Logs:
@@ -50,11 +50,12 @@ class Logs:
             # Record only where the metric is. It is computed after all workers' states are merged.
             logged = LoggedValue(name, "metric", self.path_of(name, value), 1)
         elif reduction in ("mean", *REDUCTIONS):
-            logged = LoggedValue(name, reduction, float(value), batch_size)
+            logged = LoggedValue(name, reduction, as_number(name, value), batch_size)
         else:
             raise ScriptError(
-                f"{name!r} is logged with reduce_fx={reduction}: use mean, "
-                f"{', '.join(REDUCTIONS)}, or a torchmetrics Metric"
+                f"{name!r} is logged with reduce_fx={reduction}",
+                hint=f"use mean, {', '.join(REDUCTIONS)}, or a torchmetrics Metric",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         self.validation_values.append(logged)
 
@@ -63,8 +64,8 @@ class Logs:
             if candidate is metric:
                 return path
         raise ScriptError(
-            f"the metric logged as {name!r} is not part of the module: assign it to an "
-            "attribute in __init__ or setup"
+            f"the metric logged as {name!r} is not part of the module",
+            hint="assign it to an attribute in __init__ or setup",
         )
 
     def current_rank(self) -> int:
@@ -90,3 +91,17 @@ class Logs:
             value = value.detach().clone()
         # Outside `collecting_values`, the rank has no dict, and the value is dropped.
         self.training_values.get(self.current_rank(), {})[name] = value
+
+
+def as_number(name: str, value: Any) -> float:
+    try:
+        return float(value)
+    except (TypeError, ValueError, RuntimeError):
+        if hasattr(value, "shape"):
+            description = f"an array of shape {list(value.shape)}"
+        else:
+            description = f"a {type(value).__name__}"
+        raise ScriptError(
+            f"self.log({name!r}) gets {description}, but needs one number",
+            hint="log its mean, or log each value under a name of its own with self.log_dict()",
+        ) from None

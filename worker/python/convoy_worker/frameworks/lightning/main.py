@@ -20,7 +20,7 @@ from convoy_worker.frameworks.lightning.discovery import Builders
 from convoy_worker.frameworks.lightning.hooks import as_list
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
 from convoy_worker.frameworks.recipe import Recipe
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -48,7 +48,7 @@ class MainAdapter(Adapter):
 
     def check_rank_read(self, name: str) -> None:
         if self.trainer.world_size > 1:
-            self.script.warn_once(
+            self.script.warn_of_change(
                 f"the script reads {name}, which is always 0 in Convoy, although world_size is "
                 f"{self.trainer.world_size}. If the script selects samples by rank, only rank 0's "
                 "samples are used; give Convoy the whole dataset"
@@ -59,8 +59,9 @@ class MainAdapter(Adapter):
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
-                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint; remove "
-                "ckpt_path. To start from its weights, use load_from_checkpoint()"
+                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint",
+                hint=["remove ckpt_path", "to start from its weights, use load_from_checkpoint()"],
+                code=Code.UNSUPPORTED_FEATURE,
             )
         module = uncompiled(arguments["model"])
         if module is not arguments["model"]:
@@ -75,7 +76,7 @@ class MainAdapter(Adapter):
         if asks_for_sync:
             need("python.ranks", True)
             if not self.script.has_ranks:
-                self.script.warnings.append(
+                self.script.warn_of_change(
                     "sync_batchnorm has no effect unless you set python.ranks = true"
                 )
 
@@ -153,8 +154,9 @@ def only_loader(given: Any, name: str) -> Any:
     loaders = as_list(given)
     if len(loaders) > 1 or not all(map(is_loader_or_data_module, loaders)):
         raise ScriptError(
-            f"the argument {name} of fit() must be one DataLoader; combine several datasets with "
-            "ConcatDataset or StackDataset"
+            f"the argument {name} of fit() must be one DataLoader",
+            hint="combine several datasets with ConcatDataset or StackDataset",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     return loaders[0] if loaders else None
 

@@ -20,11 +20,14 @@ def parse_automatic(script: Script, configured: Any) -> tuple[Any, list[dict[str
         optimizers, schedulers = entries
         entries = [{"optimizer": optimizer, "lr_scheduler": schedulers} for optimizer in optimizers]
     if not entries:
-        raise ScriptError("configure_optimizers() returns no optimizer: add a return statement")
+        raise ScriptError(
+            "configure_optimizers() returns no optimizer", hint="add a return statement"
+        )
     if len(entries) > 1:
         raise ScriptError(
-            f"configure_optimizers() returns {len(entries)} optimizers, which needs "
-            "`self.automatic_optimization = False`"
+            f"configure_optimizers() returns {len(entries)} optimizers, which needs manual "
+            "optimization",
+            hint="set `self.automatic_optimization = False`, and step in training_step()",
         )
     entry = entries[0] if isinstance(entries[0], dict) else {"optimizer": entries[0]}
     if "optimizer" not in entry:

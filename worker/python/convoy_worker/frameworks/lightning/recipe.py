@@ -67,16 +67,13 @@ class LightningRecipe:
         self.declare_length(steps_per_pass)
         self.declare_update()
         self.declare_callbacks()
-        unused = [
-            name
-            for name, value in self.options.items()
-            if not (name == "logger" and value is False)
-        ]
-        self.recipe.script.warn_of(
-            "Convoy logs to MLflow and W&B only with --track, and these arguments of the Trainer "
-            "have no effect",
-            unused,
-        )
+        script = self.recipe.script
+        if self.options.pop("logger", False) is not False:
+            script.warn_once(
+                "Convoy logs to MLflow and W&B only with --track, so the Trainer's logger has no "
+                "effect"
+            )
+        script.warn_of("these arguments of the Trainer have no effect", list(self.options))
         return steps_per_pass
 
     def declare_batch(self, loader: Any) -> int | None:
@@ -215,8 +212,7 @@ class LightningRecipe:
             self.recipe.script.warn_of(
                 "these arguments of EarlyStopping have no effect", thresholds
             )
-        # Convoy's own features replace these callbacks, so they cause no warning. Nor does
-        # SaveConfigCallback, which LightningCLI adds by itself.
+        # Convoy's own features replace these callbacks, so they cause no warning.
         replaced = (
             kinds.EarlyStopping,
             kinds.ModelCheckpoint,
@@ -227,8 +223,13 @@ class LightningRecipe:
         unused = class_names(
             [callback for callback in callbacks if not isinstance(callback, replaced)]
         )
+        # The script did not write these: LightningCLI adds one, and the Trainer adds a Timer for
+        # `max_time`, which has a warning of its own.
+        implicit = ["SaveConfigCallback"]
+        if "max_time" in self.options:
+            implicit.append("Timer")
         self.recipe.script.warn_of(
-            "these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"]
+            "these callbacks are not run", [name for name in unused if name not in implicit]
         )
 
     def is_validation_metric(self, name: str) -> bool:

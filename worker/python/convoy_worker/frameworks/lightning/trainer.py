@@ -17,11 +17,10 @@ from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.hooks import lightning_package
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.frameworks.lightning.unsupported import unsupported_attribute
+from convoy_worker.process.errors import Code, ScriptError
 
-
-class UnsupportedAttribute(AttributeError):
-    """The script reads an attribute of the Trainer that the stand-in lacks."""
+STRATEGY_CURE = "remove this use of the strategy, since Convoy distributes the training itself"
 
 
 class Trainer(SimpleNamespace):
@@ -47,21 +46,32 @@ class Trainer(SimpleNamespace):
         if name in ("current_epoch", "global_step"):
             # These are missing only in loader processes; see `Adapter.remove_progress`.
             raise ScriptError(
-                f"{name} is unknown while data is being loaded; to get the epoch, add a "
-                "set_epoch(epoch) method to the dataset"
+                f"{name} is unknown while data is being loaded",
+                hint="to get the epoch, add a set_epoch(epoch) method to the dataset",
+                code=Code.UNSUPPORTED_FEATURE,
             )
-        raise UnsupportedAttribute(
-            f"self.trainer.{name} is not available here, since Convoy runs no Trainer; pass the "
-            "value to your class's constructor"
-        )
+        raise unsupported_attribute(name, "pass the value to your class's constructor")
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "should_stop":
             raise ScriptError(
-                "self.trainer.should_stop can't stop a job; for early stopping, set "
-                "training.patience"
+                "self.trainer.should_stop can't stop a job",
+                hint="for early stopping, set training.patience",
+                code=Code.UNSUPPORTED_FEATURE,
             )
         super().__setattr__(name, value)
+
+
+class LoneStrategy(SimpleNamespace):
+    """The Strategy of a script without ranks."""
+
+    def barrier(self, *_: Any) -> None:
+        """Does nothing, since there is nobody to wait for."""
+
+    def __getattr__(self, name: str) -> Any:
+        needs_ranks = name in ("reduce", "broadcast", "root_device")
+        cure = "set python.ranks = true, which supports it" if needs_ranks else STRATEGY_CURE
+        raise unsupported_attribute(f"strategy.{name}", cure)
 
 
 class Strategy(SimpleNamespace):
@@ -72,6 +82,9 @@ class Strategy(SimpleNamespace):
 
     def __init__(self, trainer: Any, module: Any) -> None:
         super().__init__(trainer=trainer, lightning_module=module, root_device=Rank.world.device)
+
+    def __getattr__(self, name: str) -> Any:
+        raise unsupported_attribute(f"strategy.{name}", STRATEGY_CURE)
 
     def barrier(self, *_: Any) -> None:
         """Does nothing, since ranks can't observe each other between collectives anyway."""

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 import torch
 from torchmetrics import Metric
 
-from convoy_worker.process.errors import ScriptError, list_names
+from convoy_worker.frameworks.lightning.unsupported import explaining_missing_logger
+from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.script.attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
 
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
@@ -99,8 +100,10 @@ def run_validation_step(
     if changed:
         raise ScriptError(
             f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would "
-            "see only one worker's changes; use self.log, a torchmetrics Metric, or append to "
-            "a list attribute that starts empty"
+            "see only one worker's changes",
+            hint="use self.log, a torchmetrics Metric, or append to a list attribute that starts "
+            "empty",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     return collected
 
@@ -109,6 +112,7 @@ def is_empty_list(value: Any) -> bool:
     return isinstance(value, list) and not value
 
 
+@explaining_missing_logger()
 def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
     """Runs on_validation_epoch_end with the lists that all workers collected. Returns the names of
     the attributes that the hook changed and the metrics that it updated, for a warning: those
@@ -133,8 +137,10 @@ def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> li
         child.training = mode
     if summarize_state(module) != state:
         raise ScriptError(
-            "on_validation_epoch_end must not change the model or the learning rate. Change the "
-            "rate with a scheduler, and the model in training_step() with python.ranks = true"
+            "on_validation_epoch_end must not change the model or the learning rate",
+            hint="change the rate with a scheduler, and the model in training_step() with "
+            "python.ranks = true",
+            code=Code.UNSUPPORTED_FEATURE,
         )
     changed = differences(attributes, own_attributes(module))
     for path, metric in metrics.items():

@@ -1,0 +1,37 @@
+"""The errors for the parts of Lightning's Trainer that Convoy's stand-in lacks."""
+
+import contextlib
+from collections.abc import Iterator
+
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.tracebacks import find_job_line
+
+
+class UnsupportedAttribute(ScriptError, AttributeError):
+    """It is an AttributeError too, so that `hasattr` works."""
+
+    code = Code.UNSUPPORTED_FEATURE
+
+
+def unsupported_attribute(path: str, cure: str) -> UnsupportedAttribute:
+    return UnsupportedAttribute(
+        f"self.trainer.{path} is not available here, since Convoy runs no Trainer", hint=cure
+    )
+
+
+@contextlib.contextmanager
+def explaining_missing_logger() -> Iterator[None]:
+    """Without ranks, `self.logger` is None, since scripts test for that before they use it."""
+    try:
+        yield
+    except AttributeError as error:
+        line = find_job_line(error)
+        if not (line and error.obj is None and f".logger.{error.name}" in line.source):
+            raise
+        raise UnsupportedAttribute(
+            f"self.logger.{error.name} is not available here, since Convoy runs no loggers",
+            hint=[
+                "log numbers with self.log(), which --track sends to MLflow or W&B",
+                "put other uses of the logger below `if self.logger:`",
+            ],
+        ).with_traceback(error.__traceback__) from None
