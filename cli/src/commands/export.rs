@@ -14,7 +14,7 @@ use convoy_cli::formatting::{printable, size};
 use convoy_cli::result_file;
 use convoy_cli::settings::spec_text;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::FieldKind;
@@ -97,7 +97,7 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
     let mut messages = exporter
         .stderr
         .take()
-        .with_context(|| Diagnostic::bug("Python's stderr was not captured"))?;
+        .ok_or_else(|| Diagnostic::bug("Python's stderr was not captured"))?;
     thread::scope(|scope| {
         scope.spawn(move || {
             // Sanitise the messages: they may quote the network, which another user may have

@@ -15,7 +15,7 @@ use convoy_checkpoint::owner_of;
 use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
 use convoy_client::{EventReader, EventsFrom};
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::owner::OwnerToken;
 use convoy_common::redaction::masked_spec;
 use convoy_status::JobState;
@@ -72,7 +72,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     let mut input = python
         .stdin
         .take()
-        .with_context(|| Diagnostic::bug("Python's stdin is not connected"))?;
+        .ok_or_else(|| Diagnostic::bug("Python's stdin is not connected"))?;
     let mut send = |message: Value| input.write_all(format!("{message}\n").as_bytes());
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let (mut reader, mut tags, mut last_event) = (RowReader::default(), BTreeMap::new(), 0);

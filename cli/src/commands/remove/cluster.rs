@@ -12,7 +12,7 @@ use convoy_cli::formatting::count;
 use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
 use convoy_common::accounts::Role;
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_NAMED_JOBS};
 use convoy_common::nearest;
