@@ -1,9 +1,11 @@
 //! The error type of all file operations: the operation, the path, the cause and a hint for the
 //! user.
 
+use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use rustix::io::Errno;
 
 /// The `operation` for creating a folder.
@@ -11,13 +13,16 @@ pub(crate) const CREATE_FOLDER: &str = "create folder";
 
 /// An operation on a file or folder that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {operation} {}: {source}{}", path.display(), self.hint())]
+#[error("cannot {operation} {}: {reason}", path.display())]
 pub struct FileError {
     /// A verb: "create", "write", "replace".
     pub operation: &'static str,
     pub path: PathBuf,
     pub source: io::Error,
     diagnosis: Diagnosis,
+    /// A [`Diagnostic`] with the text of `source`, its code and the hint.
+    #[source]
+    reason: Box<dyn Error + Send + Sync>,
 }
 
 /// Context gathered at the time of the failure.
@@ -43,11 +48,27 @@ impl FileError {
             }
             Some(_) | None => None,
         };
+        Self::diagnosed(
+            operation,
+            path,
+            source,
+            diagnosis.unwrap_or(Diagnosis::None),
+        )
+    }
+
+    fn diagnosed(
+        operation: &'static str,
+        path: &Path,
+        source: io::Error,
+        diagnosis: Diagnosis,
+    ) -> Self {
+        let reason = io_diagnostic(&source).hints(diagnosis.hint(operation, &source));
         Self {
             operation,
             path: path.to_path_buf(),
             source,
-            diagnosis: diagnosis.unwrap_or(Diagnosis::None),
+            diagnosis,
+            reason: reason.into(),
         }
     }
 
@@ -82,39 +103,63 @@ impl FileError {
         folder: &Path,
         source: impl Into<io::Error>,
     ) -> Self {
-        let mut error = Self::new(operation, folder, source);
+        let error = Self::new(operation, folder, source);
         let absent = error.source.kind() == io::ErrorKind::NotFound && !folder.exists();
         if absent && error.missing_folder().is_none() {
-            error.diagnosis = Diagnosis::MissingFolder(folder.into());
+            let diagnosis = Diagnosis::MissingFolder(folder.into());
+            return Self::diagnosed(operation, folder, error.source, diagnosis);
         }
         error
     }
+}
 
-    /// How the user can fix the problem; empty if unknown.
-    fn hint(&self) -> String {
-        let kind = self.source.kind();
-        if let Some(free) = self.free_bytes() {
+impl Diagnosis {
+    /// How the user can fix the problem, if that is known.
+    fn hint(&self, operation: &str, source: &io::Error) -> Option<String> {
+        let kind = source.kind();
+        let hint = if let Self::FreeBytes(free) = self {
             format!(
-                "; {free} bytes are free on the file system, so free up space or choose another folder"
+                "{free} bytes are free on the file system, so free up space or choose \
+                 another folder"
             )
-        } else if let Some(folder) = self.missing_folder() {
+        } else if let Self::MissingFolder(folder) = self {
             format!(
-                "; there is no folder {}: create it, or correct the path",
+                "there is no folder {}: create it, or correct the path",
                 folder.display()
             )
-        } else if self.operation == CREATE_FOLDER && kind == io::ErrorKind::NotFound {
+        } else if operation == CREATE_FOLDER && kind == io::ErrorKind::NotFound {
             // The parent exists, so this is a file system like /proc that allows no new folders.
-            "; folders can't be created there: choose another location".to_owned()
-        } else if Errno::from_io_error(&self.source) == Some(Errno::NXIO) {
-            "; if this is a named pipe, start its reader first".to_owned()
+            "folders can't be created there: choose another location".to_owned()
+        } else if Errno::from_io_error(source) == Some(Errno::NXIO) {
+            "if this is a named pipe, start its reader first".to_owned()
         } else if kind == io::ErrorKind::ReadOnlyFilesystem {
-            "; the file system is read-only, so choose another folder".to_owned()
+            "the file system is read-only, so choose another folder".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {
-            "; change the permissions or choose another folder".to_owned()
+            "change the permissions or choose another folder".to_owned()
         } else {
-            String::new()
-        }
+            return None;
+        };
+        Some(hint)
     }
+}
+
+/// The diagnostic that `error` was made from, or else its text with the code for its kind.
+#[must_use]
+pub fn io_diagnostic(error: &io::Error) -> Diagnostic {
+    if let Some(inner) = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Diagnostic>())
+    {
+        return inner.clone();
+    }
+    let code = if error.kind() == io::ErrorKind::NotFound {
+        Code::FILE_NOT_FOUND
+    } else if error.kind() == io::ErrorKind::AlreadyExists {
+        Code::FILE_EXISTS
+    } else {
+        Code::FILE_ACCESS
+    };
+    Diagnostic::error(code, error)
 }
 
 /// The outermost ancestor of `path` that does not exist.

@@ -25,7 +25,7 @@ mod tests;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-pub use error::{FileError, free_bytes};
+pub use error::{FileError, free_bytes, io_diagnostic};
 pub use folder::{ensure_folder, probe_writable};
 pub use hashed::{create_with_sha256, sha256_of};
 pub use lru::{evict_lru, mark_used};

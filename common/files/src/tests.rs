@@ -559,3 +559,15 @@ fn check_full_disk(disk: &Path) {
     assert_eq!(fs::read(&path).unwrap(), vec![1; 20_000]);
     assert_eq!(names(disk), ["file"]);
 }
+
+#[test]
+fn error_passes_on_its_code_and_hint() {
+    use convoy_common::diagnostic::{Code, Diagnostic};
+
+    let denied = std::io::ErrorKind::PermissionDenied;
+    let error = crate::FileError::new("write", "out".as_ref(), denied);
+    let expected = Diagnostic::error(Code::FILE_ACCESS, "cannot write out: permission denied")
+        .hint("change the permissions or choose another folder");
+    assert_eq!(Diagnostic::from_error(&error), expected);
+    assert_eq!(error.to_string(), expected.to_string());
+}

@@ -3,6 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
+use crate::error::store_problem;
 use crate::{StoreError, redacted};
 
 /// Everything except the unreserved characters of RFC 3986, as bucket request signing requires.
@@ -40,7 +41,7 @@ impl Location {
     pub(crate) fn parse(address: &str) -> Result<Self, StoreError> {
         let invalid = |reason: &str| StoreError::Address {
             address: redacted(address),
-            reason: reason.to_owned(),
+            reason: store_problem(reason).into(),
         };
         let (cloud, rest) = match address.split_once("://") {
             Some(("s3", rest)) => (Cloud::Aws, rest),

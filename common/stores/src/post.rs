@@ -57,12 +57,13 @@ fn no_response(error: AttemptError) -> PostError {
         AttemptError::Transient { reason, .. }
         | AttemptError::NeverConnected(reason)
         | AttemptError::Settings(reason)
-        | AttemptError::Forbidden(reason)
-        | AttemptError::TemporaryDenial(reason)
         | AttemptError::NotImplemented(reason)
         | AttemptError::NotStored(reason)
         | AttemptError::InvalidResponse(reason)
         | AttemptError::Changed(reason) => reason,
+        AttemptError::Forbidden(reason) | AttemptError::TemporaryDenial(reason) => {
+            reason.to_string()
+        }
         AttemptError::Missing | AttemptError::Sink(_) => "the request failed".to_owned(),
     })
 }

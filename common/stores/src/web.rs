@@ -16,7 +16,7 @@ use crate::bucket::{Bucket, BucketUrl};
 use crate::client::{
     self, Client, header_text, is_access_denied, is_file_response, status_failure,
 };
-use crate::error::AttemptError;
+use crate::error::{AttemptError, store_problem};
 use crate::hub::HubToken;
 use crate::hub::links::HubLinks;
 use crate::transfer::Range;
@@ -71,7 +71,8 @@ impl WebClient {
             }
             if is_access_denied(status) {
                 let hint = self.denial_hint(&url, original_url, &response);
-                let reason = format!("the server returned {status}; {hint}");
+                let reason = store_problem(format!("the server returned {status}"));
+                let reason = Box::new(reason.hint(hint));
                 if self.is_final_denial(&url, original_url, &mut response) {
                     return Err(AttemptError::Forbidden(reason));
                 }

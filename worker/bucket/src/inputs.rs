@@ -5,7 +5,8 @@
 use std::path::Path;
 use std::{io, thread};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::{Digest, InputKind, Pins};
 use convoy_common::spec::{JobSpec, is_remote};
 use convoy_inputs::{BundleReader, Claim, FileList, MAX_LIST_BYTES, Progress, Store};
@@ -110,14 +111,18 @@ impl CheckpointBucket {
         let Some(file) = &folder.data_list else {
             return Ok(None);
         };
-        let damaged = || format!("{} is damaged; delete it", self.address_of(&file.name));
+        let damaged = || {
+            let headline = format!("{} is damaged", self.address_of(&file.name));
+            Diagnostic::error(Code::REMOTE_STORE, headline).hint("delete it")
+        };
         ensure!(
             file.bytes.is_some_and(|bytes| bytes <= MAX_LIST_BYTES),
             damaged()
         );
         let mut bytes = Vec::new();
         self.reader.download(file, MAX_CONNECTIONS, &mut bytes)?;
-        FileList::parse(bytes).map(Some).with_context(damaged)
+        let list = FileList::parse(bytes).map_err(|error| damaged().cause(error))?;
+        Ok(Some(list))
     }
 
     /// Downloads the input that `claim` refers to into the local store, from whichever of `folders`

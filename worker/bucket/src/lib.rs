@@ -30,6 +30,7 @@ use std::hash::{BuildHasher, RandomState};
 use anyhow::{Context, bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
 use convoy_common::bucket::MAX_RECORD_BYTES;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
@@ -111,8 +112,14 @@ impl CheckpointBucket {
         self.reader.read(&file, 0, &mut stored)?;
         ensure!(
             stored == content,
-            "{} had different content when it was read back; check the endpoint and any proxy",
-            self.address_of(name)
+            Diagnostic::error(
+                Code::REMOTE_STORE,
+                format!(
+                    "{} had different content when it was read back",
+                    self.address_of(name)
+                )
+            )
+            .hint("check the endpoint and any proxy")
         );
         Ok(())
     }

@@ -8,6 +8,7 @@ use anyhow::{Context, anyhow, bail};
 use convoy_checkpoint::{
     CheckpointError, MANIFEST_FILE, Manifest, SliceReader, SliceRecord, verify_slice,
 };
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_inputs::parallel_map;
 use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, UploadOptions};
 
@@ -140,7 +141,9 @@ impl CheckpointBucket {
                 address,
                 difference,
             }) => {
-                bail!("{address} is damaged, or was truncated in transit: {difference}; try again")
+                let headline = format!("{address} is damaged, or was truncated in transit");
+                let error = Diagnostic::error(Code::REMOTE_STORE, headline).cause(difference);
+                bail!(error.hint("try again"))
             }
             Some(error) => Err(error.into()),
         }

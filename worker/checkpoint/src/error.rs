@@ -1,12 +1,18 @@
 //! Errors from writing, reading and verifying checkpoints. A checkpoint consists of slices (one
 //! safetensors file per rank) and a manifest that lists them.
 
+use std::error::Error;
+use std::fmt::Display;
 use std::path::PathBuf;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_files::FileError;
 
 use crate::digest::Digest;
 use crate::tensor::Dtype;
+
+/// A [`Diagnostic`] with the code and the hints. It is boxed to keep the error small.
+type Reason = Box<dyn Error + Send + Sync>;
 
 /// A checkpoint that can't be written, read or trusted.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +62,11 @@ pub enum CheckpointError {
     ManifestConflict { path: PathBuf },
     /// The manifest is malformed.
     #[error("{} is not a valid checkpoint manifest: {reason}", path.display())]
-    ManifestFormat { path: PathBuf, reason: String },
+    ManifestFormat {
+        path: PathBuf,
+        #[source]
+        reason: Reason,
+    },
     /// The manifest was written by another version of Convoy.
     #[error("{} has format version {found}, but this version of Convoy supports format version {supported}", path.display())]
     ManifestVersion {
@@ -70,6 +80,8 @@ pub enum CheckpointError {
         path: PathBuf,
         /// The size recorded in the manifest.
         bytes: u64,
+        #[source]
+        reason: Reason,
     },
     /// A slice's path is not a regular file.
     #[error("checkpoint file {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
@@ -92,20 +104,32 @@ pub enum CheckpointError {
         path: PathBuf,
         found: u64,
         expected: u64,
+        #[source]
+        reason: Reason,
     },
     /// A slice's digest differs from the manifest.
-    #[error("checksum mismatch: checkpoint file {} has BLAKE3 {found}; the manifest says {expected}. The file was modified, or the disk is failing", path.display())]
+    #[error(
+        "checksum mismatch: checkpoint file {} has BLAKE3 {found}; the manifest says \
+         {expected}. {reason}",
+        path.display()
+    )]
     SliceDigest {
         path: PathBuf,
         found: Digest,
         expected: Digest,
+        #[source]
+        reason: Reason,
     },
     /// A slice is not a valid safetensors file.
     #[error("checkpoint file {} is not readable as safetensors: {reason}", path.display())]
     SliceFormat { path: PathBuf, reason: String },
     /// A weights file is truncated or not valid safetensors.
     #[error("{} is not a usable safetensors file: {reason}", path.display())]
-    WeightsFormat { path: PathBuf, reason: String },
+    WeightsFormat {
+        path: PathBuf,
+        #[source]
+        reason: Reason,
+    },
     /// The digest of the weights in the slices differs from the manifest.
     #[error("checksum mismatch: the weights in {} have SHA-256 {found}; the manifest says {expected}", folder.display())]
     WeightsDigest {
@@ -120,6 +144,26 @@ pub enum CheckpointError {
     #[error("{} already exists: choose another file or pass --force", path.display())]
     OutputExists { path: PathBuf },
     /// The path is neither a manifest nor a folder that contains one.
-    #[error("no checkpoint found at {}: expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with step-... folders)", path.display())]
-    NoCheckpoint { path: PathBuf },
+    #[error("no checkpoint found at {}: {reason}", path.display())]
+    NoCheckpoint {
+        path: PathBuf,
+        #[source]
+        reason: Reason,
+    },
+}
+
+pub(crate) fn invalid_checkpoint(reason: impl Display) -> Reason {
+    Diagnostic::error(Code::INVALID_CHECKPOINT, reason).into()
+}
+
+pub(crate) fn invalid_weights(reason: impl Display) -> Diagnostic {
+    Diagnostic::error(Code::INVALID_MODEL, reason)
+}
+
+pub(crate) fn no_checkpoint_at(path: PathBuf) -> CheckpointError {
+    let reason = invalid_checkpoint(
+        "expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with \
+         step-... folders)",
+    );
+    CheckpointError::NoCheckpoint { path, reason }
 }

@@ -4,10 +4,11 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_files::FileError;
 
-use crate::error::CheckpointError;
+use crate::error::{CheckpointError, no_checkpoint_at};
 use crate::manifest::{Manifest, read_manifest};
 
 /// Name of the manifest in a checkpoint's folder.
@@ -50,7 +51,10 @@ pub fn find_manifest(path: &Path) -> Result<PathBuf, CheckpointError> {
         return if path.exists() {
             Ok(path.to_path_buf())
         } else {
-            let message = "there is no such file or folder; give the path of a checkpoint folder, its manifest.json, or a job folder";
+            let message =
+                Diagnostic::error(Code::FILE_NOT_FOUND, "there is no such file or folder").hint(
+                    "give the path of a checkpoint folder, its manifest.json, or a job folder",
+                );
             let missing = io::Error::new(io::ErrorKind::NotFound, message);
             Err(FileError::new("find checkpoint", path, missing).into())
         };
@@ -59,9 +63,7 @@ pub fn find_manifest(path: &Path) -> Result<PathBuf, CheckpointError> {
     if manifest.exists() {
         return Ok(manifest);
     }
-    let newest = newest_step_folder(path)?.ok_or_else(|| CheckpointError::NoCheckpoint {
-        path: path.to_path_buf(),
-    })?;
+    let newest = newest_step_folder(path)?.ok_or_else(|| no_checkpoint_at(path.to_path_buf()))?;
     Ok(newest.join(MANIFEST_FILE))
 }
 

@@ -11,7 +11,7 @@ use convoy_files::{CreateOutcome, FileError};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
-use crate::error::CheckpointError;
+use crate::error::{CheckpointError, invalid_checkpoint};
 use crate::layout::{MANIFEST_FILE, find_manifest};
 use crate::slice::SliceRecord;
 
@@ -74,7 +74,10 @@ impl Manifest {
     pub(crate) fn check_in(&self, folder: &Path) -> Result<(), CheckpointError> {
         let path = folder.join(MANIFEST_FILE);
         self.check()
-            .map_err(|reason| CheckpointError::ManifestFormat { path, reason })
+            .map_err(|reason| CheckpointError::ManifestFormat {
+                path,
+                reason: invalid_checkpoint(reason),
+            })
     }
 
     /// Validates the slice list. Does not check the format version.
@@ -122,7 +125,7 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
     let mut json =
         serde_json::to_vec_pretty(manifest).map_err(|error| CheckpointError::ManifestFormat {
             path: path.clone(),
-            reason: error.to_string(),
+            reason: invalid_checkpoint(error),
         })?;
     json.push(b'\n');
     match convoy_files::create_new(&path, |writer| writer.write_all(&json))? {
@@ -167,7 +170,7 @@ pub fn read_manifest(path: &Path) -> Result<Manifest, CheckpointError> {
     let json = read(&path)?;
     let invalid = |reason: String| CheckpointError::ManifestFormat {
         path: path.clone(),
-        reason,
+        reason: invalid_checkpoint(reason),
     };
     let version: Version =
         serde_json::from_slice(&json).map_err(|error| invalid(error.to_string()))?;
@@ -196,7 +199,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CheckpointError> {
         let reason = format!("the file exceeds the limit of {MAX_MANIFEST_BYTES} bytes");
         return Err(CheckpointError::ManifestFormat {
             path: path.to_path_buf(),
-            reason,
+            reason: invalid_checkpoint(reason),
         });
     }
     Ok(bytes)

@@ -10,7 +10,7 @@ use std::path::Path;
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_files::FileError;
 
-use crate::error::CheckpointError;
+use crate::error::{CheckpointError, no_checkpoint_at};
 use crate::folder::CheckpointFolder;
 
 /// Reads `max_bytes` at `offset` (fewer at the end of the file) from the slice `file` in the
@@ -27,9 +27,7 @@ pub fn read_part(
     offset: u64,
     max_bytes: usize,
 ) -> Result<Vec<u8>, CheckpointError> {
-    let no_checkpoint = || CheckpointError::NoCheckpoint {
-        path: crate::checkpoint_folder(root, job, step),
-    };
+    let no_checkpoint = || no_checkpoint_at(crate::checkpoint_folder(root, job, step));
     let folder = CheckpointFolder::open(root, job, step)?.ok_or_else(no_checkpoint)?;
     let manifest = folder.manifest().ok_or_else(no_checkpoint)?;
     let path = folder.path.join(file);

@@ -14,7 +14,7 @@ use convoy_files::{CreateOutcome, FileError};
 use rustix::io::Errno;
 
 use crate::digest::Digest;
-use crate::error::CheckpointError;
+use crate::error::{CheckpointError, invalid_checkpoint};
 use crate::manifest::Manifest;
 use crate::probe::open_nofollow;
 use crate::slice::SliceRecord;
@@ -244,6 +244,7 @@ fn check_digest(
         path,
         found,
         expected: slice.blake3,
+        reason: invalid_checkpoint("The file was modified, or the disk is failing"),
     })
 }
 
@@ -258,6 +259,7 @@ fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
         Some(Errno::NOENT) => CheckpointError::SliceMissing {
             path: path.to_path_buf(),
             bytes: slice.bytes,
+            reason: invalid_checkpoint("the checkpoint is incomplete"),
         },
         Some(Errno::LOOP) => not_a_file("a symbolic link"),
         // The path is a socket.
@@ -285,5 +287,6 @@ fn check_length(path: &Path, slice: &SliceRecord, found: u64) -> Result<(), Chec
         path: path.to_path_buf(),
         found,
         expected: slice.bytes,
+        reason: invalid_checkpoint("the checkpoint is incomplete or damaged"),
     })
 }

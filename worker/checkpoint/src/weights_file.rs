@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::limits::MAX_MODEL_BYTES;
 use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 use convoy_common::trained::TrainedModel;
@@ -16,7 +17,7 @@ use convoy_files::FileError;
 
 use crate::container::{self, Entry};
 use crate::description;
-use crate::error::CheckpointError;
+use crate::error::{CheckpointError, invalid_weights};
 use crate::tensor::{Dtype, TensorView};
 
 /// The size limit of a header. A header takes about 100 bytes per tensor, and about the same per
@@ -68,20 +69,20 @@ impl WeightsFile {
     /// declares, or exceeds the limits.
     pub fn open(path: &Path) -> Result<Self, CheckpointError> {
         let read_error = |source| FileError::new("read weights", path, source);
-        let invalid = |reason: String| CheckpointError::WeightsFormat {
+        let invalid = |reason: Diagnostic| CheckpointError::WeightsFormat {
             path: path.to_path_buf(),
-            reason,
+            reason: reason.into(),
         };
         // Check the file type first: opening a FIFO would block.
         let metadata = std::fs::metadata(path).map_err(read_error)?;
         if !metadata.is_file() {
-            return Err(invalid("it is not a regular file".to_owned()));
+            return Err(invalid(invalid_weights("it is not a regular file")));
         }
         let bytes = metadata.len();
         if bytes > MAX_MODEL_BYTES {
-            return Err(invalid(format!(
+            return Err(invalid(invalid_weights(format!(
                 "it has {bytes} bytes, more than the limit of {MAX_MODEL_BYTES}"
-            )));
+            ))));
         }
         let mut file = File::open(path).map_err(read_error)?;
         let mut prefix = Vec::new();
@@ -92,8 +93,8 @@ impl WeightsFile {
         check_prefix(&prefix).map_err(invalid)?;
         file.seek(SeekFrom::Start(0)).map_err(read_error)?;
         let header = container::read_header(&mut file, bytes, path).map_err(|error| {
-            if let CheckpointError::SliceFormat { path, reason } = error {
-                CheckpointError::WeightsFormat { path, reason }
+            if let CheckpointError::SliceFormat { reason, .. } = error {
+                invalid(invalid_weights(reason))
             } else {
                 error
             }
@@ -121,7 +122,7 @@ impl WeightsFile {
     pub fn trained_model(&self) -> Result<TrainedModel, CheckpointError> {
         description::read(&self.metadata).map_err(|reason| CheckpointError::WeightsFormat {
             path: self.path.clone(),
-            reason,
+            reason: invalid_weights(reason).into(),
         })
     }
 
@@ -204,36 +205,33 @@ pub fn write_weights(
 
 /// Rejects other file formats and oversized headers from the first bytes, before the header is
 /// allocated.
-fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+fn check_prefix(prefix: &[u8]) -> Result<(), Diagnostic> {
     if TORCH_SAVE_MAGICS
         .iter()
         .any(|magic| prefix.starts_with(magic))
     {
-        return Err(
-            "it was written by torch.save; save the model's state_dict() with \
-             safetensors.torch.save_file"
-                .to_owned(),
-        );
+        return Err(invalid_weights("it was written by torch.save")
+            .hint("save the model's state_dict() with safetensors.torch.save_file"));
     }
     // A valid file starts with its header's length, which may happen to equal the gzip magic. Such
     // a file has the `{` of its JSON header at byte 8.
     if prefix.starts_with(&GZIP_MAGIC) && prefix.get(8) != Some(&b'{') {
-        return Err("it is compressed: unpack it with gunzip".to_owned());
+        return Err(invalid_weights("it is compressed").hint("unpack it with gunzip"));
     }
     if let Some(wrong_format) = PlaceholderFile::detect(prefix) {
-        return Err(wrong_format.to_string());
+        return Err(invalid_weights(wrong_format));
     }
     let Some(length) = prefix.first_chunk() else {
-        return Err(format!(
+        return Err(invalid_weights(format!(
             "the file is too short to contain a header (size in bytes: {})",
             prefix.len()
-        ));
+        )));
     };
     let header_bytes = u64::from_le_bytes(*length);
     if header_bytes > MAX_HEADER_BYTES {
-        return Err(format!(
+        return Err(invalid_weights(format!(
             "it claims a header of {header_bytes} bytes, which exceeds the limit of {MAX_HEADER_BYTES}"
-        ));
+        )));
     }
     Ok(())
 }

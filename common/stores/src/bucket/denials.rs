@@ -3,7 +3,7 @@
 use ureq::http::StatusCode;
 
 use super::{Bucket, Service};
-use crate::error::AttemptError;
+use crate::error::{AttemptError, store_problem};
 
 /// Credential errors that S3 reports with status 400.
 pub(super) const CREDENTIAL_ERRORS: [&str; 3] =
@@ -24,16 +24,19 @@ impl Bucket {
     ) -> AttemptError {
         let answer = code.unwrap_or(status.as_str());
         if CREDENTIAL_ERRORS.contains(&answer) {
-            return AttemptError::TemporaryDenial(format!(
-                "the server returned {answer}; renew the credentials. Changes to a credentials \
-                 file apply immediately; environment variables need a restart"
-            ));
+            let reason = store_problem(format!("the server returned {answer}")).hint(
+                "renew the credentials. Changes to a credentials file apply immediately; \
+                 environment variables need a restart",
+            );
+            return AttemptError::TemporaryDenial(reason.into());
         }
         if answer == CLOCK_ERROR {
-            return AttemptError::TemporaryDenial(format!(
+            let reason = store_problem(format!(
                 "the server returned {answer}, because this machine's clock differs from the \
-                 server's; synchronize the clock with NTP"
+                 server's"
             ));
+            let reason = reason.hint("synchronize the clock with NTP");
+            return AttemptError::TemporaryDenial(reason.into());
         }
         let is_temporary = match code {
             // A denial without an error code comes from a CDN or a proxy, not from the bucket.
@@ -41,10 +44,8 @@ impl Bucket {
             None | Some(UNKNOWN_KEY_ERROR | WRONG_SECRET_ERROR) => true,
             Some(_) => status == StatusCode::UNAUTHORIZED,
         };
-        let reason = format!(
-            "the server returned {answer}; {}",
-            self.hint(answer, is_read)
-        );
+        let reason = store_problem(format!("the server returned {answer}"));
+        let reason = Box::new(reason.hint(self.hint(answer, is_read)));
         if is_temporary {
             return AttemptError::TemporaryDenial(reason);
         }

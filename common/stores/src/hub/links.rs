@@ -13,7 +13,7 @@ use url::Url;
 
 use super::has_metadata;
 use crate::client::header_text;
-use crate::error::AttemptError;
+use crate::error::{AttemptError, store_problem};
 use crate::retry::requested_wait;
 use crate::transfer::Range;
 use crate::web::{WebClient, redirect_target};
@@ -120,8 +120,8 @@ impl Link {
             Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
                 if self.hash.is_some() =>
             {
-                let reason = "the Hugging Face CDN rejected the download link".to_owned();
-                return Err(AttemptError::TemporaryDenial(reason));
+                let reason = store_problem("the Hugging Face CDN rejected the download link");
+                return Err(AttemptError::TemporaryDenial(reason.into()));
             }
             result => result?,
         };

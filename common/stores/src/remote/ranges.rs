@@ -130,7 +130,7 @@ impl Remote {
         if self.was_readable.load(Ordering::Relaxed)
             && let AttemptError::TemporaryDenial(reason) = error
         {
-            return AttemptError::transient(reason);
+            return AttemptError::transient(reason.to_string());
         }
         error
     }

@@ -111,7 +111,7 @@ fn other_file_formats_are_identified_in_the_error() {
     );
     assert_rejected(
         b"\x1f\x8b\x08\0\0\0\0\0\0\x03",
-        "it is compressed: unpack it with gunzip",
+        "it is compressed; unpack it with gunzip",
     );
     assert_rejected(
         b"<html><title>Login</title></html>",
