@@ -2,9 +2,12 @@
 //! weights under their `state_dict()` names and a JSON [`NetworkDescription`] under the metadata
 //! key `convoy_network`. They contain no code.
 
+use std::error::Error;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{CheckpointError, NETWORK_KEY, OwnedTensor, WeightsFile};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{ModelSpec, NetworkSource};
 use convoy_common::task::Task;
 use serde::Deserialize;
@@ -17,6 +20,8 @@ use crate::weight_mapping::WeightsMismatch;
 
 /// The supported version of the network file format.
 pub const VERSION: u32 = 1;
+
+const EXPORT_AGAIN: &str = "export it again with `convoy model export`";
 
 /// Why a network can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -31,9 +36,20 @@ pub enum NetworkError {
     #[error("{} {reason}", path.display())]
     Unusable {
         path: PathBuf,
-        /// The message that follows the path, including a hint.
-        reason: String,
+        /// A [`Diagnostic`] whose headline follows the path.
+        #[source]
+        reason: Box<dyn Error + Send + Sync>,
     },
+}
+
+impl NetworkError {
+    fn unusable(path: &Path, reason: impl Display, hints: &[&str]) -> Self {
+        let reason = Diagnostic::error(Code::INVALID_MODEL, reason).hints(hints);
+        Self::Unusable {
+            path: path.to_path_buf(),
+            reason: reason.into(),
+        }
+    }
 }
 
 /// An open, validated network file.
@@ -57,36 +73,35 @@ impl NetworkFile {
     /// If the file is unreadable or has no valid network of this version.
     pub fn open(path: &Path) -> Result<Self, NetworkError> {
         if path.extension().is_some_and(|extension| extension == "py") {
-            return Err(NetworkError::Unusable {
-                path: path.to_path_buf(),
-                reason: format!(
-                    "is Python source, not an exported model: export it with `convoy model export {} -o net.graph`, and use net.graph instead",
-                    path.display()
-                ),
-            });
+            let hint = format!(
+                "export it with `convoy model export {} -o net.graph`, and use net.graph instead",
+                path.display()
+            );
+            let reason = "is Python source, not an exported model";
+            return Err(NetworkError::unusable(path, reason, &[&hint]));
         }
         let weights = WeightsFile::open(path).map_err(Box::new)?;
-        let unusable = |reason: String| NetworkError::Unusable {
-            path: path.to_path_buf(),
-            reason,
-        };
         let invalid = |reason: String| {
-            unusable(format!(
-                "is not a trainable network: {reason}; export it again with `convoy model export`"
-            ))
+            let reason = format!("is not a trainable network: {reason}");
+            NetworkError::unusable(path, reason, &[EXPORT_AGAIN])
         };
         let malformed = |error: serde_json::Error| invalid(error.to_string());
-        let only_weights = "contains only weights, not a model graph; create the graph with `convoy model export`, or pass this file as model.init to load its weights";
+        let only_weights = || {
+            let hint = "create the graph with `convoy model export`, or pass this file as \
+                        model.init to load its weights";
+            NetworkError::unusable(path, "contains only weights, not a model graph", &[hint])
+        };
         let json = weights
             .metadata(NETWORK_KEY)
-            .ok_or_else(|| unusable(only_weights.to_owned()))?
+            .ok_or_else(only_weights)?
             .to_owned();
         // Read the version alone first, since another version's description may not parse.
         let VersionHeader { version } = serde_json::from_str(&json).map_err(malformed)?;
         if version != VERSION {
-            return Err(unusable(format!(
-                "has format version {version}, but this version of Convoy requires {VERSION}: export it again with `convoy model export`"
-            )));
+            let reason = format!(
+                "has format version {version}, but this version of Convoy requires {VERSION}"
+            );
+            return Err(NetworkError::unusable(path, reason, &[EXPORT_AGAIN]));
         }
         let mut network: NetworkDescription = serde_json::from_str(&json).map_err(malformed)?;
         if let Some(task) = &mut network.task {
@@ -114,7 +129,7 @@ impl NetworkFile {
             network.source,
             path.display()
         );
-        let reason = if network.images != images {
+        let (reason, hint) = if network.images != images {
             let (expected, actual) = (format_shape(network.images), format_shape(images));
             let size = match network.images {
                 [net_channels, side, other_side]
@@ -124,17 +139,16 @@ impl NetworkFile {
                 }
                 _ => String::new(),
             };
-            format!("takes images of {expected}, but the dataset has {actual}: {size}{hint}")
+            let reason = format!("takes images of {expected}, but the dataset has {actual}");
+            (reason, size + &hint)
         } else if network.classes != classes {
             let expected = network.classes;
-            format!("has {expected} classes, but the dataset has {classes}: {hint}")
+            let reason = format!("has {expected} classes, but the dataset has {classes}");
+            (reason, hint)
         } else {
             return Ok(());
         };
-        Err(NetworkError::Unusable {
-            path: path.to_path_buf(),
-            reason,
-        })
+        Err(NetworkError::unusable(path, reason, &[&hint]))
     }
 
     /// Checks that the network and the job spec do not both define the loss.
@@ -224,11 +238,10 @@ pub fn model_task(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
 /// The error for a job whose network and spec both define the loss.
 #[must_use]
 pub fn conflicting_loss_error(network: &Path) -> NetworkError {
-    let reason = "has a loss of its own, but the job spec also configures one. Either remove loss() from the model, or remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\" from the spec";
-    NetworkError::Unusable {
-        path: network.to_path_buf(),
-        reason: reason.to_owned(),
-    }
+    let reason = "has a loss of its own, but the job spec also configures one";
+    let hint = "remove loss() from the model, or remove training.loss, label_smoothing, \
+                class_weights and balance_classes = \"weights\" from the spec";
+    NetworkError::unusable(network, reason, &[hint])
 }
 
 fn format_shape([channels, height, width]: [usize; 3]) -> String {

@@ -215,7 +215,7 @@ fn image_or_class_mismatch_gives_an_export_hint() {
     let message = reason([3, 224, 224], CLASSES);
     assert!(
         message.contains(
-            "takes images of 3x12x12, but the dataset has 3x224x224: set data.image_size = 12, or"
+            "takes images of 3x12x12, but the dataset has 3x224x224; set data.image_size = 12, or"
         ),
         "{message}"
     );

@@ -14,9 +14,9 @@ mod names;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use convoy_checkpoint::WeightsFile;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{ModelName, ModelSpec, NetworkSource};
 
 use crate::{BuiltInNetwork, NetworkError, NetworkFile};
@@ -73,15 +73,8 @@ pub enum NewLayers {
 
 /// The weights file belongs to a different network.
 #[derive(Debug, thiserror::Error)]
-#[error("{} does not fit {network}: {hint}. Differences: {}", file.display(), TruncatedList(differences, "difference"))]
-pub struct WeightsMismatch {
-    file: PathBuf,
-    /// The network as the job spec names it.
-    network: String,
-    /// In the order of the network's tensors.
-    differences: Vec<String>,
-    hint: String,
-}
+#[error("{0}")]
+pub struct WeightsMismatch(#[source] Diagnostic);
 
 impl WeightMapping {
     /// Compares names, types and shapes of `file` with the network of `spec`; `images` is channels,
@@ -94,13 +87,12 @@ impl WeightMapping {
         images: [usize; 3],
         file: &WeightsFile,
     ) -> Result<Self, NetworkError> {
-        let mismatch = |differences, network, hint| {
-            NetworkError::WeightsMismatch(Box::new(WeightsMismatch {
-                file: file.path().to_owned(),
-                network,
-                differences,
-                hint,
-            }))
+        let mismatch = |differences: Vec<String>, network: String, hint: String| {
+            let headline = format!("{} does not fit {network}", file.path().display());
+            let diagnostic = Diagnostic::error(Code::INVALID_MODEL, headline)
+                .cause(TruncatedList(&differences, "difference"))
+                .hint(hint);
+            NetworkError::WeightsMismatch(Box::new(WeightsMismatch(diagnostic)))
         };
         match spec.network() {
             NetworkSource::BuiltIn(name) => {

@@ -88,7 +88,8 @@ impl fmt::Display for ClassMatch {
         match self {
             Self::Unnamed => f.write_str("the last layer is loaded unchanged; the file has no class names, so check that it was trained with the same class order"),
             Self::NoLastLayer => f.write_str(
-                "warning: the weights were trained on different classes, but no classifier layer was found to reset, so the model initially predicts the old classes",
+                "the weights were trained on different classes, but no classifier layer was found \
+                 to reset, so the model initially predicts the old classes",
             ),
             Self::ByName(new_classes) if new_classes.is_empty() => f.write_str(matched),
             Self::ByName(new_classes) => write!(f, "{matched}, and is newly initialised for {}", TruncatedList(new_classes, "name")),

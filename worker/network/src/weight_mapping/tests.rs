@@ -136,7 +136,8 @@ fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
     let expected = "102 tensors; the RGB input kernels are summed, as the images are greyscale";
     assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
     let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
-    let expected_part = "use images with the same number of channels, or remove model.init. Differences: conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model";
+    let expected_part =
+        "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model";
     assert!(error.contains(expected_part), "{error}");
 }
 
@@ -188,12 +189,16 @@ fn other_network_is_rejected_and_identified_if_built_in() {
     let job = |name| ModelSpec::new(name, 4);
     let (small, large) = (job(ModelName::Resnet18), job(ModelName::Resnet34));
     let error = describe_mapping(&small, GREY, &state_dict(&large, GREY)).unwrap_err();
-    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: these are resnet34 weights, so set model.name = \"resnet34\" and leave model.stem unset. Differences: layer1.2.bn1.bias (F32 [64]) is only in the file; ";
+    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: \
+                 layer1.2.bn1.bias (F32 [64]) is only in the file; ";
     assert!(error.starts_with(start), "{error}");
+    let hint = "; these are resnet34 weights, so set model.name = \"resnet34\" and leave \
+                model.stem unset";
+    assert!(error.ends_with(hint), "{error}");
     let error = describe_mapping(&large, GREY, &state_dict(&small, GREY)).unwrap_err();
     assert!(
         error.contains(
-            "Differences: layer1.2.conv1.weight (F32 [64, 64, 3, 3]) is missing from the file; "
+            "classes: layer1.2.conv1.weight (F32 [64, 64, 3, 3]) is missing from the file; "
         ),
         "{error}"
     );
@@ -202,7 +207,7 @@ fn other_network_is_rejected_and_identified_if_built_in() {
         ..small.clone()
     };
     let error = describe_mapping(&small, GREY, &state_dict(&cifar, GREY)).unwrap_err();
-    let hint = "so set model.name = \"resnet18\" and model.stem = \"cifar\". ";
+    let hint = "so set model.name = \"resnet18\" and model.stem = \"cifar\"";
     assert!(error.contains(hint), "{error}");
 }
 
@@ -223,12 +228,12 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
     assert_eq!(
         describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err(),
         "w.safetensors does not fit model.name small_cnn with 4 classes: \
-         set model.name and model.stem to the file's architecture, use images with the same \
-         number of channels, or remove model.init. Differences: \
          bn1.weight (F32 [32]) is missing from the file; \
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
-         norm.weight (F32 [32]) is only in the file"
+         norm.weight (F32 [32]) is only in the file; \
+         set model.name and model.stem to the file's architecture, use images with the same \
+         number of channels, or remove model.init"
     );
 }
 
