@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec};
 use convoy_common::task::Task;
 use convoy_data::files::archive::normalised;
@@ -193,7 +194,8 @@ impl Record {
 
     fn messages(&self) -> Vec<String> {
         let notes = locked(&self.notes);
-        let mut messages = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
+        let warning = |note| Diagnostic::warning(Code::OTHER, note);
+        let mut messages = Vec::from_iter(notes.iter().map(warning));
         let counts = locked(&self.counts).clone();
         for ((noun, reason), (count, examples)) in merge_small_counts(counts) {
             let plural = if count == 1 { "" } else { "s" };
@@ -202,12 +204,14 @@ impl Record {
                 more => format!(" and {more} more"),
             };
             let examples = examples.join(", ");
-            let level = if noun == DOCUMENT { "note" } else { "warning" };
-            messages.push(format!(
-                "{level}: {count} {noun}{plural} {reason}: {examples}{more}"
-            ));
+            let severity = match noun == DOCUMENT {
+                true => Severity::Note,
+                false => Severity::Warning,
+            };
+            let headline = format!("{count} {noun}{plural} {reason}: {examples}{more}");
+            messages.push(Diagnostic::new(severity, Code::OTHER, headline));
         }
-        messages
+        messages.iter().map(Diagnostic::render).collect()
     }
 }
 

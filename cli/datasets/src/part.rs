@@ -49,7 +49,10 @@ pub(crate) enum TaskFit {
     OtherTask(LabelKind),
     /// The part names images but has no targets, for the given reason. It may still be a list of
     /// the images in a split.
-    Unusable(String),
+    Unusable {
+        reason: String,
+        hint: Option<String>,
+    },
 }
 
 /// What the images of a dataset are labelled with. If a table has several kinds, the one declared

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
 use convoy_common::task::Task;
-use convoy_data::images::error::format_names;
+use convoy_data::images::error::{Reason, format_names, invalid};
 use convoy_data::images::folders::has_extension;
 use convoy_data::images::layouts::implied_layout;
 use convoy_data::images::layouts::paired::is_image_folder;
@@ -81,10 +81,13 @@ pub enum RecognitionError {
     Unrecognised {
         /// The path that the user gave.
         path: PathBuf,
-        /// What was found, and how to choose a layout.
-        reason: String,
+        /// A diagnostic with what was found, and how to choose a layout.
+        #[source]
+        reason: Reason,
         /// The kind of labels found, if they are for another task.
         other: Option<LabelKind>,
+        /// If so, how to train on the class folders instead.
+        folders_hint: Option<String>,
     },
     #[error(transparent)]
     Unreadable(#[from] ImagesError),
@@ -162,7 +165,8 @@ pub fn recognise(
         let (layout, _) = implied_layout(files, "the data", local, task)?;
         return Ok(single_split(layout, "it lists images"));
     }
-    Err(ChoiceError::NotFound(first_reason.unwrap_or_default()).into_error(path))
+    let reason = first_reason.unwrap_or_else(|| invalid("no labels were found"));
+    Err(ChoiceError::NotFound(reason).into_error(path))
 }
 
 /// Recognises a Parquet file with embedded images, or a pattern that matches several.

@@ -248,7 +248,7 @@ impl<'a> Survey<'a> {
                 names.first()?
             );
             return Some(DatasetPart {
-                fit: TaskFit::Unusable(reason),
+                fit: TaskFit::Unusable { reason, hint: None },
                 ..part
             });
         };

@@ -5,6 +5,7 @@ use convoy_common::order::{SampleOrder, hash_u64};
 
 use crate::dataset::Dataset;
 use crate::error::DataError;
+use crate::images::error::invalid;
 
 /// The sample indexes of each class.
 fn by_class(split: &dyn Dataset) -> Result<Vec<Vec<u64>>, DataError> {
@@ -53,7 +54,13 @@ impl BalancedEpochs {
         let mut classes = by_class(split)?;
         let unlabelled = split.len() - classes.iter().map(Vec::len).sum::<usize>();
         if unlabelled > 0 {
-            return Err(DataError::Unlabelled { unlabelled });
+            let error = invalid(format!(
+                "training.balance_classes = \"sampling\" needs a class for every sample, but \
+                 {unlabelled} have none"
+            ));
+            return Err(error
+                .hint("label them, or remove training.balance_classes")
+                .into());
         }
         classes.retain(|samples| !samples.is_empty());
         Ok(Self {

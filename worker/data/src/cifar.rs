@@ -9,7 +9,9 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
+use convoy_common::redaction::redacted_path;
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
@@ -101,11 +103,18 @@ impl CifarVersion {
     /// to. A missing `folder` gets its own error, so that it is not reported as a missing file.
     pub(crate) fn find_folder(self, files: &Files, folder: &Path) -> Result<PathBuf, DataError> {
         if !files.is_dir(folder) {
-            return Err(DataError::NoFolder {
-                path: folder.to_path_buf(),
-                archive: self.archive_name(),
-                unpacked: self.unpacked_folder(),
-            });
+            let headline = format!(
+                "data.folder = {:?}: there is no such folder",
+                redacted_path(folder)
+            );
+            let hint = format!(
+                "extract {} and set data.folder to the resulting folder {}",
+                self.archive_name(),
+                self.unpacked_folder()
+            );
+            return Err(Diagnostic::error(Code::FILE_NOT_FOUND, headline)
+                .hint(hint)
+                .into());
         }
         let has_files = |folder: &Path| files.exists(&folder.join(self.test_files()[0]));
         let inner = folder.join(self.unpacked_folder());
@@ -152,7 +161,7 @@ impl CifarDataset {
             let path = folder.join(name);
             dataset
                 .append(files, &path)
-                .map_err(|problem| DataError::FileInFolder { path, problem })?;
+                .map_err(|problem| problem.in_folder(&path))?;
         }
         Ok(dataset)
     }

@@ -25,6 +25,7 @@ use self::archive::{Archive, Format};
 use self::guard::Guard;
 use crate::error::DataError;
 use crate::images::CacheBudget;
+use crate::images::error::invalid;
 use crate::splits::{self, Splits};
 use crate::stream::Stream;
 
@@ -218,7 +219,8 @@ impl Files {
             return Ok(Some((Arc::clone(existing), name)));
         }
         if self.is_streamed() {
-            let reason = "a tar archive can be streamed only as a WebDataset shard; upload the extracted files, or set data.stream = false";
+            let reason = invalid("a tar archive can be streamed only as a WebDataset shard")
+                .hint("upload the extracted files, or set data.stream = false");
             return Err(io::Error::other(reason));
         }
         let format = Format::from_path(&path).unwrap_or(Format::Zip);

@@ -13,6 +13,7 @@ use header::ChannelOrder;
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
 use crate::files::Files;
+use crate::images::error::invalid;
 use crate::problem::FileProblem;
 use crate::sample_rng::SampleRng;
 use crate::storage::{FileBytes, NamedFile, open_bytes};
@@ -45,12 +46,14 @@ impl IdxDataset {
         let label_values = read_labels(&label_bytes, classes.unwrap_or(MAX_CLASSES));
         let label_values = label_values.map_err(|problem| problem.in_file(labels))?;
         if u64::from(header.samples) != label_values.len() as u64 {
-            return Err(DataError::CountsDiffer {
-                images_path: images.path.to_path_buf(),
-                images: u64::from(header.samples),
-                labels_path: labels.path.to_path_buf(),
-                labels: label_values.len() as u64,
-            });
+            let error = invalid(format!(
+                "{:?} holds {} images but {:?} holds {} labels: the counts must match",
+                images.path,
+                header.samples,
+                labels.path,
+                label_values.len()
+            ));
+            return Err(error.hint("check the paths under [data]").into());
         }
         Ok(Self {
             images: image_bytes,

@@ -334,10 +334,7 @@ fn hash_entries(
                 .expect("one for each file that is read")
                 .map(kind),
         };
-        let io_error = |source| ImagesError::Io {
-            path: OsStr::from_bytes(&name).into(),
-            source,
-        };
+        let io_error = |source| ImagesError::io(OsStr::from_bytes(&name).as_ref())(source);
         let entry_kind = entry_kind.map_err(io_error)?;
         Ok((name, entry_kind))
     };

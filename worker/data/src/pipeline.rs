@@ -286,10 +286,8 @@ impl Shared {
             let maker = self.makers.for_split(request.split);
             let build = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
             let result = catch_unwind(AssertUnwindSafe(build)).unwrap_or_else(|panic| {
-                Err(DataError::Panicked {
-                    doing: format!("preparing {request:?}"),
-                    message: panic_message(&*panic),
-                })
+                let doing = format!("preparing {request:?}");
+                Err(DataError::panicked(&doing, &panic_message(&*panic)))
             });
             if request.split == Split::Train {
                 let build_ns = started.elapsed().as_nanos() as u64;
@@ -338,11 +336,8 @@ impl Queue {
                 None
             }
             Err(panic) => {
-                let operation = "scheduling the next batch".to_owned();
-                let error = DataError::Panicked {
-                    doing: operation,
-                    message: panic_message(&*panic),
-                };
+                let error =
+                    DataError::panicked("scheduling the next batch", &panic_message(&*panic));
                 self.slots.push_back(Some(Err(error)));
                 self.closed = true;
                 None

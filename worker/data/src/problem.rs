@@ -1,25 +1,22 @@
 //! Errors in a single IDX or CIFAR data file.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::placeholder::PlaceholderFile;
+use convoy_common::redaction::redacted_path;
 use convoy_files::FileError;
 
 use crate::error::DataError;
 
-/// An error in one data file. [`DataError::File`] adds the path and the spec key.
+/// An error in one data file. It gets its path and its hint on becoming a [`DataError`].
 #[derive(Debug, thiserror::Error)]
 pub enum FileProblem {
-    #[error(
-        "the file does not exist; run `cargo xtask quickstart` to download the example dataset, \
-         or correct the path"
-    )]
+    #[error("the file does not exist")]
     Missing,
     /// The file is missing from the dataset's folder.
-    #[error(
-        "the file does not exist; data.folder must be the folder {unpacked}, extracted from {archive}"
-    )]
+    #[error("the file does not exist")]
     MissingInFolder {
         /// Name of the dataset's archive.
         archive: &'static str,
@@ -27,10 +24,7 @@ pub enum FileProblem {
         unpacked: &'static str,
     },
     /// The folder holds the Python version of the dataset instead of the binary one.
-    #[error(
-        "the folder holds the Python version of the dataset; only the binary version is \
-         supported, so download and unpack {archive}"
-    )]
+    #[error("the folder holds the Python version of the dataset")]
     PythonVersion {
         /// Name of the archive with the binary version.
         archive: &'static str,
@@ -39,7 +33,7 @@ pub enum FileProblem {
     #[error("{0}")]
     Placeholder(PlaceholderFile),
     /// The path is a folder, pipe or device.
-    #[error("this is not a regular file; correct the path")]
+    #[error("this is not a regular file")]
     NotAFile,
     #[error("cannot {operation}: {source}")]
     Io {
@@ -49,26 +43,20 @@ pub enum FileProblem {
     #[error("cannot map the file into memory: {0}")]
     Map(#[source] mmap_io::MmapIoError),
     /// The compressed stream is broken.
-    #[error("cannot decompress: {0}; the file is damaged, download it again")]
+    #[error("cannot decompress: {0}")]
     Gzip(#[source] io::Error),
     /// The decompressed file can't be written.
     #[error("cannot save the decompressed file: {0}")]
     Decompressed(#[source] FileError),
     /// The cached decompressed copy does not match the content of the `.gz`.
-    #[error(
-        "this file should be a decompressed copy of {gz:?}, but {difference}; delete the copy so \
-         that it is recreated"
-    )]
+    #[error("this file should be a decompressed copy of {gz:?}, but {difference}")]
     Stale {
         /// The compressed file.
         gz: PathBuf,
         difference: String,
     },
     /// The file is shorter than an IDX header.
-    #[error(
-        "truncated: an IDX header needs {expected} bytes, but the file has {actual}; download it \
-         again"
-    )]
+    #[error("truncated: an IDX header needs {expected} bytes, but the file has {actual}")]
     HeaderTruncated {
         /// Header size in bytes.
         expected: u64,
@@ -76,10 +64,7 @@ pub enum FileProblem {
         actual: u64,
     },
     /// The file lacks the IDX magic number.
-    #[error(
-        "not an IDX file: it starts with {found:02x?}, not with 00 00 08{}",
-        gzip_hint(found)
-    )]
+    #[error("not an IDX file: it starts with {found:02x?}, not with 00 00 08")]
     NotIdx {
         /// The first four bytes.
         found: [u8; 4],
@@ -94,9 +79,7 @@ pub enum FileProblem {
         found: u8,
     },
     /// Labels where images should be, or the other way round.
-    #[error(
-        "it has {found} dimensions, but {content} have {expected}; are the paths of images and labels swapped?"
-    )]
+    #[error("it has {found} dimensions, but {content} have {expected}")]
     Dimensions {
         /// "images" or "labels".
         content: &'static str,
@@ -105,10 +88,7 @@ pub enum FileProblem {
         /// Fourth byte of the file.
         found: u8,
     },
-    #[error(
-        "its header is little-endian, but IDX requires big-endian: write the header with \
-         struct.pack(\">I\", ...) or the NumPy dtype \">u4\""
-    )]
+    #[error("its header is little-endian, but IDX requires big-endian")]
     LittleEndian,
     /// The label file has several values per sample.
     #[error("it has {columns} numbers for each sample, but a label must be a single class index")]
@@ -145,7 +125,7 @@ pub enum FileProblem {
     /// The decompressed size exceeds the limit.
     #[error(
         "its header declares {bytes} bytes of decompressed data, but at most {limit} are allowed \
-         {destination}; decompress it yourself and use the decompressed file"
+         {destination}"
     )]
     TooLarge {
         /// Size of the header and samples.
@@ -156,10 +136,7 @@ pub enum FileProblem {
         destination: &'static str,
     },
     /// Fewer bytes than the header promises.
-    #[error(
-        "truncated: the header declares {expected} bytes, but the file has {actual}; download \
-         it again"
-    )]
+    #[error("truncated: the header declares {expected} bytes, but the file has {actual}")]
     Truncated {
         /// Size of the header and samples in bytes.
         expected: u64,
@@ -167,10 +144,7 @@ pub enum FileProblem {
         actual: u64,
     },
     /// More bytes than the header promises.
-    #[error(
-        "the header declares {expected} bytes, but the file has {actual}; the file is damaged, \
-         download it again"
-    )]
+    #[error("the header declares {expected} bytes, but the file has {actual}")]
     TrailingBytes {
         /// Size of the header and samples in bytes.
         expected: u64,
@@ -180,7 +154,7 @@ pub enum FileProblem {
     /// The file ends in the middle of a record.
     #[error(
         "truncated: expected {expected} bytes ({} records of {record_bytes} bytes), but the file \
-         has {actual}; download it again",
+         has {actual}",
         expected / record_bytes
     )]
     PartialRecord {
@@ -204,7 +178,10 @@ pub enum FileProblem {
         largest: u32,
     },
     /// A label the model has no output for.
-    #[error("label {label} of sample {index} is out of range: model.classes = {classes} allows 0 to {}; set model.classes to the number of classes in the data, or correct the file", classes.saturating_sub(1))]
+    #[error(
+        "label {label} of sample {index} is out of range: model.classes = {classes} allows 0 to {}",
+        classes.saturating_sub(1)
+    )]
     LabelOutOfRange {
         /// Index of the first invalid sample.
         index: usize,
@@ -217,18 +194,68 @@ pub enum FileProblem {
 impl FileProblem {
     /// Adds the file's path and spec key.
     pub(crate) fn in_file(self, file: &crate::storage::NamedFile<'_>) -> DataError {
-        DataError::File {
-            key: file.key,
-            path: file.path.to_path_buf(),
-            problem: self,
-        }
+        self.into_error(&format!("{} = {:?}", file.key, redacted_path(file.path)))
     }
-}
 
-fn gzip_hint(start: &[u8; 4]) -> &'static str {
-    if start.starts_with(&[0x1f, 0x8b]) {
-        "; it is gzip-compressed, so add .gz to its name"
-    } else {
-        ""
+    /// Adds the path of a file in `data.folder`.
+    pub(crate) fn in_folder(self, path: &Path) -> DataError {
+        self.into_error(&format!("{:?} (in data.folder)", redacted_path(path)))
+    }
+
+    fn into_error(self, file: &str) -> DataError {
+        let code = if matches!(self, Self::Missing | Self::MissingInFolder { .. }) {
+            Code::FILE_NOT_FOUND
+        } else if matches!(self, Self::Io { .. } | Self::Map(_) | Self::Decompressed(_)) {
+            Code::FILE_ACCESS
+        } else {
+            Code::INVALID_DATA
+        };
+        Diagnostic::error(code, format!("{file}: {self}"))
+            .hints(self.hint())
+            .into()
+    }
+
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Missing => {
+                "run `cargo xtask quickstart` to download the example dataset, or correct the path"
+            }
+            Self::MissingInFolder { archive, unpacked } => {
+                &format!("data.folder must be the folder {unpacked}, extracted from {archive}")
+            }
+            Self::PythonVersion { archive } => {
+                &format!("only the binary version is supported, so download and unpack {archive}")
+            }
+            Self::NotAFile => "correct the path",
+            Self::Gzip(_) | Self::TrailingBytes { .. } => "the file is damaged, download it again",
+            Self::Stale { .. } => "delete the copy so that it is recreated",
+            Self::HeaderTruncated { .. } | Self::Truncated { .. } | Self::PartialRecord { .. } => {
+                "download it again"
+            }
+            Self::NotIdx {
+                found: [0x1f, 0x8b, ..],
+            } => "it is gzip-compressed, so add .gz to its name",
+            Self::Dimensions { .. } => "are the paths of images and labels swapped?",
+            Self::LittleEndian => {
+                "write the header with struct.pack(\">I\", ...) or the NumPy dtype \">u4\""
+            }
+            Self::TooLarge { .. } => "decompress it yourself and use the decompressed file",
+            Self::LabelOutOfRange { .. } => {
+                "set model.classes to the number of classes in the data, or correct the file"
+            }
+            Self::Placeholder(_)
+            | Self::Io { .. }
+            | Self::Map(_)
+            | Self::Decompressed(_)
+            | Self::NotIdx { .. }
+            | Self::ElementType { .. }
+            | Self::LabelColumns { .. }
+            | Self::NoChannels { .. }
+            | Self::NoSamples
+            | Self::NoPixels { .. }
+            | Self::SideTooLarge { .. }
+            | Self::NoSuchLabel { .. } => return None,
+        };
+        Some(hint.to_owned())
     }
 }

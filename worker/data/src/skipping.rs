@@ -9,6 +9,7 @@ use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::files::Files;
 use crate::images::ImagesError;
+use crate::images::error::invalid;
 use crate::splits::Splits;
 
 /// Checking all of a large split would take hours, so it is sampled at random. If 1% of it is
@@ -46,13 +47,15 @@ impl Files {
             let samples = dataset.len();
             return match dataset.get(probe_indexes(samples).next().unwrap_or(0), None) {
                 Err(DataError::Images(ImagesError::Broken { path, defect })) => {
-                    Err(DataError::AllSkipped {
-                        split,
-                        tried: samples.min(MAX_SAMPLES_PROBED),
-                        samples,
-                        path,
-                        defect: Box::new(defect),
-                    })
+                    let tried = samples.min(MAX_SAMPLES_PROBED);
+                    let error = invalid(format!(
+                        "data.on_broken = \"skip\" would skip the whole {split} split: {tried} \
+                         of its {samples} samples were tried, and all are broken. For example, \
+                         {path:?}: {defect}"
+                    ));
+                    Err(error
+                        .hint("repair the files; `convoy validate` lists them all")
+                        .into())
                 }
                 // Another error is passed on. If the sample can be read after all, the check
                 // passes.

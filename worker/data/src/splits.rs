@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataFiles, DataSpec, IdxPaths};
 use convoy_common::task::Task;
 
@@ -12,7 +13,8 @@ use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::files::Files;
 use crate::idx::IdxDataset;
-use crate::images::{self, ImagesError, tasks};
+use crate::images::error::invalid;
+use crate::images::{self, tasks};
 use crate::normalisation;
 use crate::storage::NamedFile;
 
@@ -107,12 +109,12 @@ pub(crate) fn open_in(
 ) -> Result<Splits, DataError> {
     let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
     if task.is_none() && (is_letterboxed || spec.augment.has_random_placement()) {
-        return Err(DataError::NotForClassifiers);
+        return Err(not_for_classifiers().into());
     }
     let cifar = |version, folder| open_cifar(files, version, folder, classes);
     let mut splits = match &spec.files {
         DataFiles::Images(images) => return tasks::open(files, spec, images, classes, task),
-        _ if task.is_some() => return Err(ImagesError::TaskNeedsImages.into()),
+        _ if task.is_some() => return Err(task_needs_images().into()),
         DataFiles::Idx(paths) => open_idx(files, paths, classes)?,
         DataFiles::Cifar10 { folder } => cifar(CifarVersion::Cifar10, folder)?,
         DataFiles::Cifar100 { folder } => cifar(CifarVersion::Cifar100, folder)?,
@@ -150,12 +152,15 @@ fn open_idx(files: &Files, paths: &IdxPaths, classes: Option<u32>) -> Result<Spl
         Some(train.classes()),
     )?;
     if train.shape() != test.shape() {
-        return Err(DataError::SplitShapesDiffer {
-            train_path: paths.train_images.clone(),
-            train: train.shape(),
-            test_path: paths.test_images.clone(),
-            test: test.shape(),
-        });
+        let error = invalid(format!(
+            "the training images in {:?} are {}, but the test images in {:?} are {}: the shapes \
+             must match",
+            paths.train_images,
+            train.shape(),
+            paths.test_images,
+            test.shape()
+        ));
+        return Err(error.hint("check the paths under [data]").into());
     }
     Ok(Splits {
         train: Arc::new(train),
@@ -178,4 +183,17 @@ fn open_cifar(
         test: Arc::new(split(version.test_files())?),
         validation: None,
     })
+}
+
+fn not_for_classifiers() -> Diagnostic {
+    let headline = "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for \
+                    boxes, masks and other targets, but this model is a classifier";
+    Diagnostic::error(Code::INVALID_VALUE, headline)
+        .hint("remove these keys and use data.augment.random_resized_crop")
+}
+
+fn task_needs_images() -> Diagnostic {
+    let headline = "a model that declares its own inputs or targets, such as boxes or masks, \
+                    needs data.format = \"images\"";
+    Diagnostic::error(Code::INVALID_VALUE, headline)
 }

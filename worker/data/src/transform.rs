@@ -5,6 +5,7 @@ mod interleaving;
 #[cfg(test)]
 mod tests;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::AugmentSpec;
 
@@ -80,10 +81,13 @@ impl Transform {
     ) -> Result<Self, DataError> {
         let padding = augment.crop_padding as usize;
         if padding > 0 && padding >= shape.height.min(shape.width) {
-            return Err(DataError::CropMissesImage {
-                padding: augment.crop_padding,
-                shape,
-            });
+            let headline = format!(
+                "data.augment.crop_padding = {padding} must be smaller than the height and width \
+                 of the images ({shape}), or a crop could miss the image entirely"
+            );
+            return Err(Diagnostic::error(Code::INVALID_VALUE, headline)
+                .hint("lower it")
+                .into());
         }
         let augmentation = Augmentation {
             seed,

@@ -3,10 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::DataLayout;
 use convoy_data::ImagesError;
 use convoy_data::files::archive::normalised;
-use convoy_data::images::error::format_names;
+use convoy_data::images::error::{format_names, invalid};
 use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension};
 use convoy_data::images::layouts::yolo;
 use convoy_data::images::lookup::{file_name, fold_name, parent};
@@ -20,32 +21,37 @@ use crate::part::{DatasetPart, LabelKind, TaskFit};
 use crate::sampling::sample_evenly;
 use crate::survey::Survey;
 
-/// The start of the last clause of the error for labels that belong to another task. If recognition
-/// switches to that task, it finds the clause by this text and keeps it as a note.
-pub(super) const CLASS_FOLDERS_HINT: &str = "to use the folders as classes instead";
-
 pub(super) enum ChoiceError {
     /// No labels were found. The caller may retry in the parent folder.
-    NotFound(String),
-    Fatal(String),
+    NotFound(Diagnostic),
+    Fatal(Diagnostic),
     /// The labels are for another task.
-    OtherTask(String, LabelKind),
+    OtherTask {
+        reason: Box<Diagnostic>,
+        labels: LabelKind,
+        folders_hint: Option<String>,
+    },
     Unreadable(ImagesError),
 }
 
 impl ChoiceError {
     /// `path` is the path that the user gave.
     pub(super) fn into_error(self, path: &Path) -> RecognitionError {
-        let (reason, other) = match self {
-            Self::NotFound(reason) | Self::Fatal(reason) => (reason, None),
-            Self::OtherTask(reason, labels) => (reason, Some(labels)),
+        let (reason, other, folders_hint) = match self {
+            Self::NotFound(reason) | Self::Fatal(reason) => (reason, None, None),
+            Self::OtherTask {
+                reason,
+                labels,
+                folders_hint,
+            } => (*reason, Some(labels), folders_hint),
             Self::Unreadable(error) => return error.into(),
         };
         let path = path.to_path_buf();
         RecognitionError::Unrecognised {
             path,
-            reason,
+            reason: reason.into(),
             other,
+            folders_hint,
         }
     }
 }
@@ -87,12 +93,14 @@ pub(super) fn choose(
                 && labels_most_images(other, candidate) =>
         {
             let classes = format_names(&Vec::from_iter(candidate.train.classes.iter().cloned()));
-            let hint = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
+            let hint = format!(
+                "to use the folders as classes instead ({classes}), add --layout class_folders"
+            );
             let has_several_classes = candidate.train.classes.len() > 1;
             Err(other_task_error(
                 survey,
                 other,
-                if has_several_classes { &hint } else { "" },
+                has_several_classes.then_some(hint),
             ))
         }
         ([candidate], _) => {
@@ -107,19 +115,22 @@ pub(super) fn choose(
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
             Ok(pick_with_note(&best, first))
         }
-        ([], Some(other)) => Err(other_task_error(survey, other, "")),
+        ([], Some(other)) => Err(other_task_error(survey, other, None)),
         ([], None) if has_user_choice && !candidates.is_empty() => {
             Err(flags_mismatch_error(&candidates))
         }
         ([], None) => Err(ChoiceError::NotFound(
             unusable.unwrap_or_else(|| not_found_message(survey)),
         )),
-        (several, _) => Err(ChoiceError::Fatal(format!(
-            "the dataset can be read in {} ways; choose one by adding its flags to `convoy new`:{}",
-            several.len(),
-            interpretations::format_options(survey, several)
-        ))),
+        (several, _) => Err(ambiguity_error(survey, several)),
     }
+}
+
+fn ambiguity_error(survey: &Survey<'_>, several: &[&Interpretation]) -> ChoiceError {
+    let reason = invalid(format!("the dataset can be read in {} ways", several.len()));
+    let options = interpretations::format_options(survey, several);
+    let hint = format!("choose one by adding its flags to `convoy new`:{options}");
+    ChoiceError::Fatal(reason.hint(hint))
 }
 
 /// Picks one of several equally good interpretations, preferably one with a folder of labels.
@@ -145,10 +156,10 @@ fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
             candidate.train.evidence
         )
     };
-    ChoiceError::Fatal(format!(
+    ChoiceError::Fatal(invalid(format!(
         "the dataset has no labels that match both the model and the given flags; found: {}",
         Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
-    ))
+    )))
 }
 
 /// Rejects class folders if at least half of the images have label files and those do not match the
@@ -184,12 +195,17 @@ fn check_label_files(
         true => "add --layout paired_files",
         false => "list them in a metadata.csv with the columns file_name and label",
     };
-    Err(ChoiceError::Fatal(format!(
-        "{} files such as {} have the same names as the images and may contain their labels. To use these files, {hint}; to use the folders as classes ({}), add --layout class_folders",
+    let classes = format_names(&Vec::from_iter(folders.train.classes.iter().cloned()));
+    let reason = invalid(format!(
+        "{} files such as {} have the same names as the images and may contain their labels",
         labels.len(),
-        quote_path(labels[0]),
-        format_names(&Vec::from_iter(folders.train.classes.iter().cloned()))
-    )))
+        quote_path(labels[0])
+    ))
+    .hint(format!("to use these files, {hint}"))
+    .hint(format!(
+        "to use the folders as classes ({classes}), add --layout class_folders"
+    ));
+    Err(ChoiceError::Fatal(reason))
 }
 
 /// Whether `other` labels at least half of the images in `folders`, whose count includes mask
@@ -250,9 +266,9 @@ fn exclude_masks(
 
 /// Why the likeliest table or annotation file is unusable. That is the one that the user named, or
 /// else one named like a label file, or else the largest.
-fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<String> {
+fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<Diagnostic> {
     let unusable = parts.iter().filter_map(|part| {
-        let TaskFit::Unusable(reason) = &part.fit else {
+        let TaskFit::Unusable { reason, hint } = &part.fit else {
             return None;
         };
         let is_named = survey.named_path.as_ref() == Some(&part.path);
@@ -261,9 +277,12 @@ fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<String>
             is_label_file_name(&part.path),
             part.samples,
             reason,
+            hint,
         ))
     });
-    unusable.max().map(|(.., reason)| reason.clone())
+    unusable
+        .max()
+        .map(|(.., reason, hint)| invalid(reason).hints(hint))
 }
 
 /// Narrows the interpretation to the path that the user gave. Returns `None` if it does not use
@@ -314,11 +333,10 @@ fn matches_choices(survey: &Survey<'_>, interpretation: &Interpretation) -> bool
             ))
 }
 
-/// `alternative` is appended to the message.
 fn other_task_error(
     survey: &Survey<'_>,
     interpretation: &Interpretation,
-    alternative: &str,
+    folders_hint: Option<String>,
 ) -> ChoiceError {
     let TaskFit::OtherTask(labels) = interpretation.train.fit else {
         unreachable!("the caller passes an interpretation whose fit is OtherTask");
@@ -330,12 +348,20 @@ fn other_task_error(
             format!("but the model needs the fields {}", format_names(&fields))
         }
     };
-    let reason = format!(
-        "the dataset has {} ({}), {mismatch}. Run `convoy new` with --network for your own \
-         model, or choose a built-in one with --task {}{alternative}",
+    let reason = invalid(format!(
+        "the dataset has {} ({}), {mismatch}",
         labels.describe(),
-        interpretation.train.evidence,
+        interpretation.train.evidence
+    ))
+    .hint(format!(
+        "run `convoy new` with --network for your own model, or choose a built-in one with \
+         --task {}",
         labels.task()
-    );
-    ChoiceError::OtherTask(reason, labels)
+    ))
+    .hints(&folders_hint);
+    ChoiceError::OtherTask {
+        reason: Box::new(reason),
+        labels,
+        folders_hint,
+    }
 }

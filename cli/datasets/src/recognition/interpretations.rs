@@ -50,7 +50,7 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
     let parts = Vec::from_iter(parts.into_iter().flat_map(split_by_folders));
     // A table that names images but has no labels may list a split. Text files are read again, as
     // plain lists.
-    let is_list = |part: &DatasetPart| matches!(part.fit, TaskFit::Unusable(_));
+    let is_list = |part: &DatasetPart| matches!(part.fit, TaskFit::Unusable { .. });
     let (mut lists, parts): (Vec<DatasetPart>, Vec<DatasetPart>) =
         parts.into_iter().partition(is_list);
     lists.retain(|list| !has_extension(&list.path, &["txt"]));

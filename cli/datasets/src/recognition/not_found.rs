@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::Diagnostic;
+use convoy_data::images::error::{CLASSES_HINT, invalid};
 use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension};
 use convoy_data::images::layouts::takes_only_classes;
 use convoy_data::images::{sheet, unsupported};
@@ -11,14 +13,12 @@ use crate::survey::Survey;
 
 const NO_ROWS: &str = "has no rows";
 
-pub(super) fn not_found_message(survey: &Survey<'_>) -> String {
+pub(super) fn not_found_message(survey: &Survey<'_>) -> Diagnostic {
     let Some(first) = survey.images.first() else {
         return no_images_message(survey);
     };
     let hint = match takes_only_classes(survey.task) {
-        true => {
-            "put the images in one folder per class, or write a metadata.csv with the columns file_name and label"
-        }
+        true => CLASSES_HINT,
         false => "see docs/reference/data.md for the supported layouts",
     };
     let may_be_labels = |file: &&PathBuf| {
@@ -33,15 +33,16 @@ pub(super) fn not_found_message(survey: &Survey<'_>) -> String {
     let unknown_file =
         unknown_file.map(|file| format!(", and {} {}", quote_path(file), why_unused(survey, file)));
     let plural = if survey.images.len() == 1 { "" } else { "s" };
-    format!(
-        "no labels were found for the dataset's {} image{plural}, such as {}{}; {hint}",
+    invalid(format!(
+        "no labels were found for the dataset's {} image{plural}, such as {}{}",
         survey.images.len(),
         quote_path(first),
         unknown_file.unwrap_or_default()
-    )
+    ))
+    .hint(hint)
 }
 
-fn no_images_message(survey: &Survey<'_>) -> String {
+fn no_images_message(survey: &Survey<'_>) -> Diagnostic {
     if let Some(message) = unsupported::describe(&survey.other_files) {
         return message;
     }
@@ -49,9 +50,10 @@ fn no_images_message(survey: &Survey<'_>) -> String {
     // A table may name images that are stored elsewhere.
     match &survey.other_files[..] {
         [file] if why_unused(survey, file) == NO_ROWS => {
-            format!("{message}, and {} {NO_ROWS}", quote_path(file))
+            invalid(format!("{message}, and {} {NO_ROWS}", quote_path(file)))
+                .hint("add one row for each image")
         }
-        _ => message.to_owned(),
+        _ => invalid(message).hint("give the path of the folder that holds the images"),
     }
 }
 

@@ -12,7 +12,6 @@ use convoy_data::images::samples::cells::Cell;
 use convoy_data::images::samples::{SampleList, classes};
 use convoy_data::{Files, ImagesError, Split};
 
-use super::choice::CLASS_FOLDERS_HINT;
 use super::{RecognisedDataset, RecognitionError, recognise};
 use crate::choices::LayoutChoices;
 use crate::part::LabelKind;
@@ -103,13 +102,10 @@ pub fn recognise_task(
         }
         Err(RecognitionError::Unrecognised {
             other: Some(labels),
-            reason,
+            folders_hint,
             ..
         }) => {
             let (mut dataset, stats) = recognise_as(labels.task())?;
-            let folders_hint = reason
-                .find(CLASS_FOLDERS_HINT)
-                .map(|start| reason[start..].to_owned());
             dataset.notes.extend(folders_hint);
             if labels == LabelKind::BoxesAndMasks {
                 let note = "objects are read as bounding boxes; to train on their outlines, add --task segmentation";

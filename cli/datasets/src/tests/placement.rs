@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{ModelName, ModelSpec, TaskName};
 use convoy_common::task::{BOX_VALUES, MISSING};
 use convoy_common::trained::TrainedModel;
@@ -195,5 +196,5 @@ fn classifier_rejects_letterboxing() {
     let error = open(&ShapesDataset::new(TaskName::Detection, 2).data, None)
         .err()
         .unwrap();
-    assert!(matches!(error, DataError::NotForClassifiers), "{error}");
+    assert_eq!(Diagnostic::from_error(&error).code, Code::INVALID_VALUE);
 }

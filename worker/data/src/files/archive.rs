@@ -13,6 +13,7 @@ use flate2::read::DeflateDecoder;
 use zip::{CompressionMethod, ZipArchive};
 
 use super::Files;
+use crate::images::error::invalid;
 
 /// Maximum folder nesting; no real dataset is deeper.
 const MAX_DEPTH: usize = 64;
@@ -97,9 +98,10 @@ impl Archive {
 
     fn index_zip(&mut self, files: &Files, file: File) -> io::Result<()> {
         let damaged = |error| {
-            io::Error::other(format!(
-                "it is not a complete zip archive ({error}); download it again"
-            ))
+            io::Error::other(
+                invalid(format!("it is not a complete zip archive ({error})"))
+                    .hint("download it again"),
+            )
         };
         // Use a small buffer: local headers are short and scattered across the file.
         let mut zip = ZipArchive::new(BufReader::with_capacity(512, file)).map_err(damaged)?;
@@ -116,9 +118,13 @@ impl Archive {
             let method = entry.compression();
             let is_deflated = method == CompressionMethod::DEFLATE;
             if entry.encrypted() || !(is_deflated || method == CompressionMethod::STORE) {
-                return Err(io::Error::other(format!(
-                    "its entry {name:?} is encrypted, or compressed with a method other than Deflate; unzip the archive and use the extracted folder"
-                )));
+                return Err(io::Error::other(
+                    invalid(format!(
+                        "its entry {name:?} is encrypted, or compressed with a method other than \
+                         Deflate"
+                    ))
+                    .hint("unzip the archive and use the extracted folder"),
+                ));
             }
             let archive_entry = ArchiveEntry {
                 offset: entry.data_start().unwrap_or(u64::MAX),

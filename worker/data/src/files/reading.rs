@@ -10,6 +10,7 @@ use convoy_inputs::Store;
 
 use super::{Files, PathUse, locked};
 use crate::images::ImagesError;
+use crate::images::error::invalid;
 
 impl Files {
     /// Signals that a long-running loop is still making progress.
@@ -101,7 +102,8 @@ impl Files {
         let enclosing = self.enclosing_archive(path);
         // An empty name means the archive itself, which is a real file.
         if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
-            let reason = "it is inside another archive; unpack the outer archive and use the extracted folder";
+            let reason = invalid("it is inside another archive")
+                .hint("unpack the outer archive and use the extracted folder");
             return Err(io::Error::other(reason));
         }
         if let Some(unpacked) = locked(&self.shared.unpacked).get(path) {

@@ -145,7 +145,7 @@ fn into_store(
     });
     let contents = match contents {
         Err(ImagesError::Input(error)) if error.is_out_of_space() && streaming.is_none() => {
-            return Err(ImagesError::DownloadTooLarge(error));
+            return Err(ImagesError::download_too_large(&error));
         }
         contents => contents?,
     };

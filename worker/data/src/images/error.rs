@@ -1,118 +1,44 @@
 //! Errors for datasets of image files, and helpers that format their messages.
 
+mod defect;
+
+use std::error::Error;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::DocumentErrors;
 use convoy_common::redaction::redacted_path;
-use convoy_files::FileError;
+use convoy_files::{FileError, io_diagnostic};
 use convoy_inputs::InputError;
 use convoy_stores::StoreError;
+
+pub use self::defect::Defect;
+
+/// How to label images for a classifier.
+pub const CLASSES_HINT: &str = "put the images in one folder per class, or write a metadata.csv \
+                                with the columns file_name and label";
+
+/// Plain text, another error, or a [`Diagnostic`] with hints. Inside [`ImagesError`] and
+/// [`DataError`](crate::DataError) it is always a diagnostic, which `source()` passes on.
+pub type Reason = Box<dyn Error + Send + Sync>;
 
 /// Why an image dataset can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ImagesError {
-    /// The path does not exist.
-    #[error("{key} = {path:?}: there is no such file or folder; correct the path")]
-    Missing {
-        /// The spec key that names the path.
-        key: &'static str,
-        path: PathBuf,
-    },
-    /// A file or folder can't be read.
-    #[error("cannot read {path:?}: {source}")]
-    Io { path: PathBuf, source: io::Error },
+    /// An error that no caller tells apart from others.
+    #[error("{0}")]
+    Invalid(#[source] Reason),
     /// The images are not sorted into class folders.
-    #[error(
-        "{key} = {path:?}: its images are not in class folders; put the images in one folder per class, or write a metadata.csv with \
-         the columns file_name and label"
-    )]
-    NoClasses {
-        /// The spec key that names the path.
-        key: &'static str,
+    #[error("{0}")]
+    NoClasses(#[source] Reason),
+    /// A file or folder can't be read.
+    #[error("cannot read {path:?}: {reason}")]
+    Io {
         path: PathBuf,
-    },
-    /// The archive format is not supported.
-    #[error(
-        "{key} = {path:?}: only .zip and .tar archives can be read directly; unpack this archive and use the extracted folder"
-    )]
-    Archive {
-        /// The spec key that names the path.
-        key: &'static str,
-        path: PathBuf,
-    },
-    /// The folder contains splits instead of classes.
-    #[error(
-        "{key} = {path:?}: this folder holds the splits {splits}, not classes; use the path of \
-         one split"
-    )]
-    Splits {
-        /// The spec key that names the path.
-        key: &'static str,
-        path: PathBuf,
-        /// Names of the subfolders.
-        splits: String,
-    },
-    /// The folder contains no images.
-    #[error(
-        "{key} = {path:?}: there are no images in it; the supported formats are JPEG, PNG, WebP, BMP, TIFF and GIF"
-    )]
-    NoImages {
-        /// The spec key that names the path.
-        key: &'static str,
-        path: PathBuf,
-    },
-    /// Folders are nested too deeply, probably through a symlink cycle.
-    #[error("{path:?} is more than {levels} folders deep; check for a symlink loop")]
-    TooDeep {
-        path: PathBuf,
-        /// The depth limit.
-        levels: usize,
-    },
-    /// All images have the same class.
-    #[error(
-        "{path:?}: all images are of the class {class:?}; a classifier needs two or more classes",
-        path = redacted_path(.path)
-    )]
-    OneClass {
-        /// The training images.
-        path: PathBuf,
-        class: String,
-    },
-    /// The data has more classes than the network.
-    #[error(
-        "{path:?} has {found} classes, but model.classes = {classes}; remove model.classes to get \
-         one output per class",
-        path = redacted_path(.path)
-    )]
-    TooManyClasses {
-        /// The training images.
-        path: PathBuf,
-        found: u32,
-        /// The spec's `model.classes`.
-        classes: u32,
-    },
-    /// An evaluation image has a class that no training image has.
-    #[error(
-        "{path:?}: the class {class:?} does not occur in the training data; the classes are {known}",
-        path = redacted_path(.path)
-    )]
-    UnknownClass {
-        /// The test images, or their manifest.
-        path: PathBuf,
-        class: String,
-        /// The training classes, truncated for display.
-        known: String,
-    },
-    /// There are too few images to give every split at least one.
-    #[error(
-        "{path:?} has too few images: the {split} split would be empty; add images, or change data.test_share or data.validation_share",
-        path = redacted_path(.path)
-    )]
-    EmptySplit {
-        path: PathBuf,
-        /// "training", "test" or "validation".
-        split: &'static str,
+        #[source]
+        reason: Reason,
     },
     /// A manifest has an unsupported text encoding.
     #[error(transparent)]
@@ -126,14 +52,8 @@ pub enum ImagesError {
         path: PathBuf,
         /// Starts at 1.
         line: u64,
-        /// The problem and a hint.
-        reason: String,
-    },
-    /// A file in a shard pattern does not exist.
-    #[error("the shard {path:?} does not exist; correct the pattern")]
-    MissingShard {
-        /// The first missing file.
-        path: PathBuf,
+        #[source]
+        reason: Reason,
     },
     /// Any other problem with an archive, or with a file or folder of labels.
     #[error(
@@ -142,15 +62,10 @@ pub enum ImagesError {
     )]
     Unusable {
         path: PathBuf,
-        /// The problem and a hint.
-        reason: String,
+        #[source]
+        reason: Reason,
     },
 
-    /// The network declares a task, but the data format provides only classes.
-    #[error(
-        "a model that declares its own inputs or targets, such as boxes or masks, needs data.format = \"images\""
-    )]
-    TaskNeedsImages,
     /// A file can't be written.
     #[error(transparent)]
     File(#[from] FileError),
@@ -160,14 +75,19 @@ pub enum ImagesError {
     /// The input store failed to save a file list or a download.
     #[error(transparent)]
     Input(#[from] InputError),
-    /// A download does not fit the input store.
-    #[error(
-        "{0}; or set data.stream = true in the spec to stream the data instead of downloading all of it"
-    )]
-    DownloadTooLarge(InputError),
     /// A sample's file is corrupt. `data.on_broken` decides whether to skip it.
     #[error("{path:?} can't be used: {defect}; {}", .defect.hint())]
-    Broken { path: PathBuf, defect: Defect },
+    Broken {
+        path: PathBuf,
+        #[source]
+        defect: Defect,
+    },
+}
+
+impl From<Diagnostic> for ImagesError {
+    fn from(diagnostic: Diagnostic) -> Self {
+        Self::Invalid(diagnostic.into())
+    }
 }
 
 impl ImagesError {
@@ -186,55 +106,57 @@ impl ImagesError {
     /// Returns a closure for `map_err` that adds `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
-        |source| Self::Io { path, source }
-    }
-}
-
-/// What is wrong with the content of one file.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum Defect {
-    /// An image that can't be decoded.
-    #[error("{0}")]
-    Image(String),
-    /// A mask that can't be decoded into numbers.
-    #[error("{0}")]
-    Mask(String),
-    /// A mask or boxes that were made for an image of another size.
-    #[error("{0}")]
-    Size(String),
-    /// A readable mask with values or colours that are neither a class nor ignored.
-    #[error("{reason}")]
-    UnknownClass {
-        /// The largest such value; 0 for colours.
-        value: u16,
-        reason: String,
-        /// See [`Defect::hint`].
-        hint: String,
-    },
-}
-
-impl Defect {
-    /// How the user can fix the defect.
-    #[must_use]
-    pub fn hint(&self) -> String {
-        match self {
-            Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
-                "replace or delete broken files, or skip them with data.on_broken = \"skip\""
-                    .to_owned()
-            }
-            Self::UnknownClass { hint, .. } => hint.clone(),
+        |source| Self::Io {
+            path,
+            reason: io_diagnostic(&source).into(),
         }
     }
 
-    pub fn into_error(self, path: &Path) -> ImagesError {
-        let path = path.to_path_buf();
-        ImagesError::Broken { path, defect: self }
+    /// `key` is the spec key that names the path, here and in the next constructors.
+    pub(crate) fn missing(key: &str, path: &Path) -> Self {
+        let headline = format!("{key} = {path:?}: there is no such file or folder");
+        Diagnostic::error(Code::FILE_NOT_FOUND, headline)
+            .hint("correct the path")
+            .into()
     }
-}
 
-impl From<String> for Defect {
-    fn from(reason: String) -> Self {
-        Self::Image(reason)
+    pub(crate) fn no_images(key: &str, path: &Path) -> Self {
+        invalid(format!("{key} = {path:?}: there are no images in it"))
+            .hint("the supported formats are JPEG, PNG, WebP, BMP, TIFF and GIF")
+            .into()
+    }
+
+    pub(crate) fn no_classes(key: &str, path: &Path) -> Self {
+        let headline = format!("{key} = {path:?}: its images are not in class folders");
+        Self::NoClasses(invalid(headline).hint(CLASSES_HINT).into())
+    }
+
+    /// `splits` lists the names of the subfolders.
+    pub(crate) fn holds_splits(key: &str, path: &Path, splits: &str) -> Self {
+        let headline =
+            format!("{key} = {path:?}: this folder holds the splits {splits}, not classes");
+        invalid(headline).hint("use the path of one split").into()
+    }
+
+    pub(crate) fn download_too_large(error: &InputError) -> Self {
+        let mut diagnostic = Diagnostic::from_error(error);
+        diagnostic.code = Code::MACHINE_RESOURCES;
+        let hint = "set data.stream = true in the spec to stream the data instead of downloading \
+                    all of it";
+        diagnostic.hint(hint).into()
+    }
+
+    pub(crate) fn too_deep(path: &Path, levels: usize) -> Self {
+        invalid(format!("{path:?} is more than {levels} folders deep"))
+            .hint("check for a symlink loop")
+            .into()
+    }
+
+    pub(crate) fn one_class(path: &Path, class: &str) -> Self {
+        let path = redacted_path(path);
+        invalid(format!("{path:?}: all images are of the class {class:?}"))
+            .hint("a classifier needs two or more classes")
+            .into()
     }
 }
 
@@ -252,18 +174,30 @@ pub fn format_names(names: &[String]) -> String {
     text
 }
 
-pub fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
-    ImagesError::Unusable {
-        path: path.to_path_buf(),
-        reason: reason.to_string(),
+/// An error in the dataset, to which hints can be added.
+pub fn invalid(headline: impl Display) -> Diagnostic {
+    Diagnostic::error(Code::INVALID_DATA, headline)
+}
+
+fn with_code(reason: Reason) -> Reason {
+    match reason.is::<Diagnostic>() {
+        true => reason,
+        false => invalid(reason).into(),
     }
 }
 
-pub(crate) fn line_error(path: &Path, line: u64, reason: String) -> ImagesError {
+pub fn unusable(path: &Path, reason: impl Into<Reason>) -> ImagesError {
+    ImagesError::Unusable {
+        path: path.to_path_buf(),
+        reason: with_code(reason.into()),
+    }
+}
+
+pub(crate) fn line_error(path: &Path, line: u64, reason: impl Into<Reason>) -> ImagesError {
     ImagesError::Manifest {
         path: path.to_path_buf(),
         line,
-        reason,
+        reason: with_code(reason.into()),
     }
 }
 
@@ -273,5 +207,40 @@ pub fn quote_truncated(name: &str) -> String {
     match name.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &name[..end]),
         None => format!("{name:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::DataError;
+
+    #[test]
+    fn errors_pass_on_their_code_and_hints() {
+        let path = Path::new("a");
+        let cases = [
+            (
+                ImagesError::missing("data.train", path),
+                Code::FILE_NOT_FOUND,
+                1,
+            ),
+            (unusable(path, "it is empty"), Code::INVALID_DATA, 0),
+            (
+                line_error(path, 2, invalid("no label").hint("add one")),
+                Code::INVALID_DATA,
+                1,
+            ),
+            (
+                Defect::Image("truncated".to_owned()).into_error(path),
+                Code::DATA_QUALITY,
+                1,
+            ),
+        ];
+        for (error, code, hints) in cases {
+            let error = DataError::from(error);
+            let diagnostic = Diagnostic::from_error(&error);
+            assert_eq!(diagnostic.to_string(), error.to_string());
+            assert_eq!((diagnostic.code, diagnostic.hints.len()), (code, hints));
+        }
     }
 }

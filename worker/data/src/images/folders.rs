@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::error::ImagesError;
+use super::error::{ImagesError, invalid};
 use super::sources;
 use crate::files::Files;
 
@@ -69,8 +69,7 @@ fn add_images(
 ) -> Result<(), ImagesError> {
     let path = root.join(name);
     if level > MAX_LEVELS {
-        let levels = MAX_LEVELS;
-        return Err(ImagesError::TooDeep { path, levels });
+        return Err(ImagesError::too_deep(&path, MAX_LEVELS));
     }
     let children = entries(files, &path)?;
     images.extend(children.images.iter().map(|image| name.join(image)));
@@ -127,8 +126,7 @@ pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesErr
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);
         if name.iter().count() > MAX_LEVELS {
-            let levels = MAX_LEVELS;
-            return Err(ImagesError::TooDeep { path, levels });
+            return Err(ImagesError::too_deep(&path, MAX_LEVELS));
         }
         let keep = |name: &Path, _| !is_junk_name(&name.to_string_lossy());
         let entries = match files.entries(&path, keep) {
@@ -155,9 +153,8 @@ pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesErr
             }
         }
         if paths.len() > MAX_FILES {
-            let reason = format!(
-                "it has more than {MAX_FILES} files; use a folder that contains only the dataset"
-            );
+            let reason = invalid(format!("it has more than {MAX_FILES} files"))
+                .hint("use a folder that contains only the dataset");
             return Err(super::error::unusable(folder, reason));
         }
     }

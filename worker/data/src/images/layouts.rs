@@ -219,8 +219,7 @@ fn resolve_layout(request: &SplitRequest<'_>) -> Result<(DataLayout, PathBuf), I
         return implied_layout(files, key, path, task);
     };
     if !files.exists(path) && !path.to_string_lossy().contains(['*', '{']) {
-        let path = path.to_path_buf();
-        return Err(ImagesError::Missing { key, path });
+        return Err(ImagesError::missing(key, path));
     }
     // With the layout `class_folders`, a split that has no class folders may be a table instead.
     let has_table = files.is_file(path) && !request.spec.labels.columns.is_empty();

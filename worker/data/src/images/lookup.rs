@@ -7,10 +7,11 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::Diagnostic;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use percent_encoding::percent_decode_str;
 
-use super::error::quote_truncated;
+use super::error::{invalid, quote_truncated};
 use super::folders::{images_within, is_image};
 use crate::files::Files;
 use crate::files::archive::normalised;
@@ -195,17 +196,17 @@ impl FileLookup {
     /// Returns the file's path relative to the folder.
     pub(crate) fn find(&mut self, raw_name: &str) -> Result<PathBuf, String> {
         self.try_find(raw_name)?
-            .ok_or_else(|| self.missing_message(raw_name))
+            .ok_or_else(|| self.missing_file(raw_name).to_string())
     }
 
-    pub(crate) fn missing_message(&self, raw_name: &str) -> String {
-        format!(
-            "there is no file {} in {:?}; correct the file name, or set data.train_images to the \
-             right folder. To skip missing images, use `convoy new --skip-broken` or \
-             data.labels.skip_missing = true",
-            quote_truncated(raw_name),
-            self.folder
-        )
+    pub(crate) fn missing_file(&self, raw_name: &str) -> Diagnostic {
+        let name = quote_truncated(raw_name);
+        invalid(format!("there is no file {name} in {:?}", self.folder))
+            .hint("correct the file name, or set data.train_images to the right folder")
+            .hint(
+                "to skip missing images, use `convoy new --skip-broken` or \
+                 data.labels.skip_missing = true",
+            )
     }
 
     /// Tries the name as a path, then searches the index. Returns `None` if there is no such file.

@@ -135,10 +135,7 @@ pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     }
     match path.exists() {
         true => Ok(vec![path.to_path_buf()]),
-        false => Err(ImagesError::Missing {
-            key: "IMAGE",
-            path: path.to_path_buf(),
-        }),
+        false => Err(ImagesError::missing("IMAGE", path)),
     }
 }
 

@@ -48,8 +48,7 @@ impl ResolvedSpec {
         if let Some(root) = spec.root.clone() {
             files.check_archive(&root)?;
             if !files.exists(&root) {
-                let (key, path) = ("data.root", root);
-                return Err(ImagesError::Missing { key, path });
+                return Err(ImagesError::missing("data.root", &root));
             }
             for spec_path in spec.non_root_paths_mut() {
                 *spec_path = root.join(spec_path.strip_prefix(".").unwrap_or(spec_path));

@@ -12,7 +12,9 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use self::delimited::{Delimited, DelimitedReader};
-use super::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
+use super::error::{
+    ImagesError, Reason, format_names, invalid, line_error, quote_truncated, unusable,
+};
 use super::folders::has_extension;
 use super::json;
 use super::layouts::parquet::{self, ColumnTypes};
@@ -64,7 +66,7 @@ enum Body {
 }
 
 /// Receives a line number and the row as a JSON object. Empty cells are null.
-pub type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
+pub type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), Reason>;
 /// A line number, counted from 1, and what is wrong there.
 type LineError = (u64, String);
 
@@ -170,11 +172,12 @@ impl Sheet {
         key: &str,
     ) -> Result<String, ImagesError> {
         self.find_column(names).ok_or_else(|| {
-            let reason = format!(
-                "there is no column {}; the columns are {}; name one in data.labels.{key}",
+            let reason = invalid(format!(
+                "there is no column {}; the columns are {}",
                 quote_truncated(names.first().map_or("", AsRef::as_ref)),
                 format_names(&self.header)
-            );
+            ))
+            .hint(format!("name one in data.labels.{key}"));
             line_error(&self.path, self.header_line(), reason)
         })
     }
@@ -198,7 +201,7 @@ impl Sheet {
                 reader.for_each_row(&table.text, usize::from(table.has_header), visit)
             }
             Body::JsonLines(text) => non_empty_lines(text).try_for_each(|(line, text)| {
-                let row = json::from_text(text).map_err(|reason| (line, reason))?;
+                let row = json::from_text(text).map_err(|reason| (line, reason.into()))?;
                 visit(line, &normalise_keys(row)).map_err(|reason| (line, reason))
             }),
             Body::Rows(rows) => (1..)

@@ -3,7 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::error::{ImagesError, format_names, unusable};
+use convoy_common::diagnostic::{Code, Diagnostic};
+
+use super::error::{ImagesError, format_names, invalid, unusable};
 use super::folders::{self, Entries, has_extension};
 use super::layouts::parquet::partitions;
 use super::unsupported::describe;
@@ -45,20 +47,18 @@ pub fn find(files: &Files, key: &'static str, path: &Path) -> Result<Source, Ima
     };
     let unsupported = || describe(&[path.to_path_buf()]).map(|reason| unusable(path, reason));
     let Some(first) = paths.first() else {
-        let missing = ImagesError::Missing {
-            key,
-            path: path.to_path_buf(),
-        };
+        let missing = ImagesError::missing(key, path);
         return Err(unsupported()
             .filter(|_| !is_packed(&path.to_string_lossy()))
             .unwrap_or(missing));
     };
     match Container::from_path(first) {
         Some(container) => Ok(container.source(paths)),
-        None if has_extension(first, &["7z", "rar", "xz", "bz2"]) => Err(ImagesError::Archive {
-            key,
-            path: first.clone(),
-        }),
+        None if has_extension(first, &["7z", "rar", "xz", "bz2"]) => Err(invalid(format!(
+            "{key} = {first:?}: only .zip and .tar archives can be read directly"
+        ))
+        .hint("unpack this archive and use the extracted folder")
+        .into()),
         None => unsupported().map_or(Ok(Source::Manifest(path.to_path_buf())), Err),
     }
 }
@@ -90,11 +90,11 @@ fn find_in_folder(
         ([], [first, ..]) if images.is_empty() => {
             let splits = split_patterns(&packed);
             if splits.len() > 1 {
-                return Err(ImagesError::Splits {
+                return Err(ImagesError::holds_splits(
                     key,
-                    path: folder.to_path_buf(),
-                    splits: format_names(&splits),
-                });
+                    folder,
+                    &format_names(&splits),
+                ));
             }
             let files = packed.iter().map(|name| folder.join(name)).collect();
             let container = Container::from_path(first).unwrap_or(Container::Tar);
@@ -197,9 +197,11 @@ fn expand_pattern(files: &Files, path: &Path) -> Result<Vec<PathBuf>, ImagesErro
     if let Some(names) = expand_range(&name) {
         let paths: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
         return match paths.iter().find(|file| !files.is_file(file)) {
-            Some(missing) => Err(ImagesError::MissingShard {
-                path: missing.clone(),
-            }),
+            Some(missing) => {
+                let headline = format!("the shard {missing:?} does not exist");
+                let error = Diagnostic::error(Code::FILE_NOT_FOUND, headline);
+                Err(error.hint("correct the pattern").into())
+            }
             None => Ok(paths),
         };
     }

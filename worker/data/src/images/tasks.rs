@@ -12,6 +12,7 @@ mod tests;
 use std::path::Path;
 use std::sync::Arc;
 
+use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{
     AugmentSpec, DataLayout, DataSpec, HeldOutSplit, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
 };
@@ -20,7 +21,7 @@ use convoy_common::trained::TrainedModel;
 use samples::Samples;
 
 use super::class_list;
-use super::error::{ImagesError, format_names, quote_truncated, unusable};
+use super::error::{ImagesError, format_names, invalid, quote_truncated, unusable};
 use super::listing::Listing;
 use super::resolved::ResolvedSpec;
 use super::view::View;
@@ -68,7 +69,8 @@ pub(crate) fn open(
         files.check(Subject::Pixels(&train.images, &spec.pixels))?;
     }
     if train.lacks_all_targets(&task) {
-        let reason = "no sample has a target, so nothing can be learned; fill in the labels, or name their column in data.labels.columns";
+        let reason = invalid("no sample has a target, so nothing can be learned")
+            .hint("fill in the labels, or name their column in data.labels.columns");
         files.audit.reject_if_strict(unusable(path, reason))?;
     }
     masks::check(files, &train, &task, &spec.masks)?;
@@ -143,16 +145,19 @@ fn build_splits(
     let spec = &resolved.spec;
     let require_samples = |split_name, samples: Samples| match samples.len() {
         0 if samples.images.holds_out_archives => {
-            let reason = format!(
-                "there are too few shards for a {split_name} split, because data.lazy_index holds \
-                 out whole shards; give each split its own shards, or remove data.lazy_index"
-            );
+            let reason = invalid(format!(
+                "there are too few shards for a {split_name} split, because data.lazy_index \
+                     holds out whole shards"
+            ))
+            .hint("give each split its own shards, or remove data.lazy_index");
             Err(unusable(&spec.train, reason))
         }
-        0 => Err(ImagesError::EmptySplit {
-            path: spec.train.clone(),
-            split: split_name,
-        }),
+        0 => Err(invalid(format!(
+            "{:?} has too few images: the {split_name} split would be empty",
+            redacted_path(&spec.train)
+        ))
+        .hint("add images, or change data.test_share or data.validation_share")
+        .into()),
         _ => Ok(samples),
     };
     // Held-out shares are consecutive ranges of the hashes of image names, so they can't overlap.
@@ -189,16 +194,16 @@ fn checked_classes(
 ) -> Result<u32, ImagesError> {
     let path = path.to_path_buf();
     if let [only] = names {
-        let class = only.clone();
-        return Err(ImagesError::OneClass { path, class });
+        return Err(ImagesError::one_class(&path, only));
     }
     let found = u32::try_from(names.len()).unwrap_or(u32::MAX);
     match classes {
-        Some(classes) if found > classes => Err(ImagesError::TooManyClasses {
-            path,
-            found,
-            classes,
-        }),
+        Some(classes) if found > classes => Err(invalid(format!(
+            "{:?} has {found} classes, but model.classes = {classes}",
+            redacted_path(&path)
+        ))
+        .hint("remove model.classes to get one output per class")
+        .into()),
         classes => Ok(classes.unwrap_or(found)),
     }
 }
@@ -214,9 +219,13 @@ fn check_several_labels(
     if (1..count).any(|index| train.label(index) != first) {
         return Ok(());
     }
-    let reason = format!(
-        "all {count} training images are of the class {}, so nothing can be learned; add images of other classes, or choose other labels with --column or data.labels.columns",
+    let reason = invalid(format!(
+        "all {count} training images are of the class {}, so nothing can be learned",
         quote_truncated(&names[first as usize])
+    ))
+    .hint(
+        "add images of other classes, or choose other labels with --column or \
+             data.labels.columns",
     );
     audit.reject_if_new_job(unusable(path, reason))
 }
@@ -226,16 +235,19 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
     if bands == channels || bands == 0 && [1, 3].contains(&channels) {
         return Ok(());
     }
-    let reason = format!(
-        "data.pixels.bands must list one band per model input channel (expected {channels}, got {bands}); set \
-         data.pixels.bands = {:?}, or {}",
+    let reason = invalid(format!(
+        "data.pixels.bands must list one band per model input channel (expected {channels}, \
+             got {bands})"
+    ))
+    .hint(format!(
+        "set data.pixels.bands = {:?}, or {}",
         Vec::from_iter(1..=channels),
         if task.is_built_in {
             "change the channels in model.input_shape"
         } else {
             "export the model with a different --channels value"
         }
-    );
+    ));
     Err(unusable(path, reason))
 }
 

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::error::{ImagesError, format_names, unusable};
+use convoy_common::diagnostic::Diagnostic;
+
+use super::error::{ImagesError, format_names, invalid, unusable};
 use super::folders::all_files;
 use super::lookup::file_name;
 use crate::files::Files;
@@ -41,7 +43,7 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
 ];
 
 /// If one of `files` is in a known unsupported format, returns a message with a conversion hint.
-pub fn describe(files: &[PathBuf]) -> Option<String> {
+pub fn describe(files: &[PathBuf]) -> Option<Diagnostic> {
     FORMATS.iter().find_map(|(extensions, format, hint)| {
         let file = files.iter().find(|file| {
             // Also try the name without a shard suffix, as in `train.tfrecord-00000-of-00004`.
@@ -57,26 +59,31 @@ pub fn describe(files: &[PathBuf]) -> Option<String> {
                     .any(|name| name.ends_with(&format!(".{extension}")))
             })
         })?;
-        Some(format!(
-            "{:?} is {format}, which is not supported; {hint}",
-            file_name(file)
-        ))
+        Some(
+            invalid(format!(
+                "{:?} is {format}, which is not supported",
+                file_name(file)
+            ))
+            .hint(hint),
+        )
     })
 }
 
 /// The message for a dataset that seems to have one archive per class. Used when the archived
 /// images have neither labels nor folders.
-pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
+pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<Diagnostic> {
     let archives = files
         .iter()
         .filter(|file| Format::from_path(file).is_some());
     let names = Vec::from_iter(archives.map(|file| file_name(file).into_owned()));
     (names.len() > 1).then(|| {
-        format!(
-            "its images are in the archives {}, but one archive per class is not supported; unpack \
-         each into a folder named after its class, for example with `tar -xf NAME.tar --one-top-level` or \
-         `unzip NAME.zip -d NAME`",
+        invalid(format!(
+            "its images are in the archives {}, but one archive per class is not supported",
             format_names(&names)
+        ))
+        .hint(
+            "unpack each into a folder named after its class, for example with `tar -xf \
+                 NAME.tar --one-top-level` or `unzip NAME.zip -d NAME`",
         )
     })
 }

@@ -20,7 +20,7 @@ use super::shard_index::{
     INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_file_name, index_with_checksums,
 };
 use crate::files::Files;
-use crate::images::error::unusable;
+use crate::images::error::{invalid, unusable};
 use crate::images::folders::{all_files, has_extension};
 use crate::images::layouts::webdataset::TarIndex;
 use crate::images::lookup::parent;
@@ -105,7 +105,10 @@ pub fn write_indexes(
     }
     shards.retain(|file| has_extension(Path::new(&file.name), &["tar"]));
     if shards.is_empty() {
-        let reason = "it contains no uncompressed tar shards, the only format that needs index files; to create shards, use `convoy data pack`";
+        let reason = invalid(
+            "it contains no uncompressed tar shards, the only format that needs index files",
+        )
+        .hint("to create shards, use `convoy data pack`");
         return Err(unusable(&root, reason));
     }
     let sizes = shards.iter().filter_map(|shard| shard.bytes);
@@ -176,7 +179,7 @@ impl Folder {
         if location.is_file() {
             return Err(unusable(
                 location,
-                "it is a file; pass the folder that contains the shards",
+                invalid("it is a file").hint("pass the folder that contains the shards"),
             ));
         }
         let file = |name: PathBuf| {

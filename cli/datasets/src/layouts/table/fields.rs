@@ -15,7 +15,7 @@ use convoy_data::images::samples::values::{is_binary_flag, parse_number};
 use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
-use self::reasons::no_column_reason;
+use self::reasons::no_column_fit;
 use self::types::{guess_by_type, other_task_by_type};
 use super::notation::guess_notation;
 use super::profile::{EXTRA_LABEL_COLUMNS, TableProfile};
@@ -79,8 +79,8 @@ pub(super) fn candidate_specs(
             .take(MAX_CANDIDATES)
             .collect();
         if candidates.is_empty() {
-            let reason = no_column_reason(survey, table, field, labels_spec);
-            return vec![(labels_spec.clone(), TaskFit::Unusable(reason))];
+            let fit = no_column_fit(survey, table, field, labels_spec);
+            return vec![(labels_spec.clone(), fit)];
         }
     }
     // If there is only one candidate, the table's file name is extra evidence. In a `labels.csv`

@@ -13,7 +13,7 @@ use convoy_inputs::parallel_map;
 
 use super::{SplitRequest, paired};
 use crate::files::Files;
-use crate::images::error::{ImagesError, format_names, unusable};
+use crate::images::error::{ImagesError, format_names, invalid, unusable};
 use crate::images::folders::{Entries, entries, images_within, is_split};
 use crate::images::lookup::file_name;
 use crate::images::names::{are_splits, has_label_word};
@@ -80,16 +80,20 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
         return Err(explain(
             files,
             request.path,
-            ImagesError::NoImages { key, path },
+            ImagesError::no_images(key, &path),
         ));
     }
     if !request.has_explicit_layout()
         && let Some(content) = non_class_content(&classes)
     {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
-        let reason = format!(
-            "its folders {} look like {content}, not like classes; run `convoy new` to detect the layout, or set data.layout = \"class_folders\" if they are classes",
+        let reason = invalid(format!(
+            "its folders {} look like {content}, not like classes",
             format_names(&names)
+        ))
+        .hint(
+            "run `convoy new` to detect the layout, or set data.layout = \"class_folders\" \
+                 if they are classes",
         );
         files.audit.reject_if_strict(unusable(&path, reason))?;
     }
@@ -141,17 +145,16 @@ fn find_classes(
     let Entries {
         images, folders, ..
     } = listing;
-    let path = folder.to_path_buf();
     if folders.is_empty() {
         return Err(match images.is_empty() {
-            true => explain(files, folder, ImagesError::NoImages { key, path }),
-            false => ImagesError::NoClasses { key, path },
+            true => explain(files, folder, ImagesError::no_images(key, folder)),
+            false => ImagesError::no_classes(key, folder),
         });
     }
     if folders.len() > 1 && folders.iter().all(|name| is_split(name)) {
         let names = folders.iter().map(|name| name.display().to_string());
         let splits = format_names(&names.collect::<Vec<_>>());
-        return Err(ImagesError::Splits { key, path, splits });
+        return Err(ImagesError::holds_splits(key, folder, &splits));
     }
     Ok((root, folders))
 }

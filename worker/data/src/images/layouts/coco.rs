@@ -226,7 +226,7 @@ fn build_samples<S: SegmentationField>(
         // `None` means that the image is skipped.
         if let Some(name) = request
             .find_image(&mut images, image.name())
-            .map_err(invalid)?
+            .map_err(|reason| unusable(request.path, reason))?
         {
             list.push_annotated(&name, &annotation(unit, objects, request), request.task)?;
         }

@@ -191,7 +191,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             .sort_by_key(|child| child.number_or_zero("z_order") as i64);
         let annotation =
             annotation(&request.files.audit, &image, &mut list.labels).map_err(invalid)?;
-        match request.find_image(&mut images, &name).map_err(invalid)? {
+        let file = request.find_image(&mut images, &name);
+        match file.map_err(|reason| invalid(reason.to_string()))? {
             Some(file) => list.push_annotated(&file, &annotation, request.task),
             None => Ok(()),
         }

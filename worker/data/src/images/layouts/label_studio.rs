@@ -95,7 +95,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         }
         let annotation =
             parse_regions(&files.audit, &completion.result, &mut list.labels).map_err(invalid)?;
-        if let Some(file) = request.find_image(&mut images, name).map_err(invalid)? {
+        let file = request.find_image(&mut images, name);
+        if let Some(file) = file.map_err(|reason| invalid(reason.to_string()))? {
             list.push_annotated(&file, &annotation, request.task)?;
         }
     }

@@ -20,7 +20,7 @@ use self::patterns::shared_name;
 use super::table::columns::check_complete;
 use super::{SplitRequest, field_aliases, is_mask, labelme, main_target, voc, yolo};
 use crate::files::{Files, Subject};
-use crate::images::error::{ImagesError, unusable};
+use crate::images::error::{ImagesError, invalid, unusable};
 use crate::images::folders::{entries, has_extension, is_image, is_junk_name};
 use crate::images::lookup::{FileLookup, file_name, fold_name, parent, stem};
 use crate::images::names::common_folder;
@@ -93,11 +93,14 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     let missing = task.fields().zip(is_found).find(|(_, is_found)| !is_found);
     let has_images = sets.iter().any(|set| !set.files.is_empty());
     if has_images && let Some((Field { name, .. }, _)) = missing {
-        let reason = format!(
-            "the model needs {name:?}, but the data has only images. Put one file per image \
-             (a.txt, a.xml or a.png for a.jpg) into a folder named {name:?} beside \"images\", or \
-             set data.train_labels and data.test_labels to the label folders"
-        );
+        let reason = invalid(format!(
+            "the model needs {name:?}, but the data has only images"
+        ))
+        .hint(format!(
+            "put one file per image (a.txt, a.xml or a.png for a.jpg) into a folder named \
+                 {name:?} beside \"images\", or set data.train_labels and data.test_labels to \
+                 the label folders"
+        ));
         return Err(unusable(request.path, reason));
     }
     let layout = request.spec.layout;

@@ -8,7 +8,9 @@ use convoy_common::task::{Field, FieldKind, Task};
 
 use super::{table, takes_only_classes};
 use crate::files::Files;
-use crate::images::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
+use crate::images::error::{
+    ImagesError, Reason, format_names, invalid, line_error, quote_truncated, unusable,
+};
 use crate::images::folders::has_extension;
 use crate::images::lookup::{FileLookup, parent};
 use crate::images::samples::SampleList;
@@ -77,7 +79,7 @@ impl SplitRequest<'_> {
         &self,
         images: &mut FileLookup,
         name: &str,
-    ) -> Result<Option<PathBuf>, String> {
+    ) -> Result<Option<PathBuf>, Reason> {
         let found = images.try_find(name)?;
         self.check_found(found, images, name)
     }
@@ -88,9 +90,9 @@ impl SplitRequest<'_> {
         found: Option<PathBuf>,
         images: &FileLookup,
         name: &str,
-    ) -> Result<Option<PathBuf>, String> {
+    ) -> Result<Option<PathBuf>, Reason> {
         if found.is_none() && !self.spec.labels.skip_missing {
-            return Err(images.missing_message(name));
+            return Err(images.missing_file(name).into());
         }
         if found.is_none() {
             self.files
@@ -140,11 +142,14 @@ impl SplitRequest<'_> {
             !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
         };
         if let Some(name) = configured.filter(|name| !is_usable(name)) {
-            let reason = format!(
-                "data.labels.image_column = {} is not a column with images; set it to one of {}",
-                quote_truncated(name),
+            let reason = invalid(format!(
+                "data.labels.image_column = {} is not a column with images",
+                quote_truncated(name)
+            ))
+            .hint(format!(
+                "set it to one of {}",
                 format_names(&sheet.types.images)
-            );
+            ));
             self.files
                 .audit
                 .reject_if_new_job(unusable(self.path, reason))?;
@@ -164,10 +169,11 @@ impl SplitRequest<'_> {
         match fields.find(|field| !matches!(field.kind, FieldKind::Class | FieldKind::View)) {
             Some(Field { name, .. }) => Err(unusable(
                 self.path,
-                format!(
-                    "the model needs {name:?}, but this layout provides only one class per image; \
-                     run `convoy new` to detect the right layout"
-                ),
+                invalid(format!(
+                    "the model needs {name:?}, but this layout provides only one class per \
+                         image"
+                ))
+                .hint("run `convoy new` to detect the right layout"),
             )),
             None => Ok(()),
         }

@@ -25,7 +25,7 @@ use serde_json::Value;
 use self::columns::FieldColumns;
 use self::splits::{UnusedColumns, subset_matches};
 use super::SplitRequest;
-use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::error::{ImagesError, Reason, invalid, quote_truncated, unusable};
 use crate::images::lookup::{FileLookup, file_name, parent};
 use crate::images::samples::SampleList;
 use crate::images::samples::cells::Cell;
@@ -66,9 +66,10 @@ pub(crate) fn read_all(
     }
     if reader.unlabelled_rows > 0 && reader.list.images.is_empty() {
         let (rows, key) = (reader.unlabelled_rows, request.key);
-        let reason = format!(
-            "it has no samples, since none of its {rows} rows has a label; set {key} to a labelled split"
-        );
+        let reason = invalid(format!(
+            "it has no samples, since none of its {rows} rows has a label"
+        ))
+        .hint(format!("set {key} to a labelled split"));
         return Err(unusable(request.path, reason));
     }
     reader.unused.report(request);
@@ -79,7 +80,7 @@ pub(crate) fn read_all(
 pub(crate) fn for_each_split_row(
     request: &SplitRequest<'_>,
     sheet: &Sheet,
-    visit: &mut dyn FnMut(u64, &Value) -> Result<(), String>,
+    visit: &mut dyn FnMut(u64, &Value) -> Result<(), Reason>,
 ) -> Result<(), ImagesError> {
     let labels_spec = &request.spec.labels;
     let Some((column, subset)) = labels_spec.split_column.as_ref().zip(request.subset) else {
@@ -229,7 +230,7 @@ impl TableReader<'_> {
         })
     }
 
-    fn find_image(&mut self, row: &Value, column: &str) -> Result<Option<PathBuf>, String> {
+    fn find_image(&mut self, row: &Value, column: &str) -> Result<Option<PathBuf>, Reason> {
         // Without `data.layout`, an empty cell falls back to the other conventional columns.
         let fallback_columns = FILE_COLUMNS
             .into_iter()

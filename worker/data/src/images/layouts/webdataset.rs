@@ -22,7 +22,7 @@ pub(crate) use self::index::{TarIndex, index};
 use super::SplitRequest;
 use super::parquet::FooterIndex;
 use crate::files::{Audit, Files, Subject};
-use crate::images::error::{ImagesError, format_names, unusable};
+use crate::images::error::{ImagesError, format_names, invalid, unusable};
 use crate::images::folders::is_split;
 use crate::images::listing::{ArchiveLocation, Listing};
 use crate::images::samples::SampleList;
@@ -83,7 +83,7 @@ pub(super) fn read_shards(
     }
     let first = || archives.first().cloned().unwrap_or_default();
     if images.is_empty() {
-        return Err(ImagesError::NoImages { key, path: first() });
+        return Err(ImagesError::no_images(key, &first()));
     }
     // Without `data.layout`, drop the labels from files with extra dots in their names.
     for image in images
@@ -102,8 +102,8 @@ pub(super) fn read_shards(
     // whether the cause is one archive per class.
     if images.iter().all(|image| image.label.is_none()) {
         label_by_folder(key, &first(), &mut images).map_err(|error| {
-            let reason = archive_per_class(archives)
-                .filter(|_| matches!(error, ImagesError::NoClasses { .. }));
+            let reason =
+                archive_per_class(archives).filter(|_| matches!(error, ImagesError::NoClasses(_)));
             reason.map_or(error, |reason| unusable(request.path, reason))
         })?;
     }
@@ -171,9 +171,8 @@ fn push_images(
     {
         let archive = &archives[location.archive as usize];
         let Some(label) = label else {
-            let reason = format!(
-                "there is no label for {name:?}; add a .cls file for it, as for the other images"
-            );
+            let reason = invalid(format!("there is no label for {name:?}"))
+                .hint("add a .cls file for it, as for the other images");
             return Err(unusable(archive, reason));
         };
         list.labels.file.clone_from(archive);
@@ -340,14 +339,14 @@ pub fn label_by_folder(
     };
     let depth = (0..).take_while(is_wrapper).count();
     if level(depth).any(|name| name.is_none()) {
-        let path = path.to_path_buf();
-        return Err(ImagesError::NoClasses { key, path });
+        return Err(ImagesError::no_classes(key, path));
     }
     let mut splits: Vec<String> = level(depth).flatten().cloned().collect();
     splits.sort_unstable();
     splits.dedup();
     if splits.len() > 1 && splits.iter().all(|name| is_split(Path::new(name))) {
-        let reason = "the archive holds several splits; unpack it and use the folder of one split";
+        let reason = invalid("the archive holds several splits")
+            .hint("unpack it and use the folder of one split");
         return Err(unusable(path, reason));
     }
     // `depth` is the level of the class folders.

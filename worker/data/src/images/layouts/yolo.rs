@@ -19,7 +19,7 @@ use super::SplitRequest;
 use super::paired::ImageSet;
 use crate::files::Files;
 use crate::images::class_list::names_by_index;
-use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::error::{ImagesError, invalid, quote_truncated, unusable};
 use crate::images::folders::{has_extension, images_within};
 use crate::images::lookup::parent;
 use crate::images::names::SplitRole;
@@ -138,7 +138,7 @@ impl YoloConfig {
     /// Fails if keys may have been lost through a character that only looks like a space.
     pub fn check_spaces(&self) -> Result<(), ImagesError> {
         let reason = self.unusual_space.as_ref();
-        reason.map_or(Ok(()), |reason| Err(unusable(&self.path, reason)))
+        reason.map_or(Ok(()), |reason| Err(unusable(&self.path, reason.as_str())))
     }
 
     /// The values of a top-level key, without empty and null ones.
@@ -219,10 +219,11 @@ pub fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesErr
     let mut sets: Vec<ImageSet> = Vec::new();
     for raw_path in config.values(key) {
         let reason = || {
-            format!(
-                "`{key}` points to {}, but no such folder or image list was found; correct the path",
+            invalid(format!(
+                "`{key}` points to {}, but no such folder or image list was found",
                 quote_truncated(raw_path)
-            )
+            ))
+            .hint("correct the path")
         };
         let path = &config
             .resolve(request.files, raw_path)

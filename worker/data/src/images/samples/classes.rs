@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use convoy_common::limits::MAX_CLASSES;
+use convoy_common::redaction::redacted_path;
 use convoy_common::task::{Field, FieldKind, Task};
 
 use super::cells::{Cell, strip_zero_fraction};
 use super::numeric::as_integer;
 use super::{LabelInterner, SampleList, missing};
 use crate::files::Audit;
-use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
+use crate::images::error::{ImagesError, format_names, invalid, quote_truncated, unusable};
 use crate::images::lookup::to_nfc;
 
 /// The name of class 0 in masks that are rasterised from objects.
@@ -49,20 +50,23 @@ pub fn assign(
         Err(name) if let Some(reason) = missing::unknown_marker_reason(name, &classes.names) => {
             Err(unusable(file, reason))
         }
-        Err(name) if known_classes.is_some() => Err(ImagesError::UnknownClass {
-            path: file.clone(),
-            class: name.to_owned(),
-            known: format_names(&classes.names),
-        }),
+        Err(name) if known_classes.is_some() => Err(invalid(format!(
+            "{:?}: the class {name:?} does not occur in the training data; the classes are {}",
+            redacted_path(file),
+            format_names(&classes.names)
+        ))
+        .hint("correct the name, or add training images of this class")
+        .into()),
         Err(name) => Err(unusable(
             file,
-            format!(
-                "the label {} is not a name or zero-based index in the class list, which has {} \
-                 entries ({}); correct the label, or set data.labels.class_names to another list",
+            invalid(format!(
+                "the label {} is not a name or zero-based index in the class list, which has \
+                     {} entries ({})",
                 quote_truncated(name),
                 classes.dataset_names.len(),
                 format_names(&classes.dataset_names)
-            ),
+            ))
+            .hint("correct the label, or set data.labels.class_names to another list"),
         )),
     };
     // `indexes` maps each label's index in `list.labels` to its class index.

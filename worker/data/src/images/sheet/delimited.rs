@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use convoy_common::diagnostic::Diagnostic;
+
 use super::{LineError, RowVisitor, non_empty_lines};
 use crate::files::Audit;
-use crate::images::error::quote_truncated;
+use crate::images::error::{Reason, invalid, quote_truncated};
 use crate::images::folders::is_image;
 
 /// Enough for one column per class at the maximum number of classes, plus some other columns.
@@ -129,13 +131,13 @@ impl DelimitedReader<'_> {
         text: &str,
         header_rows: usize,
         visit: RowVisitor<'_>,
-    ) -> Result<(), LineError> {
+    ) -> Result<(), (u64, Reason)> {
         let line_at = |position: Option<&csv::Position>| {
             self.skipped_lines + position.map_or(1, csv::Position::line)
         };
         let mut last = None;
         for record in records(text, self.separator).skip(header_rows) {
-            let record = record.map_err(|error| (line_at(error.position()), error.to_string()))?;
+            let record = record.map_err(|error| (line_at(error.position()), error.into()))?;
             // Spreadsheets write a line of separators for a row that was emptied.
             if record.iter().all(str::is_empty) {
                 continue;
@@ -160,14 +162,14 @@ impl DelimitedReader<'_> {
         match has_unclosed_quote && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
             true => self
                 .audit
-                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())
-                .map_err(|reason| (line, reason)),
+                .reject_if_strict(unclosed_quote())
+                .map_err(|reason| (line, reason.into())),
             false => Ok(()),
         }
     }
 
     /// Detects a cell that has swallowed later rows through a stray quote, and surplus cells.
-    fn check_record(&self, record: &csv::StringRecord) -> Result<(), String> {
+    fn check_record(&self, record: &csv::StringRecord) -> Result<(), Reason> {
         let (separator, columns) = (char::from(self.separator), self.columns.len());
         // A later line inside a cell is probably a swallowed row if it has enough cells and names
         // an image.
@@ -176,8 +178,7 @@ impl DelimitedReader<'_> {
             cells.clone().count() >= columns && cells.any(|cell| is_image(Path::new(cell.trim())))
         };
         if record.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
-            self.audit
-                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())?;
+            self.audit.reject_if_strict(unclosed_quote())?;
         }
         let has_extra_cells = record.iter().skip(columns).any(|cell| !cell.is_empty());
         if has_extra_cells && self.tolerates_extra_cells {
@@ -185,13 +186,23 @@ impl DelimitedReader<'_> {
                 quote_truncated(&record[0])
             });
         } else if has_extra_cells {
-            self.audit.reject_if_strict(format!(
-                "the row has {} cells, but the table has {columns} columns; put double quotes around a cell that contains {separator:?}",
-                record.len()
-            ))?;
+            self.audit.reject_if_strict(
+                invalid(format!(
+                    "the row has {} cells, but the table has {columns} columns",
+                    record.len()
+                ))
+                .hint(format!(
+                    "put double quotes around a cell that contains {separator:?}"
+                )),
+            )?;
         }
         Ok(())
     }
 }
 
-const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell includes the following lines; close or remove the quote";
+fn unclosed_quote() -> Diagnostic {
+    invalid(
+        "a double quote opens a cell and is not closed, so the cell includes the following lines",
+    )
+    .hint("close or remove the quote")
+}

@@ -19,7 +19,7 @@ use convoy_common::task::{Field, FieldKind, MISSING, Task};
 use super::samples::Samples;
 use crate::files::{Files, Subject};
 use crate::images::decode::read;
-use crate::images::error::{Defect, ImagesError, unusable};
+use crate::images::error::{Defect, ImagesError, invalid, unusable};
 use crate::images::samples::cells::Cell;
 
 pub use file::MaskFile;
@@ -263,12 +263,14 @@ pub(super) fn check(
             continue;
         };
         if spec_classes > task.classes as usize {
-            let reason = format!(
-                "[data.masks] has {spec_classes} classes, but the model has {}; {}, or move \
-                 colours to data.masks.ignore",
-                task.classes,
+            let reason = invalid(format!(
+                "[data.masks] has {spec_classes} classes, but the model has {}",
+                task.classes
+            ))
+            .hint(format!(
+                "{}, or move colours to data.masks.ignore",
                 task.how_to_set_classes(spec_classes)
-            );
+            ));
             return Err(unusable(&samples.folder, reason));
         }
         // Only masks whose values are used as class indexes need to be sampled.
@@ -288,9 +290,14 @@ pub(super) fn check(
                 true => "set model.classes = 2 without model.ignore_index",
                 false => "declare \"ignore\": None and export the model with --classes 2",
             };
-            let reason = format!(
-                "the masks of {name:?} hold only 0 and 255, but 255 is the ignore index, so only one class is left; for black and white masks set data.masks.levels = [0, 255], or {two_classes}"
-            );
+            let reason = invalid(format!(
+                "the masks of {name:?} hold only 0 and 255, but 255 is the ignore index, so \
+                     only one class is left"
+            ))
+            .hint(format!(
+                "for black and white masks set data.masks.levels = [0, 255], or \
+                     {two_classes}"
+            ));
             return Err(unusable(&samples.folder, reason));
         }
         if files.audit.is_active() && !spec.alpha {

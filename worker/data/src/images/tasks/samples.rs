@@ -9,7 +9,7 @@ use std::sync::Arc;
 use convoy_common::task::{Field, FieldKind, Task};
 
 use crate::batch::Split;
-use crate::images::error::{ImagesError, format_names, unusable};
+use crate::images::error::{ImagesError, format_names, invalid, unusable};
 use crate::images::listing::{ImageHasher, Listing};
 use crate::images::read_classified_list;
 use crate::images::resolved::ResolvedSpec;
@@ -59,11 +59,11 @@ impl Samples {
         let names = classes::assign(&mut list, task, known_classes)?;
         if names.len() > task.classes as usize {
             let (data_classes, network_classes) = (names.len(), task.classes);
-            let reason = format!(
-                "it has {data_classes} classes ({}), but the model has {network_classes}; {}",
-                format_names(&names),
-                task.how_to_set_classes(data_classes)
-            );
+            let reason = invalid(format!(
+                "it has {data_classes} classes ({}), but the model has {network_classes}",
+                format_names(&names)
+            ))
+            .hint(task.how_to_set_classes(data_classes));
             return Err(unusable(&list.path, reason));
         }
         let field_count = task.fields().count();

@@ -14,7 +14,7 @@ use convoy_common::units::size;
 
 use super::TaskDataset;
 use crate::dataset::Dataset;
-use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::error::{ImagesError, invalid, quote_truncated, unusable};
 use crate::images::samples::cells::{Cell, strip_zero_fraction};
 use crate::images::shard_samples::selects_samples;
 use crate::images::shares::has_share;
@@ -56,17 +56,21 @@ impl TaskDataset {
             .checked_sub(1)
             .map_or(0, |last| blocks.samples(last).end as usize);
         if located < self.len() {
-            let reason = "only files with an image extension can be streamed; rename the file, or set data.stream = false";
+            let reason = invalid("only files with an image extension can be streamed")
+                .hint("rename the file, or set data.stream = false");
             return Err(unusable(&self.file(located), reason));
         }
         let limit = spec.cache_bytes().min(MAX_BLOCK_BYTES);
         if let Some((bytes, sample)) = blocks.largest().filter(|(bytes, _)| *bytes > limit) {
             let [bytes, limit, max] = [bytes, limit, MAX_BLOCK_BYTES].map(size);
-            let reason = format!(
+            let reason = invalid(format!(
                 "streaming this file requires reading a block of {bytes}, but the limit is \
-                 {limit}; write smaller row groups or shards, or raise data.cache_mb. The limit \
-                 can't be raised above {max}"
-            );
+                     {limit}"
+            ))
+            .hint(format!(
+                "write smaller row groups or shards, or raise data.cache_mb. The limit can't \
+                     be raised above {max}"
+            ));
             return Err(unusable(&self.file(sample as usize), reason));
         }
         Ok(Self {
@@ -134,7 +138,11 @@ impl TaskDataset {
         if !takes_shards || self.can_hold_out_shards(spec)? {
             return Ok(());
         }
-        let reason = "the shards seem to be sorted by class, so the whole shards that data.lazy_index holds out for evaluation would not be representative; give the test and validation splits their own shards, or remove data.lazy_index";
+        let reason = invalid(
+            "the shards seem to be sorted by class, so the whole shards that data.lazy_index \
+             holds out for evaluation would not be representative",
+        )
+        .hint("give the test and validation splits their own shards, or remove data.lazy_index");
         Err(unusable(&spec.train, reason))
     }
 

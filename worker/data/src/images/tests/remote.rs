@@ -236,10 +236,7 @@ fn errors_name_the_address_without_its_query() {
             "{error}"
         );
     }
-    let error = ImagesError::OneClass {
-        path: "https://example.com/a.tar?secret".into(),
-        class: "cat".to_owned(),
-    };
+    let error = ImagesError::one_class("https://example.com/a.tar?secret".as_ref(), "cat");
     assert!(
         error
             .to_string()

@@ -10,26 +10,33 @@ use convoy_data::images::sheet::column_name;
 use super::{is_one_hot, usual_names};
 use crate::layouts::table::profile::TableProfile;
 use crate::names::quote_path;
+use crate::part::TaskFit;
 use crate::survey::Survey;
 
-pub(super) fn no_column_reason(
+pub(super) fn no_column_fit(
     survey: &Survey<'_>,
     table: &TableProfile,
     field: &Field,
     labels_spec: &LabelsSpec,
-) -> String {
+) -> TaskFit {
     if let Some(reason) = empty_column_reason(survey, table, field) {
-        return format!("{reason}; fill in the labels, or name another column with --column");
+        let hint = Some("fill in the labels, or name another column with --column".to_owned());
+        return TaskFit::Unusable { reason, hint };
     }
-    let hint = multi_label_hint(survey, table, labels_spec);
-    format!(
-        "{} has no column for {:?}; its columns are {}. Choose one with --column{}",
+    let reason = format!(
+        "{} has no column for {:?}; its columns are {}",
         quote_path(&table.path),
         field.name,
-        format_names(&table.header),
-        hint.map(|hint| format!(", or add {hint}"))
-            .unwrap_or_default()
-    )
+        format_names(&table.header)
+    );
+    let hint = match multi_label_hint(survey, table, labels_spec) {
+        Some(flag) => format!("choose one with --column, or add {flag}"),
+        None => "choose one with --column".to_owned(),
+    };
+    TaskFit::Unusable {
+        reason,
+        hint: Some(hint),
+    }
 }
 
 /// Returns a message if the field's column has no values. That column is the one that the user

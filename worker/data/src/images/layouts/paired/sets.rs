@@ -19,7 +19,7 @@ use convoy_common::spec::DataLayout;
 
 use super::{image_subfolder, is_image_folder, remove_masks, shared_name};
 use crate::files::Files;
-use crate::images::error::{ImagesError, unusable};
+use crate::images::error::{ImagesError, invalid, unusable};
 use crate::images::folders::{entries, has_extension, images_within, is_junk_name};
 use crate::images::layouts::{SplitRequest, yolo};
 use crate::images::lookup::{parent, stem};
@@ -139,7 +139,11 @@ fn images_near(files: &Files, list: &Path) -> Result<PathBuf, ImagesError> {
         .iter()
         .find_map(|up| image_subfolder(files, &list_folder.join(up)).ok()?);
     images.ok_or_else(|| {
-        let reason = "there is no folder \"JPEGImages\" or \"images\" beside this image list, or up to two levels above it; set data.train_images or data.test_images to the image folder";
+        let reason = invalid(
+            "there is no folder \"JPEGImages\" or \"images\" beside this image list, or up to \
+             two levels above it",
+        )
+        .hint("set data.train_images or data.test_images to the image folder");
         unusable(list, reason)
     })
 }

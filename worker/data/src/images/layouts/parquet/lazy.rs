@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::task::{Field, FieldKind};
 
 use super::footer::Columns;
-use crate::images::error::{ImagesError, unusable};
+use crate::images::error::{ImagesError, invalid, unusable};
 use crate::images::layouts::table::splits::has_split_name;
 use crate::images::layouts::{SplitRequest, field_aliases, webdataset};
 use crate::images::samples::SampleList;
@@ -23,15 +23,17 @@ pub(super) fn read(
     };
     let is_lacking = |field: &&Field| !provides(&columns, field, request);
     if let Some(field) = request.task.fields().find(is_lacking) {
-        let reason = format!(
-            "the model needs {:?}, but data.lazy_index reads only the images and the classes in \
-             the column {:?}; remove data.lazy_index",
+        let reason = invalid(format!(
+            "the model needs {:?}, but data.lazy_index reads only the images and the classes \
+                 in the column {:?}",
             field.name, columns.label
-        );
+        ))
+        .hint("remove data.lazy_index");
         return Err(unusable(request.path, reason));
     }
     if request.task.without_image {
-        let reason = "data.lazy_index requires a model that takes images; remove that key";
+        let reason =
+            invalid("data.lazy_index requires a model that takes images").hint("remove that key");
         return Err(unusable(request.path, reason));
     }
     if let Some(name) = columns.names.iter().find(|name| has_split_name(name)) {
@@ -45,7 +47,10 @@ pub(super) fn read(
 }
 
 pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
-    let reason = "this dataset can't be indexed lazily; remove data.lazy_index. Lazy indexing needs the layout \"parquet\", separate files for each split, the same columns in all files, and labels that are class indexes from 0";
+    let reason = invalid("this dataset can't be indexed lazily").hint(
+        "remove data.lazy_index. Lazy indexing needs the layout \"parquet\", separate files for \
+         each split, the same columns in all files, and labels that are class indexes from 0",
+    );
     unusable(table, reason)
 }
 

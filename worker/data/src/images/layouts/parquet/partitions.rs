@@ -52,8 +52,7 @@ pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesE
         let level = name.iter().count();
         let path = root.join(&name);
         if level > MAX_LEVELS {
-            let levels = MAX_LEVELS;
-            return Err(ImagesError::TooDeep { path, levels });
+            return Err(ImagesError::too_deep(&path, MAX_LEVELS));
         }
         // Level 0 is `root`. Each top-level partition is searched for images once, recursively.
         if level == 1 && !images_within(files, &path)?.is_empty() {

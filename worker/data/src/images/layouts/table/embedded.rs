@@ -8,7 +8,7 @@ use convoy_common::task::FieldKind;
 use serde_json::Value;
 
 use super::columns::FieldColumns;
-use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
+use crate::images::error::{ImagesError, format_names, invalid, quote_truncated, unusable};
 use crate::images::layouts::{SplitRequest, parquet};
 use crate::images::samples::SampleList;
 use crate::images::sheet::{Sheet, column_name};
@@ -28,9 +28,13 @@ pub(super) fn prepare_shard(
             .name()
             .filter(|name| is_class && images.contains(name))
         {
-            let reason = format!(
-                "the column {} holds images, not classes; set model.task = \"segmentation\", or choose another column in data.labels.columns",
+            let reason = invalid(format!(
+                "the column {} holds images, not classes",
                 quote_truncated(name)
+            ))
+            .hint(
+                "set model.task = \"segmentation\", or choose another column in \
+                     data.labels.columns",
             );
             return Err(unusable(&sheet.path, reason));
         }
