@@ -1,15 +1,20 @@
 //! Checks a job's script before it trains, by running the worker's `check` in the user's Python.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, grouped, printable, printable_lines, size};
 use convoy_cli::inputs::{TemporaryCode, code_files};
 use convoy_cli::packages::LocalPython;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
+use convoy_process::Signal;
 use convoy_session::OUTPUT_VARIABLE;
 
 /// Checks the size of the code and then the script, and prints its notes and warnings. The paths of
@@ -19,16 +24,43 @@ pub(crate) fn check(
     python: Option<&Path>,
     on_gpus: bool,
 ) -> anyhow::Result<ScriptReport> {
-    check_or_choose(spec, python, on_gpus, &[])
+    let report = check_script(spec, python, on_gpus, &[], true)?;
+    print_findings(&report);
+    Ok(report)
 }
 
 /// Like [`check`], but stops early if the script needs a value for any of the spec keys in `keys`.
 /// The report then lists those values in `needed_keys`.
+///
+/// A command may call this repeatedly. So only the first call announces the check, and the caller
+/// passes the last report to [`print_findings`].
 pub(crate) fn check_or_choose(
     spec: &JobSpec,
     python: Option<&Path>,
     on_gpus: bool,
     keys: &[&str],
+) -> anyhow::Result<ScriptReport> {
+    static IS_FIRST: AtomicBool = AtomicBool::new(true);
+    let announces = IS_FIRST.swap(false, Ordering::Relaxed);
+    check_script(spec, python, on_gpus, keys, announces)
+}
+
+/// Prints the report's warnings, and then its notes.
+pub(crate) fn print_findings(report: &ScriptReport) {
+    for warning in &report.warnings {
+        emit(&Diagnostic::warning(Code::OTHER, printable_lines(warning)));
+    }
+    for note in &report.notes {
+        emit(&Diagnostic::note(printable_lines(note)));
+    }
+}
+
+fn check_script(
+    spec: &JobSpec,
+    python: Option<&Path>,
+    on_gpus: bool,
+    keys: &[&str],
+    announces: bool,
 ) -> anyhow::Result<ScriptReport> {
     let script = &spec
         .python
@@ -39,18 +71,20 @@ pub(crate) fn check_or_choose(
     let code = code_files(spec)?;
     // `LocalPython::prepare` prints the same notes when it resolves the job's packages.
     let resolves_packages = python.is_none() && spec.packages_file().is_some();
-    if !resolves_packages {
+    if announces && !resolves_packages {
         code.notes().iter().for_each(eprint_line);
     }
     let (files, bytes) = code.totals();
     let python = LocalPython::prepare(spec, python, None)?;
-    eprint_line(format_args!(
-        "checking {name} ({} of code, {}) with {}: computing one data shard twice, then again in \
-         a fresh process",
-        count(files, "file"),
-        size(bytes),
-        python.name()
-    ));
+    if announces {
+        eprint_line(format_args!(
+            "checking {name} ({} of code, {}) with {}: computing one data shard twice, then again \
+             in a fresh process",
+            count(files, "file"),
+            size(bytes),
+            python.name()
+        ));
+    }
     let uses_gpu = on_gpus && has_gpu();
     let mut command = python.worker_command(spec, uses_gpu)?;
     command.arg("check");
@@ -60,19 +94,18 @@ pub(crate) fn check_or_choose(
     let spec = &staged_spec;
     if uses_gpu {
         command.arg("--gpu");
-    } else if on_gpus {
-        eprint_line("note: this machine has no GPU, so the check uses the CPU");
+    } else if announces && on_gpus {
+        emit(&Diagnostic::note(
+            "this machine has no GPU, so the check uses the CPU",
+        ));
     }
     let report = run(command, spec);
     copy.keep_new_files();
-    let report = report.with_context(|| format!("{name} did not pass the check"))?;
-    for note in &report.notes {
-        eprint_line(format_args!("note: {}", printable_lines(note)));
+    let mut report = report.with_context(|| format!("{name} did not pass the check"))?;
+    match report.failure.take() {
+        Some(failure) => Err(failure.into()),
+        None => Ok(report),
     }
-    for warning in &report.warnings {
-        eprint_line(format_args!("warning: {}", printable_lines(warning)));
-    }
-    Ok(report)
 }
 
 /// Prints what the check found out, apart from the numbers of samples.
@@ -99,8 +132,8 @@ pub(crate) fn describe_splits(spec: &JobSpec, report: &ScriptReport) -> String {
     }
 }
 
-/// Runs the check and reads its report. The script's output and any error go straight to this
-/// process's standard error.
+/// Runs the check and reads its report. The script's output goes straight to this process's
+/// standard error.
 fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let [spec_file, report_file] =
@@ -114,15 +147,27 @@ fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     command.env(OUTPUT_VARIABLE, output);
     command.arg("--spec-file").arg(spec_file);
     command.arg("--report").arg(&report_file);
+    command.arg("--report-failure");
     command.args(["--parent-pid", &std::process::id().to_string()]);
     command.stdin(Stdio::null()).stdout(std::io::stderr());
     let status = command.status().context("cannot start Python")?;
-    ensure!(status.success(), "Python failed ({status})");
-    let report = std::fs::read(report_file).ok();
-    let report = report.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    report.context(
-        "Python exited without reporting a result: make sure that the script does not exit early",
-    )
+    let json = std::fs::read(report_file).ok();
+    let report: Option<ScriptReport> = json.and_then(|json| serde_json::from_slice(&json).ok());
+    match report {
+        Some(report) if status.success() || report.failure.is_some() => Ok(report),
+        None if status.success() => {
+            let headline = "Python exited without reporting a result";
+            let hint = "make sure that the script does not exit early";
+            bail!(Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint(hint))
+        }
+        Some(_) | None => {
+            let is_killed = status.signal() == Some(Signal::KILL.as_raw());
+            let hint = "it may have run out of memory: lower training.global_batch, or load less \
+                        data at once";
+            let error = Diagnostic::error(Code::WORKER_FAILED, format!("Python failed ({status})"));
+            bail!(error.hints(is_killed.then_some(hint)))
+        }
+    }
 }
 
 pub(crate) fn has_gpu() -> bool {

@@ -9,6 +9,8 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
+use crate::diagnostic::Diagnostic;
+
 /// The limit on files in a [`ScriptFingerprint`], which is stored in the job's state. Workers
 /// combine further files into patterns.
 pub const MAX_FINGERPRINT_FILES: usize = 128;
@@ -54,7 +56,7 @@ pub struct FileFingerprint {
     pub is_used: bool,
 }
 
-/// Describes a script that passed the check of `convoy new` or `convoy validate`.
+/// What the check of `convoy new` or `convoy validate` found out about a script.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScriptReport {
     pub train_samples: u64,
@@ -82,4 +84,7 @@ pub struct ScriptReport {
     pub needed_keys: BTreeMap<String, String>,
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
+    /// Why the script did not pass. The other fields are then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Diagnostic>,
 }

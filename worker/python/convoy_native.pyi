@@ -85,5 +85,8 @@ def set_activity(text: str) -> str:
 def list_samples(is_training: bool, indexes: list[int]) -> str:
     """Names a batch's samples for a message."""
 
+def diagnostic_codes() -> list[str]:
+    """For tests: the codes of `common/src/diagnostic/code.rs`."""
+
 def python_names() -> list[tuple[str, str, list[str] | None]]:
     """For tests: the module or class, the name, and any parameters of all that Rust uses."""

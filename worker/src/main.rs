@@ -10,7 +10,6 @@ mod predict;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::Context;
 use clap::Parser;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::memory::MemoryQuery;
@@ -22,7 +21,10 @@ use convoy_torch::DeviceType;
 use crate::arguments::{Arguments, HiddenCommand};
 
 fn main() -> ExitCode {
-    convoy_runtime::report_exit(run(Arguments::parse())).into()
+    match convoy_runtime::catch_failure(|| run(Arguments::parse())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => convoy_runtime::report_failure(&failure).into(),
+    }
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
@@ -60,7 +62,7 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<()> {
 /// `convoy-worker estimate`: reads one [`MemoryQuery`] and prints an estimate or an error.
 fn serve_estimate() -> anyhow::Result<()> {
     let query: MemoryQuery = json_lines::receive()?
-        .with_context(|| Diagnostic::bug("the worker received no request on standard input"))?;
+        .ok_or_else(|| Diagnostic::bug("the worker received no request on standard input"))?;
     convoy_torch::check_library()?;
-    json_lines::send(&estimate(query).map_err(|error| format!("{error:#}")))
+    json_lines::send(&estimate(query).map_err(|error| Diagnostic::from_error(&error).to_string()))
 }

@@ -99,7 +99,11 @@ pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
         true => divergence::probe(arguments),
         false => Predictor::load(arguments).and_then(Predictor::run),
     };
-    outcome.or_else(|error| json_lines::send(&PredictReply::Failed(format!("{error:#}"))))
+    outcome.or_else(|error| {
+        json_lines::send(&PredictReply::Failed(
+            convoy_runtime::diagnose_error(&error).to_string(),
+        ))
+    })
 }
 
 impl<'a> Predictor<'a> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
 use convoy_collective::{CollectiveError, SharedBuffer};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Generation, Position, Rank, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
@@ -238,7 +239,8 @@ pub trait Engine {
 }
 
 fn only_for_scripts() -> EngineError {
-    EngineError::fatal("this operation is supported only for jobs with a Python script")
+    let headline = "this operation is supported only for jobs with a Python script";
+    EngineError::Fatal(Diagnostic::error(Code::WRONG_JOB_KIND, headline))
 }
 
 /// What one member is asked to do in a step.

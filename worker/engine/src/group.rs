@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use convoy_collective::{Collective, CollectiveError};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Rank, ShardIndex};
 
 use crate::EngineError;
@@ -38,11 +39,14 @@ impl Group<'_> {
         );
         let total = lengths.iter().copied().fold(0, usize::saturating_add);
         if total > MAX_GATHERED_BYTES {
-            return Err(EngineError::Script(format!(
+            let headline = format!(
                 "the metric states total {total} bytes, but workers can exchange at most \
-                 {MAX_GATHERED_BYTES}; use fewer validation samples, or metrics that keep \
-                 running sums instead of all predictions"
-            )));
+                 {MAX_GATHERED_BYTES}"
+            );
+            let hint = "use fewer validation samples, or metrics that keep running sums instead \
+                        of all predictions";
+            let error = Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint(hint);
+            return Err(EngineError::Script(error));
         }
         let mut words = vec![0_i64; total.div_ceil(size_of::<i64>())];
         let start: usize = lengths[..rank].iter().sum();

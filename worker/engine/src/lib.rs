@@ -17,7 +17,7 @@ mod reducer;
 mod samples;
 
 pub use engine::{Comparison, CopyBuffers, Engine, EngineLoader, IncomingState, StepRequest};
-pub use error::EngineError;
+pub use error::{EngineError, diagnose};
 pub use group::{AllreduceTimer, Group, GroupVersion, NewAllreduceTimer};
 pub use job::{ClassResult, JobDescription, JobPlan};
 pub use probes::ProbesAhead;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Position, ShardIndex};
 use convoy_common::spec::{DataFiles, DataSpec, JobSpec};
 use convoy_common::task::Task;
@@ -47,10 +48,10 @@ impl Readers {
         task: Option<&Task>,
         on_gpu: bool,
     ) -> Result<Self, EngineError> {
-        let data = spec
-            .data
-            .clone()
-            .ok_or_else(|| EngineError::fatal("the job spec has no [data] section"))?;
+        let data = spec.data.clone().ok_or_else(|| {
+            let headline = "the job spec has no [data] section";
+            EngineError::Fatal(Diagnostic::error(Code::INVALID_VALUE, headline))
+        })?;
         // The memory size in bytes that the environment gives, if any. The cache of decoded images
         // is sized from it.
         let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();

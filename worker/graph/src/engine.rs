@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_checkpoint::TensorView;
+use convoy_common::diagnostic::Code;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
@@ -254,7 +255,9 @@ pub(crate) fn engine_error(error: TrainingError) -> EngineError {
     match error {
         TrainingError::Reduce(error) => error.into(),
         TrainingError::Step(error) => error.into(),
-        TrainingError::Restore(error) => EngineError::Restore(error.to_string()),
+        TrainingError::Restore(error) => {
+            EngineError::Restore(convoy_engine::diagnose(&error, Code::STATE_MISMATCH))
+        }
         TrainingError::Data(_)
         | TrainingError::NoMoreBatches
         | TrainingError::Model(_)

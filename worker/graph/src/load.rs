@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_checkpoint::{NETWORK_KEY, describe};
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::StepIndex;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
@@ -131,8 +132,11 @@ fn open_readers(
     files: &Files,
     device_type: DeviceType,
 ) -> Result<Readers, EngineError> {
-    let task = convoy_network::model_task(&spec.model)
-        .map_err(|error| EngineError::Fatal(format!("model.file: {error}")))?;
+    let task = convoy_network::model_task(&spec.model).map_err(|error| {
+        let mut error = convoy_engine::diagnose(&error, Code::INVALID_MODEL);
+        error.place_mut().key = Some("model.file".to_owned());
+        EngineError::Fatal(error)
+    })?;
     let mut readers = Readers::open(spec, files, task.as_ref(), device_type.is_gpu())?;
     if let Some(task) = &task {
         MetricAccumulator::new(task)

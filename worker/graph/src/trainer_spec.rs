@@ -1,5 +1,6 @@
 //! Builds a [`TrainerSpec`] from a job spec, for training and for memory estimates.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{JobSpec, ModelSpec};
@@ -26,7 +27,11 @@ pub(crate) fn trainer_spec(
     device: DeviceType,
 ) -> Result<TrainerSpec, EngineError> {
     let (Some(data), Some(optimizer)) = (&spec.data, &spec.optimizer) else {
-        return Err(EngineError::fatal("this worker can't run a Python script"));
+        let headline = "this worker can't run a Python script";
+        return Err(EngineError::Fatal(Diagnostic::error(
+            Code::WRONG_JOB_KIND,
+            headline,
+        )));
     };
     let training = &spec.training;
     let stages = if device.is_gpu() {

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::digest::NUMERICS_VERSION;
 use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::script::ScriptFingerprint;
@@ -173,9 +174,12 @@ impl ScriptEngine {
         if gather(group, &own)?.iter().all(|other| *other == own) {
             return Ok(());
         }
-        Err(EngineError::Script(format!(
-            "the sampler draws different samples on different workers in epoch {pass}: make it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
-        )))
+        let headline =
+            format!("the sampler draws different samples on different workers in epoch {pass}");
+        let hint = "make it depend only on set_epoch() and seeded generators, not on earlier \
+                    epochs or the model";
+        let error = Diagnostic::error(Code::NONDETERMINISTIC, headline).hint(hint);
+        Err(EngineError::Script(error))
     }
 
     /// Fails if the script's `loss` changes the training state. The change is visible only on a

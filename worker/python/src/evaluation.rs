@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{Dtype, TensorView};
 use convoy_common::best::{RankingMetric, direction_warning, is_reserved};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
@@ -75,43 +76,66 @@ impl ScriptEngine {
 
     /// Checks the number and length of the names, and that epochs can be ranked if the spec needs
     /// it.
-    fn check_metric_names(&self, names: &[String]) -> Result<(), String> {
-        let training = &self.spec.training;
+    fn check_metric_names(&self, names: &[String]) -> Result<(), Diagnostic> {
         let count = names.iter().filter(|name| !is_reserved(name)).count();
         if count > MAX_METRICS {
-            let has_trainer = self.spec.python.as_ref().is_some_and(|python| python.main);
-            let cure = if has_trainer {
-                "log fewer in validation, or return fewer from compute_metrics"
-            } else {
-                "return a subset from summarize(metrics)"
-            };
-            return Err(format!(
-                "the script reports {count} metrics, but at most {MAX_METRICS} are supported: {cure}"
-            ));
+            let headline = format!(
+                "the script reports {count} metrics, but at most {MAX_METRICS} are supported"
+            );
+            // A ported Lightning script may have no `evaluate` either.
+            let summarize = "if the script has evaluate(), return a subset from summarize(metrics)";
+            return Err(Diagnostic::error(Code::SCRIPT_CONTRACT, headline)
+                .hint("log fewer in validation, or return fewer")
+                .hints((!self.has_trainer()).then_some(summarize)));
         }
         if let Some(name) = names
             .iter()
             .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()))
         {
-            return Err(format!(
-                "the metric name {name:?} must be 1 to {MAX_METRIC_NAME_BYTES} bytes long"
-            ));
+            let headline =
+                format!("the metric name {name:?} must be 1 to {MAX_METRIC_NAME_BYTES} bytes long");
+            return Err(Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint("rename it"));
         }
-        let uses_ranking = training
-            .patience
-            .or(self.spec.checkpoints.keep_best)
-            .is_some();
-        // `uses_ranking` means that the job acts on which epoch is best. The first name is the
-        // metric that ranks epochs by default; there is none if the script has no validation data.
+        self.check_ranking(names)
+    }
+
+    fn check_ranking(&self, names: &[String]) -> Result<(), Diagnostic> {
+        let training = &self.spec.training;
+        let invalid = |headline| Diagnostic::error(Code::INVALID_VALUE, headline);
+        // Whether the job acts on which epoch is best.
+        let uses_ranking = training.patience.is_some() || self.spec.checkpoints.keep_best.is_some();
+        // The first name is the metric that ranks epochs by default; there is none if the script
+        // has no validation data.
         match names.first() {
-            None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: give the script validation data, in validation_dataset() or as an argument of its Trainer".to_owned()),
+            None if uses_ranking || training.best_by.is_some() => {
+                let headline =
+                    "training.patience, training.best_by and checkpoints.keep_best need a metric";
+                let hint = match self.has_trainer() {
+                    true => "give the script validation data, as an argument of its Trainer",
+                    false => "give the script validation data, in validation_dataset()",
+                };
+                Err(invalid(headline).hint(hint))
+            }
             None => Ok(()),
             // The default would be a custom metric (not accuracy or loss), for which we can't tell
             // whether higher or lower is better.
-            Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("no metric is selected for choosing the best epoch: set training.best_by to one of {names:?}, and also set training.best_is if lower is better")),
+            Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => {
+                let hint = format!(
+                    "set training.best_by to one of {names:?}, and also set training.best_is if \
+                     lower is better"
+                );
+                Err(invalid("no metric is selected for choosing the best epoch").hint(hint))
+            }
             // Build the ranking only to check that the spec's settings fit these names.
-            Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
+            Some(_) => RankingMetric::from_spec(training, names)
+                .map(drop)
+                .map_err(|error| convoy_engine::diagnose(&error, Code::INVALID_VALUE)),
         }
+    }
+
+    /// Whether the script starts a Trainer itself, and so defines none of Convoy's functions.
+    fn has_trainer(&self) -> bool {
+        self.spec.python.as_ref().is_some_and(|python| python.main)
     }
 
     /// Warns if epochs are ranked by a custom metric for which higher is assumed to be better. The
@@ -234,8 +258,13 @@ fn value_of(results: &NamedValues, wanted: &str) -> Option<f64> {
 fn accuracy(results: &NamedValues) -> Result<f64, EngineError> {
     match value_of(results, ACCURACY).unwrap_or(0.0) {
         value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
-        value => Err(EngineError::Script(format!(
-            "the metric \"accuracy\" is {value}, but must be the fraction of correct samples, from 0 to 1: scale it or rename it"
-        ))),
+        value => {
+            let headline = format!(
+                "the metric \"accuracy\" is {value}, but must be the fraction of correct samples, \
+                 from 0 to 1"
+            );
+            let error = Diagnostic::error(Code::SCRIPT_CONTRACT, headline);
+            Err(EngineError::Script(error.hint("scale it or rename it")))
+        }
     }
 }

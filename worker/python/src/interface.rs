@@ -10,10 +10,12 @@ pub(crate) mod records;
 use std::collections::BTreeMap;
 use std::ffi::CString;
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_engine::EngineError;
 use convoy_step::reduce::ReduceError;
 use pyo3::call::PyCallArgs;
 use pyo3::conversion::FromPyObjectOwned;
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::link::GroupBroken;
@@ -37,6 +39,8 @@ struct PythonName {
 const PREPARE: PythonName = PythonName::function("process.lifecycle", "prepare", &[]);
 const EXIT: PythonName = PythonName::function("process.lifecycle", "exit_quickly", &["code"]);
 const CLASSIFY: PythonName = PythonName::function("process.errors", "classify", &["error"]);
+const DIAGNOSTIC_JSON: PythonName =
+    PythonName::function("process.errors.ConvoyError", "diagnostic_json", &[]);
 const SCRIPT_ERROR: PythonName = PythonName::attribute("process.errors", "ScriptError");
 const STATE_MISMATCH: PythonName = PythonName::attribute("process.errors", "StateMismatch");
 
@@ -71,7 +75,14 @@ impl PythonName {
 /// Returns the owner, the name and the parameters of all that Rust uses in the package.
 #[pyfunction]
 pub(crate) fn python_names() -> Vec<(&'static str, &'static str, Option<&'static [&'static str]>)> {
-    let own = &[PREPARE, EXIT, CLASSIFY, SCRIPT_ERROR, STATE_MISMATCH];
+    let own = &[
+        PREPARE,
+        EXIT,
+        CLASSIFY,
+        DIAGNOSTIC_JSON,
+        SCRIPT_ERROR,
+        STATE_MISMATCH,
+    ];
     let names = [own, calls::FUNCTIONS, calls::METHODS, records::FIELDS];
     let names = names.into_iter().flatten();
     Vec::from_iter(names.map(|name| (name.owner, name.name, name.parameters)))
@@ -97,7 +108,8 @@ pub(crate) fn with_python<T>(
     work: impl FnOnce(Python<'_>) -> PyResult<T>,
 ) -> Result<T, EngineError> {
     Python::attach(|py| {
-        work(py).map_err(|error| classify(py, &error).unwrap_or_else(|_| EngineError::fatal(error)))
+        work(py)
+            .map_err(|error| classify(py, &error).unwrap_or_else(|why| unclassified(&error, &why)))
     })
 }
 
@@ -141,12 +153,21 @@ fn classify(py: Python<'_>, error: &PyErr) -> PyResult<EngineError> {
     }
     let exception = error.clone_ref(py).into_value(py);
     let classified = CLASSIFY.import(py)?.call1((exception,))?;
-    let message = classified.to_string();
+    let json: String = classified.call_method0(DIAGNOSTIC_JSON.name)?.extract()?;
+    let diagnostic = serde_json::from_str(&json)
+        .map(Diagnostic::truncated)
+        .map_err(|error| PyValueError::new_err(error.to_string()))?;
     if classified.is_instance(&STATE_MISMATCH.import(py)?)? {
-        return Ok(EngineError::Restore(message));
+        return Ok(EngineError::Restore(diagnostic));
     }
     if classified.is_instance(&SCRIPT_ERROR.import(py)?)? {
-        return Ok(EngineError::Script(message));
+        return Ok(EngineError::Script(diagnostic));
     }
-    Ok(EngineError::Fatal(message))
+    Ok(EngineError::Fatal(diagnostic))
+}
+
+/// The error for an exception on which [`classify`] failed with `why`.
+fn unclassified(error: &PyErr, why: &PyErr) -> EngineError {
+    let bug = Diagnostic::bug(format_args!("cannot describe the exception {error}"));
+    EngineError::Fatal(bug.cause(why).truncated())
 }

@@ -83,8 +83,23 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     // `argv` is `-c`, this library's path, then the flags. Clap takes the path as the program name.
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
     interface::install_package(module)?;
-    let code = py.detach(|| convoy_runtime::report_exit(run(arguments)));
+    let code = py.detach(|| run_and_report(arguments));
     interface::exit(py, code)
+}
+
+/// Returns the exit code.
+fn run_and_report(arguments: Arguments) -> u8 {
+    let trial = match &arguments.command {
+        Some(Command::Check(trial)) => Some(trial.clone()),
+        Some(Command::Replay(_)) | None => None,
+    };
+    let Err(failure) = convoy_runtime::catch_failure(|| run(arguments)) else {
+        return 0;
+    };
+    match trial {
+        Some(trial) => trial::report_failure(&trial, failure),
+        None => convoy_runtime::report_failure(&failure),
+    }
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {

@@ -8,6 +8,7 @@ use std::sync::{Arc, mpsc};
 
 use convoy_checkpoint::SCRIPT_KEY;
 use convoy_collective::HostBuffer;
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::EpochIndex;
 use convoy_common::spec::{JobSpec, Precision};
 use convoy_common::stacks::ProcessStack;
@@ -189,8 +190,9 @@ fn open_with_datasets(
         test_samples,
         index_hash: [0; 32],
     };
-    let plan =
-        JobPlan::new(spec, &dataset, 0).map_err(|error| EngineError::Script(error.to_string()))?;
+    let plan = JobPlan::new(spec, &dataset, 0).map_err(|error| {
+        EngineError::Script(convoy_engine::diagnose(&error, Code::WORKER_FAILED))
+    })?;
     let batches = Box::new(ScriptBatches {
         replica: Arc::clone(&replica),
         plan,

@@ -1,6 +1,7 @@
 //! The Rust functions that the Python package `convoy_worker` imports as `convoy_native`.
 //! `convoy_native.pyi` declares their types.
 
+use convoy_common::diagnostic::Code;
 use convoy_process::Signal;
 use convoy_step::activity;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
@@ -24,6 +25,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<StackChannel>()?;
     module.add_function(wrap_pyfunction!(add_gradient, module)?)?;
     module.add_function(wrap_pyfunction!(bucket_layout, module)?)?;
+    module.add_function(wrap_pyfunction!(diagnostic_codes, module)?)?;
     module.add_function(wrap_pyfunction!(die_with_parent, module)?)?;
     module.add_function(wrap_pyfunction!(digest, module)?)?;
     module.add_function(wrap_pyfunction!(encode_png, module)?)?;
@@ -69,6 +71,11 @@ fn bucket_layout(
     let layout = BucketLayout::new(&sizes, &groups, bucket_elements);
     let lengths = layout.buckets.iter().map(|bucket| bucket.len()).collect();
     (layout.offsets, layout.bucket_of, lengths)
+}
+
+#[pyfunction]
+fn diagnostic_codes() -> Vec<&'static str> {
+    Vec::from_iter(Code::ALL.iter().map(|(name, _)| *name))
 }
 
 /// Hashes the bytes of the tensors that an iterator yields, one at a time.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{Dtype, TensorView};
 use convoy_collective::HostBuffer;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Rank, StepIndex};
 use convoy_common::timeline::BestEvaluation;
@@ -154,7 +155,7 @@ impl ScriptEngine {
         }
         match self.load_tensors(&tensors, false) {
             // The sender runs the same script, so a state mismatch must be a bug in that script.
-            Err(EngineError::Restore(reason)) => return Err(EngineError::Script(reason)),
+            Err(EngineError::Restore(error)) => return Err(EngineError::Script(error)),
             loaded => loaded?,
         }
         // Drop the tensors while holding the GIL. Otherwise PyO3 would defer freeing them.
@@ -164,8 +165,10 @@ impl ScriptEngine {
         })?;
         handover.release_memory()?;
         if self.state_digest()? != announced {
-            let reason = "load_state_dict() of the model, the optimizer or a scheduler does not restore what state_dict() returned: make the two match";
-            return Err(EngineError::Script(reason.to_owned()));
+            let headline = "load_state_dict() of the model, the optimizer or a scheduler does not \
+                            restore what state_dict() returned";
+            let error = Diagnostic::error(Code::UNSAVED_STATE, headline);
+            return Err(EngineError::Script(error.hint("make the two match")));
         }
         Ok(actual)
     }

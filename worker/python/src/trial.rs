@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, Phase, Position, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
 use convoy_common::script::ScriptReport;
@@ -19,7 +20,7 @@ use crate::engine::ScriptEngine;
 use crate::interface::calls;
 use crate::watchdog::{self, OPENING_DATA};
 
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub(crate) struct TrialArguments {
     /// The job spec as JSON.
     #[arg(long)]
@@ -27,6 +28,9 @@ pub(crate) struct TrialArguments {
     /// Where to write what was found, as JSON.
     #[arg(long)]
     report: PathBuf,
+    /// Write an error into the report too, instead of printing it.
+    #[arg(long)]
+    report_failure: bool,
     /// Compute on a GPU.
     #[arg(long)]
     gpu: bool,
@@ -41,8 +45,28 @@ pub(crate) struct TrialArguments {
     earlier_results: Option<i32>,
 }
 
+/// Reports the failure that ends the check, and returns the exit code.
+pub(crate) fn report_failure(arguments: &TrialArguments, mut failure: Diagnostic) -> u8 {
+    if failure.code == Code::OUT_OF_MEMORY && failure.hints.is_empty() {
+        failure = failure.hint(
+            "compute fewer samples at once: lower training.global_batch, or raise \
+             training.data_shards",
+        );
+    }
+    let report = ScriptReport {
+        failure: Some(failure.clone()),
+        ..ScriptReport::default()
+    };
+    if arguments.report_failure && write_report(arguments, &report).is_ok() {
+        return convoy_runtime::exit_code(&failure);
+    }
+    convoy_runtime::report_failure(&failure)
+}
+
 pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
-    watchdog::start().context("cannot start the timeout watchdog for the script check")?;
+    let watched = arguments.clone();
+    watchdog::start(move |hang| report_failure(&watched, hang))
+        .context("cannot start the timeout watchdog for the script check")?;
     let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
     let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
     // Use no loader processes, so that changes to the dataset's attributes are visible here.
@@ -130,6 +154,7 @@ fn try_steps(
         needed_keys: BTreeMap::new(),
         notes,
         warnings,
+        failure: None,
     })
 }
 

@@ -8,6 +8,7 @@
 
 use std::thread;
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::stacks::ProcessStack;
 use convoy_process::STARTUP_TIMEOUT;
 use convoy_runtime::watchdog::{WorkState, wait_for_hang};
@@ -21,7 +22,10 @@ pub(crate) const OPENING_DATA: &str = "opening the data";
 const SUBJECT: &str = "the script";
 
 /// Starts a thread that ends this process once one activity has lasted for [`STARTUP_TIMEOUT`].
-pub(crate) fn start() -> std::io::Result<()> {
+/// `report_failure` returns the exit code.
+pub(crate) fn start(
+    report_failure: impl FnOnce(Diagnostic) -> u8 + Send + 'static,
+) -> std::io::Result<()> {
     let timeout = STARTUP_TIMEOUT.get();
     let state = move || match activity::current() {
         activity if activity == OPENING_DATA => WorkState::Untimed,
@@ -32,8 +36,7 @@ pub(crate) fn start() -> std::io::Result<()> {
             return;
         };
         let advice = format!("if the script is just slow, raise {}", STARTUP_TIMEOUT.name);
-        let error = anyhow::Error::msg(hang.describe(SUBJECT, &advice));
-        let code = convoy_runtime::report_exit(Err(error));
+        let code = report_failure(hang.diagnose(SUBJECT).hint(advice));
         // SAFETY: `_exit` has no preconditions. It skips exit handlers, which could wait for the
         // code that hangs.
         unsafe { libc::_exit(code.into()) }

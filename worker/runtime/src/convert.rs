@@ -8,6 +8,7 @@ use std::path::Path;
 
 use convoy_checkpoint::{Manifest, checkpoint_folder};
 use convoy_common::best::is_reserved;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::metrics::{ACCURACY, EncodedEvaluation, EvaluationCounts};
 use convoy_engine::ClassResult;
 use convoy_proto::v1;
@@ -28,10 +29,11 @@ pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Resu
     })
 }
 
-pub(crate) fn failed(reason: String, is_script_fault: bool) -> WireReport {
+pub(crate) fn failed(failure: &Diagnostic, is_script_fault: bool) -> WireReport {
     WireReport::Failed(v1::WorkerFailed {
-        reason,
+        reason: failure.to_string(),
         is_script_fault,
+        diagnostic: Some(Box::new(common_wire::diagnostic::diagnostic(failure))),
     })
 }
 

@@ -7,6 +7,7 @@
 
 mod arguments;
 mod convert;
+mod failure;
 pub mod json_lines;
 mod node_hints;
 mod out_of_memory;
@@ -21,12 +22,12 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_engine::EngineLoader;
-use convoy_output::eprint_line;
 use convoy_process::{ShutdownRequest, ShutdownSignal, listen_for_shutdown};
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
 
 pub use arguments::{WorkerArguments, read_spec};
+pub use failure::{catch_failure, diagnose_error, exit_code, report_failure};
 pub use replay_server::{ReplayArguments, serve_replay};
 pub use replica::gpu_timeouts;
 
@@ -55,16 +56,6 @@ pub fn run(
         .build()
         .context("cannot start the async runtime")?;
     runtime.block_on(session::run(config, loader, signals, &label))
-}
-
-/// Prints the error with which the process ends, if any, and returns its exit code.
-pub fn report_exit(result: anyhow::Result<()>) -> u8 {
-    let Err(error) = result else {
-        return 0;
-    };
-    // The agent reports only the last lines of output, so they must contain the whole error.
-    eprint_line(format_args!("error: {error:#}"));
-    out_of_memory::exit_code(&format!("{error:#}"))
 }
 
 /// Returns the signals on which this worker shuts down. While its agent is alive, signals from

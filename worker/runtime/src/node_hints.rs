@@ -2,6 +2,7 @@
 //! The script sees only a failed system call, and reports it before the node's agent has noticed
 //! anything.
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_process::PROCESS_LIMIT_VARIABLE;
 use convoy_session::{OUTPUT_VARIABLE, SANDBOX_VARIABLE};
 
@@ -10,12 +11,15 @@ const PROCESS_ERRORS: [&str; 2] = ["BlockingIOError: [Errno 11]", "can't start n
 const WRITE_ERROR: &str = "Read-only file system";
 const READ_ERROR: &str = "FileNotFoundError";
 
-/// Adds the likely cause to the first line of `reason`, which a traceback follows.
-pub(crate) fn explain(reason: String) -> String {
-    add_hint(reason, |name| std::env::var(name).ok())
+/// Adds the likely cause as the first hint.
+pub(crate) fn explain(mut failure: Diagnostic) -> Diagnostic {
+    if let Some(hint) = hint(&failure.to_string(), |name| std::env::var(name).ok()) {
+        failure.hints.insert(0, hint);
+    }
+    failure
 }
 
-fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String {
+fn hint(reason: &str, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     let is_sandboxed = variable(SANDBOX_VARIABLE).is_some();
     let hint = match variable(PROCESS_LIMIT_VARIABLE) {
         Some(limit) if PROCESS_ERRORS.iter().any(|error| reason.contains(error)) => format!(
@@ -29,10 +33,9 @@ fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String
              agent's member_folders setting"
                 .to_owned()
         }
-        _ => return reason,
+        _ => return None,
     };
-    let (first_line, rest) = reason.split_at(reason.find('\n').unwrap_or(reason.len()));
-    format!("{first_line} ({hint}){rest}")
+    Some(hint)
 }
 
 #[cfg(test)]
@@ -42,11 +45,8 @@ mod tests {
     #[test]
     fn missing_file_is_blamed_on_the_sandbox_only_inside_one() {
         let reason = "FileNotFoundError: 'a'\nTraceback";
-        assert_eq!(add_hint(reason.to_owned(), |_| None), reason);
-        let explained = add_hint(reason.to_owned(), |_| Some("1".to_owned()));
-        assert!(
-            explained.ends_with("member_folders setting)\nTraceback"),
-            "{explained}"
-        );
+        assert_eq!(hint(reason, |_| None), None);
+        let hint = hint(reason, |_| Some("1".to_owned())).unwrap();
+        assert!(hint.contains("member_folders"), "{hint}");
     }
 }

@@ -20,7 +20,7 @@ use convoy_replay::protocol::{Reply, Request};
 
 use crate::replica::replay::Replay;
 use crate::session::loading::open_files;
-use crate::{json_lines, read_spec};
+use crate::{diagnose_error, json_lines, read_spec};
 use hangs::{HangWatch, Task};
 
 /// The flags with which a command starts a worker that computes steps again.
@@ -52,7 +52,7 @@ pub fn serve_replay(arguments: &ReplayArguments, loader: &dyn EngineLoader) -> a
     let send = |reply: &Reply| json_lines::send_to(&mut &replies, reply);
     match serve(arguments, loader, &send) {
         Ok(()) => Ok(()),
-        Err(error) => send(&Reply::Failed(format!("{error:#}"))),
+        Err(error) => send(&Reply::Failed(diagnose_error(&error).to_string())),
     }
 }
 
@@ -81,9 +81,9 @@ fn serve(
     thread::scope(|scope| {
         let _serving = Serving(&watch);
         let report_hang = || {
-            if let Some(reason) = watch.wait(loader) {
+            if let Some(hang) = watch.wait(loader) {
                 // An error means that the command has ended, and this process ends with it.
-                let _ = send(&Reply::Failed(reason));
+                let _ = send(&Reply::Failed(hang.to_string()));
             }
         };
         let watchdog = thread::Builder::new().name("watchdog".to_owned());

@@ -56,9 +56,9 @@ enum ExitReason {
     /// The process received a signal.
     Terminated(ShutdownSignal),
     /// A local failure, which must be reported to the coordinator.
-    Failed { reason: String },
+    Failed(Diagnostic),
     /// Like `Failed`, but caused by the user's code or streamed data.
-    ScriptFailed { reason: String },
+    ScriptFailed(Diagnostic),
     /// The coordinators are unreachable, or reject this worker.
     SessionLost { reason: String },
 }
@@ -212,7 +212,10 @@ impl Worker<'_> {
                 event = link.next() => self.on_link_event(event).await?,
                 event = events.recv() => match event {
                     Some(event) => self.on_replica_event(event).await,
-                    None => ControlFlow::Break(ExitReason::Failed { reason: "the training thread exited unexpectedly".to_owned() }),
+                    None => {
+                        let bug = Diagnostic::bug("the training thread exited unexpectedly");
+                        ControlFlow::Break(ExitReason::Failed(bug))
+                    }
                 },
                 _ = ticks.tick() => {
                     self.report_progress().await;
@@ -226,7 +229,10 @@ impl Worker<'_> {
                 }
                 Some(written) = self.manifest_writes.join_next() => match written {
                     Ok(written) => self.on_manifest_written(written).await,
-                    Err(error) => ControlFlow::Break(ExitReason::Failed { reason: format!("cannot write the checkpoint manifest: {error}") }),
+                    Err(panic) => {
+                        let bug = Diagnostic::bug("cannot write the checkpoint manifest");
+                        ControlFlow::Break(ExitReason::Failed(bug.cause(panic)))
+                    }
                 },
                 Some(stacks) = self.stack_reads.join_next() => {
                     self.report_stacks(stacks.unwrap_or_default()).await;
@@ -307,18 +313,18 @@ impl Worker<'_> {
             Event::ShardDigest(report) => self.report(convert::shard_digest(&report)).await,
             Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
             Event::NotFinite(diagnosis) => self.report(convert::not_finite(*diagnosis)).await,
-            Event::ScriptFailed { reason } => {
-                let reason = node_hints::explain(reason);
-                return ControlFlow::Break(ExitReason::ScriptFailed { reason });
+            Event::ScriptFailed(failure) => {
+                let failure = node_hints::explain(failure);
+                return ControlFlow::Break(ExitReason::ScriptFailed(failure));
             }
             // A streamed object that can't be read is a fault of the job's data, and not of this
             // node.
-            Event::Failed { reason } if self.loading.files.has_failed_object() => {
-                return ControlFlow::Break(ExitReason::ScriptFailed { reason });
+            Event::Failed(failure) if self.loading.files.has_failed_object() => {
+                return ControlFlow::Break(ExitReason::ScriptFailed(failure));
             }
-            Event::Failed { reason } => {
-                let reason = node_hints::explain(reason);
-                return ControlFlow::Break(ExitReason::Failed { reason });
+            Event::Failed(failure) => {
+                let failure = node_hints::explain(failure);
+                return ControlFlow::Break(ExitReason::Failed(failure));
             }
         }
         ControlFlow::Continue(())
@@ -334,12 +340,11 @@ impl Worker<'_> {
         self.leave_groups("the worker is shutting down");
         self.loading.cancel_waits();
         // Running out of memory is reported through the exit code and the agent, like an OOM kill.
-        if let ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } = &exit_reason
-            && !crate::out_of_memory::has_occurred(reason)
+        if let ExitReason::Failed(failure) | ExitReason::ScriptFailed(failure) = &exit_reason
+            && !crate::out_of_memory::has_occurred(&failure.to_string())
         {
-            let is_script_fault = matches!(exit_reason, ExitReason::ScriptFailed { .. });
-            self.report(convert::failed(reason.clone(), is_script_fault))
-                .await;
+            let is_script_fault = matches!(exit_reason, ExitReason::ScriptFailed(_));
+            self.report(convert::failed(failure, is_script_fault)).await;
         }
         drop(self.reporter);
         link.close().await;
@@ -353,7 +358,7 @@ impl Worker<'_> {
                 tracing::info!(%signal, "ended by a signal");
                 Ok(())
             }
-            ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } => bail!(reason),
+            ExitReason::Failed(failure) | ExitReason::ScriptFailed(failure) => bail!(failure),
             ExitReason::SessionLost { reason } => {
                 bail!("lost the connection to the coordinators: {reason}")
             }

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::thread;
 use std::time::Duration;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerId;
 use convoy_common::stacks::{ProcessStack, group, limited};
 
@@ -34,12 +35,14 @@ pub struct Hang {
 }
 
 impl Hang {
-    /// A summary about `subject`, then `advice`, and the stacks on further lines.
+    /// An error about `subject`, with the stacks as its trace.
     #[must_use]
-    pub fn describe(&self, subject: &str, advice: &str) -> String {
+    pub fn diagnose(&self, subject: &str) -> Diagnostic {
         let groups = group(self.stacks.iter().map(|stack| (WORKER, stack)));
-        let groups = Vec::from_iter(groups.iter().map(ToString::to_string)).join("\n");
-        format!("{}; {advice}\n{groups}", self.summary(subject))
+        let groups = Vec::from_iter(groups.iter().map(ToString::to_string));
+        let mut error = Diagnostic::error(Code::WORKER_HUNG, self.summary(subject));
+        error.place_mut().trace = Some(groups.join("\n"));
+        error
     }
 
     fn summary(&self, subject: &str) -> String {
@@ -73,9 +76,9 @@ pub fn wait_for_hang<P: PartialEq>(
                     return Some(locate(waited));
                 }
                 if waited == NOTE_DELAY {
-                    let note = locate(waited).summary(subject);
+                    let note = Diagnostic::note(locate(waited).summary(subject));
                     // The work goes on even if nobody reads this.
-                    let _ = writeln!(std::io::stderr(), "note: {note}");
+                    let _ = writeln!(std::io::stderr(), "{}", note.render());
                 }
             }
             WorkState::Timed { progress, .. } => {
@@ -92,7 +95,7 @@ mod tests {
     use super::*;
 
     /// Each entry is the progress at one poll, or `None` for untimed work.
-    fn watch(polls: &[Option<u32>]) -> Option<String> {
+    fn watch(polls: &[Option<u32>]) -> Option<Diagnostic> {
         let mut polls = polls.iter().copied();
         let timeout = 2 * POLL_PERIOD;
         let state = || match polls.next() {
@@ -101,7 +104,7 @@ mod tests {
             None => WorkState::Ended,
         };
         let stacks = || vec![ProcessStack::without_frames("waiting for a batch")];
-        Some(wait_for_hang("it", state, stacks)?.describe("it", "wait longer"))
+        Some(wait_for_hang("it", state, stacks)?.diagnose("it"))
     }
 
     #[test]
@@ -109,8 +112,9 @@ mod tests {
         let polls = [Some(1), Some(1), Some(2), Some(2), None, Some(2), Some(2)];
         assert_eq!(watch(&polls), None);
         let hang = watch(&[Some(1); 3]).unwrap();
+        assert_eq!(hang.code, Code::WORKER_HUNG);
         assert!(
-            hang.contains("worker 0 is waiting for a batch; wait longer"),
+            hang.headline.contains("worker 0 is waiting for a batch"),
             "{hang}"
         );
     }

@@ -2,6 +2,7 @@
 //! not enough: they may all be finite and still overflow in the forward pass.
 
 use anyhow::ensure;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
 use convoy_output::eprint_line;
@@ -21,9 +22,10 @@ struct Diverged;
 pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
     match Predictor::load(arguments).and_then(|predictor| predictor.check_on_noise()) {
         Err(error) if error.is::<Diverged>() => return Err(error),
-        Err(error) => eprint_line(format_args!(
-            "note: the model's outputs were not checked: {error}"
-        )),
+        Err(error) => {
+            let note = Diagnostic::note(format!("the model's outputs were not checked: {error}"));
+            eprint_line(note.render());
+        }
         Ok(()) => {}
     }
     json_lines::send(&PredictReply::Finished(Vec::new()))

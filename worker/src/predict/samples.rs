@@ -173,7 +173,12 @@ fn open_table(
     };
     let table = TaskDataset::for_model(&spec, split, task, model)?;
     if is_evaluation {
-        warnings.extend(table.notes().iter().map(|note| format!("note: {note}")));
+        warnings.extend(
+            table
+                .notes()
+                .iter()
+                .map(|note| Diagnostic::note(note).render()),
+        );
     }
     Ok(Samples::Table(table.into()))
 }

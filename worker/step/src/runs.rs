@@ -4,6 +4,7 @@
 //! **Invariant:** the decision depends only on all-reduced values, so all workers make the same
 //! one.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::StepIndex;
 
 use crate::counts::Counts;
@@ -34,16 +35,21 @@ pub enum StepError {
     )]
     ResultMismatch { step: StepIndex },
     /// Recomputing the step gives different gradients each time.
-    #[error(
-        "the same batches give different gradients each time, so step {step} overflowed the \
-         fixed-point gradient sum {runs} times in a row. This job can't be trained with \
-         training.reproducibility = \"bitwise\": use \"fast\""
-    )]
-    NondeterministicGradients {
-        step: StepIndex,
-        /// How many times the step was computed.
-        runs: u32,
-    },
+    #[error("{0}")]
+    NondeterministicGradients(#[source] Diagnostic),
+}
+
+impl StepError {
+    fn nondeterministic_gradients(step: StepIndex, runs: u32) -> Self {
+        let headline = "the same batches give different gradients each time, so this job can't be \
+                        trained with training.reproducibility = \"bitwise\"";
+        let error = Diagnostic::error(Code::NONDETERMINISTIC, headline)
+            .cause(format_args!(
+                "step {step} overflowed the fixed-point gradient sum {runs} times in a row"
+            ))
+            .hint("set training.reproducibility = \"fast\"");
+        Self::NondeterministicGradients(error)
+    }
 }
 
 /// The runs of one step.
@@ -120,7 +126,7 @@ impl StepRuns {
                 return Ok(None);
             }
             GradientStatus::ScaleOverflow => {
-                return Err(StepError::NondeterministicGradients { step, runs });
+                return Err(StepError::nondeterministic_gradients(step, runs));
             }
             GradientStatus::Valid => false,
         };

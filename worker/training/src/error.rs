@@ -1,5 +1,6 @@
 //! The error type of this crate.
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_data::DataError;
 use convoy_step::reduce::ReduceError;
 use convoy_step::runs::StepError;
@@ -21,9 +22,9 @@ pub enum TrainingError {
     /// The model could not be built.
     #[error(transparent)]
     Model(#[from] ModelError),
-    /// The model does not fit the worker's devices. The message names the spec keys that help.
+    /// The model does not fit the worker's devices. The hint names the spec keys that help.
     #[error("{0}")]
-    Memory(String),
+    Memory(#[source] Diagnostic),
     /// A tch operation failed.
     #[error("libtorch could not {operation}: {source}")]
     Torch {

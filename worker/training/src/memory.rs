@@ -74,11 +74,9 @@ pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingErr
     let profile = MemoryProfile::trace(&spec.build_model()?, spec)?;
     let (shortage, devices) = match profile.plan(spec.memory) {
         Ok(MemoryPlan { devices, .. }) => (profile.shortage(&devices), devices),
-        Err(TrainingError::Memory(message)) => {
-            let shortage = MemoryShortage {
-                is_certain: true,
-                message,
-            };
+        Err(TrainingError::Memory(error)) => {
+            let is_certain = true;
+            let shortage = advice::Shortage { is_certain, error };
             (Some(shortage), Vec::new())
         }
         Err(error) => return Err(error),
@@ -86,7 +84,7 @@ pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingErr
     Ok(MemoryEstimate {
         devices,
         device_bytes: spec.memory.device_bytes,
-        shortage,
+        shortage: shortage.map(MemoryShortage::from),
     })
 }
 
@@ -113,7 +111,7 @@ pub(crate) fn apply_memory_plan(
     if let Some(shortage) = shortage
         && memory_plan.devices.iter().any(is_too_large)
     {
-        return Err(TrainingError::Memory(shortage.message));
+        return Err(TrainingError::Memory(shortage.error));
     }
     for (stage, device) in memory_plan.devices.iter().enumerate() {
         tracing::info!(stage, memory = %device, "estimated");

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::JobSpec;
 use convoy_engine::EngineLoader;
 use convoy_inputs::Progress;
@@ -78,7 +79,7 @@ impl HangWatch {
 
     /// Blocks until the worker hangs, and returns the error for the user. Returns `None` after
     /// [`Task::Ended`].
-    pub(super) fn wait(&self, loader: &dyn EngineLoader) -> Option<String> {
+    pub(super) fn wait(&self, loader: &dyn EngineLoader) -> Option<Diagnostic> {
         let stacks = || loader.stacks(self.describe_activity());
         let hang = wait_for_hang(SUBJECT, || self.work_state(), stacks)?;
         let advice = if self.state().task == Task::Loading {
@@ -86,7 +87,7 @@ impl HangWatch {
         } else {
             "if it is just slow, raise --step-timeout".to_owned()
         };
-        Some(hang.describe(SUBJECT, &advice))
+        Some(hang.diagnose(SUBJECT).hint(advice))
     }
 
     fn work_state(&self) -> WorkState<(u64, String)> {

@@ -17,7 +17,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use convoy_checkpoint::probe::StorageMode;
 use convoy_checkpoint::{INHERITABLE_KEY, SliceIdentity, checkpoint_folder, write_slice};
 use convoy_collective::{AbortHandle, CollectiveError};
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
 use convoy_engine::EngineError;
 use convoy_membership::DueCheckpoint;
@@ -35,8 +35,8 @@ use crate::write_retry::WriteRetry;
 pub(super) enum SaveError {
     #[error("could not start the thread that writes checkpoints: {0}")]
     NoThread(#[from] std::io::Error),
-    #[error("{}", Diagnostic::bug("the thread that writes checkpoints panicked"))]
-    Panicked,
+    #[error("{0}")]
+    Panicked(#[source] Diagnostic),
     /// The group was aborted during the wait for a checkpoint, which is still being written.
     #[error(transparent)]
     Interrupted(#[from] CollectiveError),
@@ -49,8 +49,7 @@ impl From<SaveError> for Event {
         if let SaveError::Engine(error) = error {
             return error.into();
         }
-        let reason = error.to_string();
-        Self::Failed { reason }
+        EngineError::fatal(error).into()
     }
 }
 
@@ -260,7 +259,8 @@ impl CheckpointWriter {
         match std::mem::replace(&mut self.state, WriterState::Idle(SliceCopy::default())) {
             WriterState::Idle(copy) => Ok(copy),
             WriterState::Preparing(thread) | WriterState::Writing { thread, .. } => {
-                thread.join().map_err(|_| SaveError::Panicked)
+                let bug = || Diagnostic::bug("the thread that writes checkpoints panicked");
+                thread.join().map_err(|_| SaveError::Panicked(bug()))
             }
         }
     }
@@ -293,11 +293,11 @@ fn write_with_retry(
             Err(error) => error,
         };
         let Some(pause) = retry.backoff_after(&error) else {
-            let reason = format!(
-                "rank {} could not write its part of the checkpoint of step {}: {error}",
+            let failure = convoy_engine::diagnose(&error, Code::CHECKPOINT_WRITE);
+            return Some(Event::Failed(failure.context(format_args!(
+                "rank {} could not write its part of the checkpoint of step {}",
                 identity.rank, identity.step
-            );
-            return Some(Event::Failed { reason });
+            ))));
         };
         // Sleep until the next try. Nothing is ever sent on `cancelled`, so any result other than a
         // timeout means that `save` has dropped the `retry_guard`.

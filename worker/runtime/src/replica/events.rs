@@ -123,12 +123,12 @@ impl EventSender {
 
 #[cfg(test)]
 mod tests {
+    use convoy_common::diagnostic::Diagnostic;
+
     use super::*;
 
     fn failed(reason: &str) -> Event {
-        Event::Failed {
-            reason: reason.to_owned(),
-        }
+        Event::Failed(Diagnostic::bug(reason))
     }
 
     fn eventually(condition: impl Fn() -> bool) {
@@ -147,10 +147,10 @@ mod tests {
         let blocked = std::thread::spawn(move || other.send(failed("second")));
         eventually(|| event_queue.blocked_sends() == 1);
         for expected in ["first", "second"] {
-            let Some(Event::Failed { reason }) = inbox.blocking_recv() else {
+            let Some(Event::Failed(failure)) = inbox.blocking_recv() else {
                 panic!("{expected} was told");
             };
-            assert_eq!(reason, expected);
+            assert_eq!(failure, Diagnostic::bug(expected));
         }
         blocked.join().unwrap();
         let (publish, latest) = watch::channel(Progress::default());
@@ -166,10 +166,10 @@ mod tests {
         event_queue.send_lossy(failed("second"));
         assert_eq!(event_queue.blocked_sends(), 0);
         drop(event_queue);
-        let Some(Event::Failed { reason }) = inbox.blocking_recv() else {
+        let Some(Event::Failed(failure)) = inbox.blocking_recv() else {
             panic!("there was room for the first");
         };
-        assert_eq!(reason, "first");
+        assert_eq!(failure, Diagnostic::bug("first"));
         assert!(inbox.blocking_recv().is_none());
     }
 

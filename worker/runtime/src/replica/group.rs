@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use convoy_collective::{AbortHandle, Collective, CollectiveError, OpTag, ReduceOp};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::{Activity, TimeAccount};
 use convoy_common::ids::{Attempt, Generation, Rank, StepIndex};
@@ -66,7 +67,7 @@ pub(super) enum JoinError {
     #[error(transparent)]
     Group(#[from] CollectiveError),
     #[error("the checkpoint of step {step} can't be restored: {cause}")]
-    Restore { step: StepIndex, cause: String },
+    Restore { step: StepIndex, cause: Diagnostic },
     #[error(transparent)]
     Handover(HandoverError),
     /// Fatal for this worker.
@@ -103,8 +104,7 @@ impl From<JoinError> for Event {
         if let JoinError::Training(error) = error {
             return error.into();
         }
-        let reason = error.to_string();
-        Self::Failed { reason }
+        EngineError::fatal(error).into()
     }
 }
 

@@ -47,7 +47,7 @@ impl LoadedJob {
             job.dataset.index_hash = files.hash_with_contents(job.dataset.index_hash);
         }
         super::restore::restore_fork(&spec, job.plan.timeline, &mut *engine)
-            .map_err(EngineError::fatal)?;
+            .map_err(EngineError::Fatal)?;
         let samples = job.dataset.train_samples;
         tracing::info!(
             samples,

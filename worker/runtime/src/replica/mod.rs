@@ -48,9 +48,9 @@ use std::time::Duration;
 use convoy_checkpoint::SliceRecord;
 use convoy_collective::{AbortHandle, GpuTimeouts, RingListener, WorkerGpus};
 use convoy_common::best::RankingMetric;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
-use convoy_common::panics::panic_message;
 use convoy_common::spec::JobSpec;
 use convoy_data::Fingerprint;
 use convoy_engine::numerics::NumericsClass;
@@ -71,6 +71,7 @@ pub(crate) use next_group::SwitchPlan;
 pub(crate) use progress::Progress;
 pub(crate) use restore::Checkpoint;
 
+use crate::failure::diagnose_panic;
 use crate::write_retry::WriteErrors;
 
 /// There is one command per membership change, so a longer backlog indicates a bug.
@@ -125,17 +126,17 @@ pub(crate) enum Event {
     /// shards.
     NotFinite(Box<convoy_replay::diagnosis::Diagnosis>),
     /// A fatal error.
-    Failed { reason: String },
+    Failed(Diagnostic),
     /// The user's code failed or broke a rule.
-    ScriptFailed { reason: String },
+    ScriptFailed(Diagnostic),
 }
 
 impl From<EngineError> for Event {
     fn from(error: EngineError) -> Self {
-        let reason = error.to_string();
+        let failure = convoy_engine::diagnose(&error, Code::WORKER_FAILED);
         match matches!(error, EngineError::Script(_)) {
-            true => Self::ScriptFailed { reason },
-            false => Self::Failed { reason },
+            true => Self::ScriptFailed(failure),
+            false => Self::Failed(failure),
         }
     }
 }
@@ -312,8 +313,7 @@ pub fn gpu_timeouts(step_timeout_s: u32) -> GpuTimeouts {
 /// Reports a panic of `body` as a failure, since most tch calls turn a GPU error into a panic.
 fn report_panic(sender: &EventSender, body: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
-        let reason = panic_message(&*panic);
-        sender.send(Event::Failed { reason });
+        sender.send(Event::Failed(diagnose_panic(&*panic)));
     }
 }
 

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{Manifest, OwnedTensor, Spool, StoredCheckpoint, TensorView, WeightsFile};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Phase, StepIndex};
-use convoy_common::spec::{ForkMismatch, ForkSpec, JobSpec, WeightsSource};
+use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
 use convoy_common::timeline::JobTimeline;
-use convoy_engine::{Engine, EngineError};
+use convoy_engine::{Engine, EngineError, diagnose};
 
 /// A committed checkpoint and its folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub(crate) struct Checkpoint {
 /// [`EngineError::Restore`] if the checkpoint is unreadable or does not match this job.
 pub(super) fn restore(checkpoint: &Checkpoint, engine: &mut dyn Engine) -> Result<(), EngineError> {
     let stored = StoredCheckpoint::open(&checkpoint.folder, &checkpoint.manifest)
-        .map_err(|error| EngineError::Restore(error.to_string()))?;
+        .map_err(|error| EngineError::Restore(diagnose(&error, Code::INVALID_CHECKPOINT)))?;
     // The empty prefix selects all tensors.
     engine.restore(stored.tensors("").collect())
 }
@@ -32,30 +33,42 @@ pub(super) fn restore_fork(
     spec: &JobSpec,
     timeline: JobTimeline,
     engine: &mut dyn Engine,
-) -> Result<(), ForkMismatch> {
+) -> Result<(), Diagnostic> {
     let Some(fork) = &spec.fork else {
         return Ok(());
     };
+    continue_parent(spec, fork, timeline, engine).map_err(|error| Diagnostic {
+        headline: fork.mismatch(error.headline).to_string(),
+        ..error
+    })
+}
+
+fn continue_parent(
+    spec: &JobSpec,
+    fork: &ForkSpec,
+    timeline: JobTimeline,
+    engine: &mut dyn Engine,
+) -> Result<(), Diagnostic> {
+    let invalid = |headline| Diagnostic::error(Code::INVALID_VALUE, headline);
     // `convoy fork` stores the parent's state in a file and names it as `model.init`.
-    let mismatch = |error: anyhow::Error| fork.mismatch(format!("{error:#}"));
     let Some(WeightsSource::File(path)) = &spec.model.init else {
-        return Err(
-            fork.mismatch("model.init must be the file that `convoy fork` wrote".to_owned())
-        );
+        return Err(invalid(
+            "model.init must be the file that `convoy fork` wrote",
+        ));
     };
-    restore_file(path, fork, engine).map_err(mismatch)?;
+    restore_file(path, fork, engine)
+        .map_err(|error| diagnose(error.as_ref(), Code::STATE_MISMATCH))?;
     let counts = engine.state_counts();
     let (samples, best) = (counts.accounting.samples, counts.best);
     if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
-        let key = spec.training.length_key();
-        let reason = format!("nothing is left to train: raise {key} or training.patience");
-        return Err(fork.mismatch(reason));
+        let hint = format!("raise {} or training.patience", spec.training.length_key());
+        return Err(invalid("nothing is left to train").hint(hint));
     }
     // `samples` counts the current epoch's samples, so 0 means that an epoch has just ended.
     if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
         // The checkpoint was written after the evaluation of a short last epoch.
-        let reason = "training can't continue from the end of a last epoch that was cut short; fork an earlier checkpoint with --step";
-        return Err(fork.mismatch(reason.to_owned()));
+        let headline = "training can't continue from the end of a last epoch that was cut short";
+        return Err(invalid(headline).hint("fork an earlier checkpoint with --step"));
     }
     Ok(())
 }

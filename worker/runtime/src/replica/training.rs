@@ -44,9 +44,15 @@ pub(super) enum Interruption {
     #[error(transparent)]
     Training(#[from] EngineError),
     #[error(transparent)]
-    Joining(#[from] JoinError),
+    Joining(Box<JoinError>),
     #[error(transparent)]
     Saving(#[from] SaveError),
+}
+
+impl From<JoinError> for Interruption {
+    fn from(error: JoinError) -> Self {
+        Self::Joining(Box::new(error))
+    }
 }
 
 impl Interruption {
@@ -64,7 +70,7 @@ impl From<Interruption> for Event {
     fn from(error: Interruption) -> Self {
         match error {
             Interruption::Training(error) => error.into(),
-            Interruption::Joining(error) => error.into(),
+            Interruption::Joining(error) => (*error).into(),
             Interruption::Saving(error) => error.into(),
         }
     }

@@ -4,6 +4,7 @@
 
 use std::ops::ControlFlow;
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::Rank;
 use convoy_membership::{Input, Output, Report};
 use convoy_proto::v1;
@@ -200,11 +201,11 @@ impl Worker<'_> {
                 ControlFlow::Continue(())
             }
             (manifest, Err(error)) => {
-                let reason = format!(
-                    "could not write the manifest of the checkpoint of step {}: {error}",
+                let failure = convoy_engine::diagnose(&error, Code::CHECKPOINT_WRITE);
+                ControlFlow::Break(ExitReason::Failed(failure.context(format_args!(
+                    "could not write the manifest of the checkpoint of step {}",
                     manifest.step
-                );
-                ControlFlow::Break(ExitReason::Failed { reason })
+                ))))
             }
         }
     }

@@ -76,7 +76,7 @@ impl Batches {
         }
         let batches = self.sources.get_mut(&(source, shards));
         Ok(batches
-            .with_context(|| Diagnostic::bug("the batch source is missing"))?
+            .ok_or_else(|| Diagnostic::bug("the batch source is missing"))?
             .as_mut())
     }
 

@@ -1,5 +1,6 @@
 //! Reports when a job does not fit its devices' memory, and suggests spec keys that make it fit.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::limits::MAX_GPUS_PER_WORKER;
 use convoy_common::memory::{DeviceMemory, MemoryShortage};
 use convoy_common::partition::MIN_SHARD_SAMPLES;
@@ -10,9 +11,25 @@ use super::{MemoryProfile, MemorySpec};
 /// Suggestions use at most this much of a device, leaving a margin for estimation errors.
 const MAX_USAGE_PERCENT: u64 = 90;
 
+/// A job needs more memory than a device has.
+pub(super) struct Shortage {
+    /// See [`MemoryShortage::is_certain`].
+    pub(super) is_certain: bool,
+    pub(super) error: Diagnostic,
+}
+
+impl From<Shortage> for MemoryShortage {
+    fn from(shortage: Shortage) -> Self {
+        Self {
+            is_certain: shortage.is_certain,
+            message: shortage.error.to_string(),
+        }
+    }
+}
+
 impl MemoryProfile<'_> {
     /// Returns `None` if the estimates in `devices` fit, or the device capacity is unknown.
-    pub(super) fn shortage(&self, devices: &[DeviceMemory]) -> Option<MemoryShortage> {
+    pub(super) fn shortage(&self, devices: &[DeviceMemory]) -> Option<Shortage> {
         let capacity = self.spec.memory.device_bytes?;
         let total = peak(devices)?;
         if total <= capacity {
@@ -34,13 +51,9 @@ impl MemoryProfile<'_> {
         let hint = self.hint(capacity);
         let hint =
             hint.unwrap_or_else(|| "use devices with more memory, or a smaller model".to_owned());
-        Some(MemoryShortage {
-            is_certain,
-            message: format!(
-                "{needed}, but the device has only {}; {hint}",
-                size(capacity)
-            ),
-        })
+        let headline = format!("{needed}, but the device has only {}", size(capacity));
+        let error = Diagnostic::error(Code::OUT_OF_MEMORY, headline).hint(hint);
+        Some(Shortage { is_certain, error })
     }
 
     /// Suggests the least intrusive settings that fit: first recomputation (same results), then

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::memory::DeviceMemory;
 use convoy_network::TensorRole;
 use convoy_step::buckets::RING_BUCKET_ELEMENTS;
@@ -128,11 +129,15 @@ impl Weights {
             activations.bytes_before(call)
         });
         if candidates.len() + 1 < memory.stages {
-            return Err(TrainingError::Memory(format!(
-                "the model can be split across at most {} of the {} GPUs requested: lower training.gpus_per_worker",
+            let headline = format!(
+                "the model can be split across at most {} of the {} GPUs requested",
                 candidates.len() + 1,
                 memory.stages
-            )));
+            );
+            let error = Diagnostic::error(Code::INVALID_VALUE, headline);
+            return Err(TrainingError::Memory(
+                error.hint("lower training.gpus_per_worker"),
+            ));
         }
         let divisor = if memory.recompute {
             RECOMPUTED_DIVISOR

@@ -85,9 +85,7 @@ fn expect_slice(event: Option<Event>) -> WrittenSlice {
 }
 
 fn filler() -> Event {
-    Event::Failed {
-        reason: "the queue is full".to_owned(),
-    }
+    Event::Failed(Diagnostic::bug("the queue is full"))
 }
 
 #[test]
@@ -191,7 +189,7 @@ fn checkpoint_is_skipped_during_a_write_but_the_final_one_waits() {
 
     let reader = std::thread::spawn(move || {
         let event = inbox.blocking_recv();
-        assert!(matches!(event, Some(Event::Failed { .. })), "{event:?}");
+        assert!(matches!(event, Some(Event::Failed(_))), "{event:?}");
         [
             expect_slice(inbox.blocking_recv()).step,
             expect_slice(inbox.blocking_recv()).step,

@@ -488,7 +488,7 @@ impl Worker {
             Event::Membership(next @ (Input::NextBuilt { .. } | Input::NextFailed { .. })) => {
                 self.next_groups.push(next);
             }
-            event @ (Event::Membership(_) | Event::Failed { .. } | Event::ScriptFailed { .. }) => {
+            event @ (Event::Membership(_) | Event::Failed(_) | Event::ScriptFailed(_)) => {
                 return Some(event);
             }
         }
@@ -508,8 +508,8 @@ impl Worker {
     fn wait_for_state(&mut self, attempt: Attempt) -> WorkerState {
         loop {
             let event = self.next_event();
-            if let Event::Failed { reason } = event {
-                panic!("{reason}");
+            if let Event::Failed(failure) = event {
+                panic!("{failure}");
             }
             if let Event::Membership(Input::WorkerState {
                 attempt: reported_attempt,
