@@ -13,7 +13,6 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs};
 
-use anyhow::Context;
 use convoy_cleanup::OpenFolder;
 use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
 use convoy_common::diagnostic::Diagnostic;
@@ -104,7 +103,7 @@ impl SupervisedCommand {
         let worker = &assignment.worker;
         let rendezvous = assignment.rendezvous.clone();
         let rendezvous = rendezvous
-            .with_context(|| Diagnostic::bug("the coordinator sent no rendezvous settings"))?;
+            .ok_or_else(|| Diagnostic::bug("the coordinator sent no rendezvous settings"))?;
         let mut plan = Plan {
             worker: worker.clone(),
             rendezvous,

@@ -64,6 +64,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
+use convoy_common::diagnostic::Diagnostic;
+use convoy_common::panics::panic_message;
 use convoy_output::eprint_line;
 use convoy_process::{
     ShutdownRequest, ShutdownSignal, Signal, SignalDebouncer, Spawner, die_with_parent,
@@ -76,7 +78,18 @@ use arguments::Arguments;
 use limits::Cgroups;
 use settings::Settings;
 
+/// The exit code of any Rust program whose main thread panics.
+const EXIT_PANIC: u8 = 101;
+
 fn main() -> ExitCode {
+    std::panic::catch_unwind(run_role).unwrap_or_else(|panic| {
+        let bug = Diagnostic::bug("the agent panicked").cause(panic_message(&*panic));
+        eprint_line(bug.render());
+        ExitCode::from(EXIT_PANIC)
+    })
+}
+
+fn run_role() -> ExitCode {
     let exit_of_other_role = convoy_sandbox::run_if_requested()
         .or_else(supervisor::run_if_requested)
         .or_else(reaper::run_if_requested);
@@ -86,7 +99,8 @@ fn main() -> ExitCode {
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprint_line(format_args!("convoy-agent: {error:#}"));
+            let diagnostic = Diagnostic::from_error(error.as_ref());
+            eprint_line(format_args!("convoy-agent: {diagnostic}"));
             convoy_documents::exit_code(&error)
         }
     }

@@ -93,7 +93,7 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
         _ => return None,
     };
     Some(result.unwrap_or_else(|error| {
-        eprint_line(format_args!("error: {error:#}"));
+        eprint_line(Diagnostic::from_error(error.as_ref()).render());
         ExitCode::FAILURE
     }))
 }
@@ -101,8 +101,9 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
 fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
     // Ask for SIGTERM if the agent dies. Unlike SIGKILL, it leaves time to end the ranks.
     die_with_parent(parent, Signal::TERM)?;
-    let plan: Plan = serde_json::from_str(plan)
-        .with_context(|| Diagnostic::bug("cannot parse the command's launch settings"))?;
+    let plan: Plan = serde_json::from_str(plan).map_err(|error| {
+        Diagnostic::bug("cannot parse the command's launch settings").cause(error)
+    })?;
     let report = match run_ranks(&plan, parent)? {
         Outcome::Succeeded => return Ok(ExitCode::SUCCESS),
         Outcome::Failed(report) => report,
@@ -124,7 +125,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     let command = spec
         .command
         .as_ref()
-        .with_context(|| Diagnostic::bug("the job spec has no command to run"))?;
+        .ok_or_else(|| Diagnostic::bug("the job spec has no command to run"))?;
     if success_markers::has_job_succeeded(plan) {
         eprint_line("convoy: the command has already succeeded, so it does not run again");
         return Ok(Outcome::Succeeded);

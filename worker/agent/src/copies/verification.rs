@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use convoy_checkpoint::{
     CheckpointError, Digest, SliceRecord, read_manifest, verify_slice, write_manifest,
 };
@@ -57,7 +57,7 @@ pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
 fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
     let checkpoint = copy
         .checkpoint
-        .with_context(|| Diagnostic::bug("the request does not specify a checkpoint"))?;
+        .ok_or_else(|| Diagnostic::bug("the request does not specify a checkpoint"))?;
     let folder = &PathBuf::from(&checkpoint.folder);
     let manifest = parse_manifest(checkpoint)?;
     // Prevent a deletion between verifying the slices and writing the manifest.

@@ -4,7 +4,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputKind, Repair, RepairSubject};
@@ -90,11 +89,11 @@ impl Inputs {
             RepairSubject::JobFiles { job, node } => {
                 let order = repair
                     .job_files
-                    .with_context(|| Diagnostic::bug("the copy request has no job spec"))?;
+                    .ok_or_else(|| Diagnostic::bug("the copy request has no job spec"))?;
                 let source = repair
                     .sources
                     .first()
-                    .with_context(|| Diagnostic::bug("the copy request has no source node"))?;
+                    .ok_or_else(|| Diagnostic::bug("the copy request has no source node"))?;
                 let report_cost = |measured| {
                     cost.get_or_init(|| measured);
                     self.changed.notify_one();

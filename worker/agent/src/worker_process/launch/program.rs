@@ -6,7 +6,6 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::ClusterEpoch;
@@ -71,7 +70,7 @@ impl Program {
         let code = staged
             .code
             .as_ref()
-            .with_context(|| Diagnostic::bug("the job's code was not copied to this node"))?;
+            .ok_or_else(|| Diagnostic::bug("the job's code was not copied to this node"))?;
         let executable = python.executable.clone();
         let supervised =
             SupervisedCommand::prepare(context, inputs, assignment, folders, code, executable)

@@ -5,7 +5,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::job_kind::JobKind;
@@ -64,10 +63,11 @@ impl JobPython {
             Err(error) => return Err(error),
         };
         if has_packages {
-            let code = staged
-                .code_files
-                .clone()
-                .with_context(|| Diagnostic::bug("the job's code was not copied to this node"));
+            let code = staged.code_files.clone().ok_or_else(|| {
+                anyhow::Error::new(Diagnostic::bug(
+                    "the job's code was not copied to this node",
+                ))
+            });
             let task = inputs.staging_task(&assignment.worker.job);
             let installation = Installation {
                 context,
