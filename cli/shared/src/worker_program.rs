@@ -5,6 +5,7 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::eprint_line;
 use convoy_process::sibling_binary;
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION, wheels};
@@ -36,10 +37,10 @@ impl WorkerProgram {
             "libtorch {VERSION} was not found. Download it now (544 MB, into {})? [Y/n]",
             folder.display()
         );
-        anyhow::ensure!(
-            confirm(&prompt),
-            "libtorch {VERSION} was not found: {SETUP_HINT}"
-        );
+        if !confirm(&prompt) {
+            let headline = format!("libtorch {VERSION} was not found");
+            anyhow::bail!(Diagnostic::error(Code::MISSING_PROGRAM, headline).hint(SETUP_HINT));
+        }
         fetch_libtorch(&folder)?;
         Self::find()
     }

@@ -30,7 +30,11 @@ const UNDEFINED_SYMBOL_PREFIX: &str = "undefined symbol: ";
 /// Precedes `UNDEFINED_SYMBOL_PREFIX`, or appears alone if the linker names no symbol.
 const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 
-/// The prefix of a worker's fatal error message (`worker/runtime/src/lib.rs`).
+/// The library that a CPU-only libtorch lacks. Workers load it themselves, and those of every build
+/// name this file if they can't.
+const CUDA_LIBRARY: &str = "libtorch_cuda.so";
+
+/// The start of an error in every build; see `Diagnostic::render`. Indented lines continue it.
 const ERROR_PREFIX: &str = "error: ";
 
 /// Why the worker binary, or the node's Python, failed its check.
@@ -49,18 +53,23 @@ pub(crate) enum CheckFailure {
     #[error("{reason}")]
     Failed {
         reason: String,
+        cause: Cause,
         last_lines: Vec<String>,
         log: PathBuf,
     },
 }
 
+/// What a check's output shows about its failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// On a GPU node, a CPU-only libtorch counts as missing.
+    MissingLibtorch,
+    Other,
+}
+
 impl CheckFailure {
-    /// Whether the check failed because libtorch is missing. On a GPU node, a CPU-only libtorch
-    /// counts as missing. This is recognised by the messages that `missing_library` writes.
     pub(crate) fn lacks_libtorch(&self) -> bool {
-        let is_missing =
-            |reason: &str| reason.ends_with(SETUP_HINT) || reason.contains("libtorch_cuda.so");
-        matches!(self, Self::Failed { reason, .. } if is_missing(reason))
+        matches!(self, Self::Failed { cause, .. } if *cause == Cause::MissingLibtorch)
     }
 }
 
@@ -170,9 +179,10 @@ async fn run_command(
         tracing::info!(answer = last_lines.last(), "the worker binary is ready");
         return Ok(());
     }
-    let reason = explain(program, &exit, &last_lines);
+    let (cause, reason) = explain(program, &exit, &last_lines);
     Err(CheckFailure::Failed {
         reason,
+        cause,
         last_lines,
         log: log.path,
     })
@@ -180,7 +190,7 @@ async fn run_command(
 
 /// Describes the failure in one sentence. Uses the first of these that the output contains: a
 /// missing library, a missing symbol, the worker's own error message, or the last non-empty line.
-fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> String {
+fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> (Cause, String) {
     let text_after = |text: &str| {
         let mut lines = last_lines.iter();
         lines.find_map(|line| Some(line.split_once(text)?.1))
@@ -192,39 +202,42 @@ fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> Str
     if let Some(detail) =
         text_after(UNDEFINED_SYMBOL_PREFIX).or_else(|| text_after(SYMBOL_LOOKUP_PREFIX))
     {
-        return version_mismatch(detail, program);
+        return (Cause::Other, version_mismatch(detail, program));
     }
-    let worker_error = last_lines
-        .iter()
-        .find_map(|line| line.strip_prefix(ERROR_PREFIX));
-    let last_non_empty_line = || {
-        last_lines
-            .iter()
-            .rev()
-            .find(|line| !line.trim().is_empty())
-            .map(String::as_str)
-    };
-    match worker_error.or_else(last_non_empty_line) {
-        Some(text) => text.to_owned(),
-        None => format!(
-            "{} {CHECK_FLAG} ended with {exit} and printed nothing",
-            program.display()
-        ),
+    let last_non_empty_line = || last_lines.iter().rfind(|line| !line.trim().is_empty());
+    match worker_error(last_lines).or_else(|| last_non_empty_line().cloned()) {
+        Some(text) if text.contains(CUDA_LIBRARY) => (Cause::MissingLibtorch, text),
+        Some(text) => (Cause::Other, text),
+        None => {
+            let program = program.display();
+            let reason = format!("{program} {CHECK_FLAG} ended with {exit} and printed nothing");
+            (Cause::Other, reason)
+        }
     }
 }
 
-fn missing_library(library: &str, program: &Path) -> String {
+/// The worker's error with its causes and hints, on one line.
+fn worker_error(last_lines: &[String]) -> Option<String> {
+    let mut lines = last_lines.iter();
+    let headline = lines.find_map(|line| line.strip_prefix(ERROR_PREFIX))?;
+    let details = lines.map_while(|line| line.strip_prefix("  "));
+    Some(Vec::from_iter([headline].into_iter().chain(details)).join("; "))
+}
+
+fn missing_library(library: &str, program: &Path) -> (Cause, String) {
     let is_libtorch = ["libtorch", "libc10", "libgomp"]
         .iter()
         .any(|start| library.starts_with(start));
     if is_libtorch {
-        format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {SETUP_HINT}")
-    } else {
-        format!(
-            "{} needs the library {library}, which is missing: install it, or add its folder to LD_LIBRARY_PATH",
-            program.display()
-        )
+        let missing = format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing)");
+        return (Cause::MissingLibtorch, format!("{missing}: {SETUP_HINT}"));
     }
+    let reason = format!(
+        "{} needs the library {library}, which is missing: install it, or add its folder to \
+         LD_LIBRARY_PATH",
+        program.display()
+    );
+    (Cause::Other, reason)
 }
 
 /// The message for libraries that loaded but lack the symbol in `detail`.
@@ -241,17 +254,28 @@ fn version_mismatch(detail: &str, program: &Path) -> String {
 mod tests {
     use super::*;
 
-    fn check(output: &str, expected: &str) {
+    fn explained(output: &str) -> (Cause, String) {
         let exit = ExitDescription {
             success: false,
             message: "exit code 1".to_owned(),
             status: None,
         };
         let lines: Vec<_> = output.lines().map(str::to_owned).collect();
-        assert_eq!(
-            explain(Path::new("/bin/convoy-worker"), &exit, &lines),
-            expected
-        );
+        explain(Path::new("/bin/convoy-worker"), &exit, &lines)
+    }
+
+    fn check(output: &str, expected: &str) {
+        assert_eq!(explained(output).1, expected);
+    }
+
+    #[test]
+    fn only_a_library_of_libtorch_counts_as_missing_libtorch() {
+        let linker = |library| format!("worker: {MISSING_LIBRARY_PREFIX}{library}: cannot open");
+        assert_eq!(explained(&linker("libc10.so")).0, Cause::MissingLibtorch);
+        assert_eq!(explained(&linker("libstdc++.so.6")).0, Cause::Other);
+        let cpu_only = "error: cannot find /lib/libtorch_cuda.so";
+        assert_eq!(explained(cpu_only).0, Cause::MissingLibtorch);
+        assert_eq!(explained("error: no GPU").0, Cause::Other);
     }
 
     #[test]
@@ -296,6 +320,7 @@ mod tests {
             "loading\nerror: libtorch 2.10.0 found, 2.11.0 needed\n\nnote",
             "libtorch 2.10.0 found, 2.11.0 needed",
         );
+        check("error: no GPU\n  hint: add one", "no GPU; hint: add one");
         check("a line\nthe last word\n \n", "the last word");
         check(
             "",

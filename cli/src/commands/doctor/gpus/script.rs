@@ -9,6 +9,7 @@ use convoy_cli::formatting::count;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_process::python::find_python;
 use convoy_session::{OUTPUT_VARIABLE, SANDBOX_ALL_VARIABLE};
+use nvml_wrapper::Nvml;
 use tokio::process::Command;
 
 use super::trial::{Trial, TrialOutput};
@@ -176,7 +177,7 @@ async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &s
         Err(error) => match missing_sandbox(trial) {
             Some(reason) => report.note(
                 "sandbox",
-                reason,
+                &format!("this node has no sandbox: {reason}"),
                 "a sandbox is only needed for non-admin users' scripts",
             ),
             None => report.problem("sandbox", &format!("{error:#}"), hint),
@@ -184,10 +185,20 @@ async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &s
     }
 }
 
-/// The agent's message if this machine can't build a sandbox.
-fn missing_sandbox(trial: &Trial) -> Option<&str> {
-    let mut lines = trial.logs().values().flat_map(|log| log.lines());
-    lines.find_map(|line| Some(&line[line.find("this node has no sandbox")?..]))
+/// Why this machine can't build a sandbox for the trial's workers, if it can't.
+fn missing_sandbox(trial: &Trial) -> Option<String> {
+    if trial.on_gpus() && uses_mig() {
+        return Some("the node's GPUs are MIG instances".to_owned());
+    }
+    let agent = convoy_process::sibling_binary("convoy-agent").ok()?;
+    let error = convoy_sandbox::check(&agent).err()?;
+    Some(format!("{error:#}"))
+}
+
+fn uses_mig() -> bool {
+    let list = std::env::var("CUDA_VISIBLE_DEVICES").ok();
+    let gpus = Nvml::init().and_then(|nvml| convoy_process::gpus::visible(&nvml, list.as_deref()));
+    gpus.is_ok_and(|gpus| gpus.iter().any(|gpu| gpu.index.is_none()))
 }
 
 fn size_and_batch(trial: &Trial) -> (Size, u32) {

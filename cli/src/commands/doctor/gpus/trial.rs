@@ -40,6 +40,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Grace period between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// A command's last lines of output hold its error, with the causes and the hints.
+const ERROR_LINES: usize = 6;
+
 /// The environment variable that makes NCCL log its transports and errors.
 const NCCL_DEBUG: &str = "NCCL_DEBUG";
 
@@ -222,9 +225,12 @@ std = [0.25]
         let file = |extension| self.folder().join(name).with_extension(extension);
         let Ok(result) = fs::read(file("json")) else {
             let log_text = fs::read_to_string(file("log")).unwrap_or_default();
-            let error = log_text.lines().rfind(|line| line.starts_with("error"));
-            let error = error.or(log_text.lines().last()).unwrap_or("no output");
-            return Err(anyhow!("convoy {name} failed: {error}"));
+            let lines = Vec::from_iter(log_text.lines());
+            let last_lines = match &lines[lines.len().saturating_sub(ERROR_LINES)..] {
+                [] => "no output".to_owned(),
+                last_lines => last_lines.join("\n"),
+            };
+            return Err(anyhow!("convoy {name} failed: {last_lines}"));
         };
         Ok(TrialOutput {
             result: serde_json::from_slice(&result)?,
