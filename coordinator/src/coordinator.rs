@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::listen::ExposedListenerError;
 use tokio::sync::oneshot;
 
@@ -44,29 +45,41 @@ enum ShutdownMode {
 /// Why a coordinator did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error(
-        "{address} is in use; stop the process that is using it, or choose another address with \
-         `convoy run --listen` or `listen` in the coordinator's configuration file"
-    )]
-    AddressInUse { address: SocketAddr },
+    #[error("{0}")]
+    AddressInUse(#[source] Diagnostic),
     /// The address would be open to unauthenticated peers.
     #[error(transparent)]
     Unprotected(#[from] ExposedListenerError),
     /// Listening failed for another reason.
-    #[error(
-        "can't listen on {address}: {source}; choose another address with `convoy run --listen` \
-         or `listen` in the coordinator's configuration file"
-    )]
-    Listen {
-        address: SocketAddr,
-        source: io::Error,
-    },
+    #[error("{0}")]
+    Listen(#[source] Diagnostic),
     /// The Raft replica failed to start.
     #[error(transparent)]
     Replication(#[from] ReplicationError),
     /// The thread or its runtime couldn't be created.
     #[error("can't start the coordinator's thread: {0}")]
     Thread(io::Error),
+    /// The thread panicked.
+    #[error("{0}")]
+    Bug(#[source] Diagnostic),
+}
+
+impl StartError {
+    fn from_listen_error(address: SocketAddr, error: &io::Error) -> Self {
+        let hint = "choose another address with `convoy run --listen` or `listen` in the \
+                    coordinator's configuration file";
+        if error.kind() == io::ErrorKind::AddrInUse {
+            let in_use = Diagnostic::error(Code::NETWORK_SETUP, format!("{address} is in use"));
+            let hint = format!("stop the process that is using it, or {hint}");
+            return Self::AddressInUse(in_use.hint(hint));
+        }
+        let failure = Diagnostic::error(Code::NETWORK_SETUP, format!("can't listen on {address}"));
+        Self::Listen(failure.cause(error).hint(hint))
+    }
+}
+
+fn thread_panicked() -> Diagnostic {
+    Diagnostic::bug("the coordinator's thread panicked")
 }
 
 impl Coordinator {
@@ -82,7 +95,7 @@ impl Coordinator {
             .name("coordinator".to_owned())
             .spawn(move || run(settings, started, shutdown_rx))
             .map_err(StartError::Thread)?;
-        let thread_exited = |_| StartError::Thread(io::Error::other("it exited during startup"));
+        let thread_exited = |_| StartError::Bug(thread_panicked());
         let address = start_result.await.map_err(thread_exited)??;
         Ok(Self {
             address,
@@ -114,7 +127,7 @@ impl Coordinator {
         let _ = self.shutdown.send(mode);
         let joined = tokio::task::spawn_blocking(move || self.thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
-            tracing::error!("the coordinator's thread panicked");
+            tracing::error!("{}", thread_panicked());
         }
     }
 }

@@ -9,6 +9,7 @@ use clap::Parser;
 use convoy_access::Access;
 use convoy_access::tls::Authority;
 use convoy_common::config::CoordinatorConfig;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, backup, recovery};
 use convoy_process::listen_for_shutdown;
 use convoy_telemetry::LogTarget;
@@ -44,10 +45,13 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse()) {
+    let arguments = Arguments::parse();
+    let result = std::panic::catch_unwind(|| run(&arguments))
+        .unwrap_or_else(|_| Err(Diagnostic::bug("the coordinator panicked").into()));
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            convoy_output::eprint_line(format_args!("error: {error:#}"));
+            convoy_output::eprint_line(Diagnostic::from_error(error.as_ref()).render());
             convoy_documents::exit_code(&error)
         }
     }

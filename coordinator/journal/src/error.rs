@@ -157,7 +157,10 @@ pub enum JournalError {
     },
     /// The call would have violated the log's invariants, which is a bug in the caller. Nothing was
     /// changed.
-    #[error("internal error: {file}: {reason}; nothing was written")]
+    #[error(
+        "internal error: {file}: {reason}; nothing was written; this is a bug in Convoy, please \
+         report it with this message"
+    )]
     Misuse { file: String, reason: String },
 }
 

@@ -207,13 +207,7 @@ async fn listen(
 ) -> Result<(TcpListener, SocketAddr, Acceptor), StartError> {
     let requested = settings.listen;
     settings.access.check_listen(requested.ip())?;
-    let listen_error = |source: io::Error| match source.kind() == io::ErrorKind::AddrInUse {
-        true => StartError::AddressInUse { address: requested },
-        false => StartError::Listen {
-            address: requested,
-            source,
-        },
-    };
+    let listen_error = |error: io::Error| StartError::from_listen_error(requested, &error);
     let listener = bind(requested).map_err(listen_error)?;
     let address = listener.local_addr().map_err(listen_error)?;
     let acceptor = Acceptor::new(&settings.access, Protocols::Http1And2);

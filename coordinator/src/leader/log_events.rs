@@ -1,6 +1,7 @@
 //! Handles the events of the replicated log: applies committed commands, updates the leader's
 //! volatile state, and passes each proposal's result to its waiter.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_consensus::ProposalError;
 use convoy_state_machine::command::{CommandImpact, Resize};
@@ -117,7 +118,8 @@ impl<L: Log> Leader<L> {
         let command = &envelope.command;
         if let Err(too_old) = self.cluster.check_build(command) {
             // Skipping the command would make this replica diverge.
-            self.failure.fail(&too_old.to_string());
+            self.failure
+                .fail(&Diagnostic::error(Code::OLD_VERSION, too_old));
             panic!("{too_old}");
         }
         tracing::debug!(?command, "applies");

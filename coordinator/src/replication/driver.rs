@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_consensus::{FatalError, Output, Role};
 use convoy_journal::{RealDisk, SnapshotMeta, Snapshots};
 use convoy_state_machine::Cluster;
@@ -39,7 +40,7 @@ impl Driver {
     /// Runs until it is asked to stop or the replica fails.
     pub(super) async fn run(mut self) {
         if let Err(StopReason::Failed(reason)) = self.serve().await {
-            self.failure.fail(&reason);
+            self.failure.fail(&Diagnostic::error(Code::OTHER, reason));
         }
     }
 

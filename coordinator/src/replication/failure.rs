@@ -35,22 +35,23 @@ impl FatalErrorHandler {
         tokio::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 let bug = Diagnostic::bug(format!("the coordinator's {task_name} panicked"));
-                fatal_error_handler.fail(&bug.to_string());
+                fatal_error_handler.fail(&bug);
             }
         })
     }
 
-    /// Logs `reason`, then aborts or notifies the listener.
-    pub(crate) fn fail(&self, reason: &str) {
+    /// Logs `failure`, then aborts or notifies the listener.
+    pub(crate) fn fail(&self, failure: &Diagnostic) {
+        let reason = failure.to_string();
         tracing::error!(reason, "this coordinator is stopping after a fatal error");
         match self {
             Self::Abort => {
-                convoy_output::eprint_line(format_args!("error: {reason}"));
+                convoy_output::eprint_line(failure.render());
                 std::process::abort();
             }
             Self::Notify(sender) => {
                 // The listener may be gone.
-                let _ = sender.send(reason.to_owned());
+                let _ = sender.send(reason);
             }
         }
     }
@@ -71,5 +72,6 @@ mod tests {
             reason.contains("coordinator's leader loop panicked"),
             "{reason}"
         );
+        assert!(reason.contains("a bug in Convoy"), "{reason}");
     }
 }
