@@ -10,6 +10,7 @@ mod reply;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, Position, Rank, ReplicaId, StepIndex, WorkerId, WorkerRef,
 };
@@ -316,13 +317,9 @@ pub(crate) enum WorkerReport {
         generation: Generation,
         position: Position,
     },
-    Failed {
-        reason: String,
-    },
+    Failed(Diagnostic),
     /// The job's own code raised an exception or broke a rule.
-    ScriptFailed {
-        reason: String,
-    },
+    ScriptFailed(Diagnostic),
 }
 
 #[derive(Clone, Debug)]

@@ -134,7 +134,7 @@ impl LiveJob {
     }
 
     fn decide_training(&mut self, cx: &mut JobContext<'_>) {
-        if let Some(command) = enforce_time_limit(cx.job, cx.proposals.unix_ms()) {
+        if let Some(command) = enforce_time_limit(cx.cluster, cx.job, cx.proposals.unix_ms()) {
             return cx.propose_decision(command);
         }
 
@@ -170,10 +170,10 @@ impl LiveJob {
         let overdue = match cx.job.phase {
             JobPhase::Forming => {
                 let late = self.late_workers(cx);
-                late.or_else(|| self.overdue_attempt(cx).map(Cause::CoordinatorDecision))
+                late.or_else(|| self.overdue_failure(cx).map(Cause::CoordinatorDecision))
             }
             JobPhase::Training => self
-                .final_checkpoint_timeout_reason(cx)
+                .final_checkpoint_timeout(cx)
                 .map(Cause::CoordinatorDecision),
             JobPhase::Waiting
             | JobPhase::Finished { .. }
@@ -195,12 +195,9 @@ impl LiveJob {
             settle_ms: ms(cx.timings.settle_time),
             symptom_ms: ms(cx.timings.symptom_timeout),
         };
-        let reason = self.evidence.verdict(cx.job, grace_periods, cx.now)?;
-        let retry = self.retry_elsewhere(cx, &reason);
-        Some(retry.unwrap_or_else(|| Command::FailJob {
-            job: cx.job.id.clone(),
-            reason,
-        }))
+        let failure = self.evidence.verdict(cx.job, grace_periods, cx.now)?;
+        let retry = self.retry_elsewhere(cx, &failure.to_string());
+        Some(retry.unwrap_or_else(|| cx.fail_command(failure)))
     }
 
     /// Records a fault, unless the job has ended.
@@ -208,7 +205,7 @@ impl LiveJob {
         if cx.job.phase.is_over() {
             return;
         }
-        let fault = cause.describe(cx.job);
+        let fault = cause.diagnostic(cx.job).to_string();
         tracing::warn!(job = %cx.job.id, fault = fault.as_str(), "recorded a fault; the job will fail unless it recovers or is retried on other nodes");
         self.evidence.record(cause, cx.now);
         cx.request_round();
@@ -283,11 +280,10 @@ impl LiveJob {
         }
         let previous = self.last_rejection.replace(rejection.clone());
         if previous.as_ref() == Some(rejection) {
-            let text = Diagnostic::bug(format!(
+            let bug = Diagnostic::bug(format!(
                 "the coordinator's update to the job was refused twice: {rejection}"
-            ))
-            .to_string();
-            self.record_fault(cx, Cause::CoordinatorDecision(text));
+            ));
+            self.record_fault(cx, Cause::CoordinatorDecision(bug));
         }
     }
 
@@ -350,9 +346,10 @@ impl LiveJob {
             write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
-            // This field and the next come from other parts of the leader, and are not known here.
+            // This field and the next two come from other parts of the leader.
             warnings: &[],
             uploaded: None,
+            is_single_run: false,
             plan,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),

@@ -37,6 +37,7 @@ mod switch;
 mod uploads;
 
 use convoy_common::ids::{Attempt, Generation, WorkerId};
+use convoy_common::released_text;
 use convoy_consensus::MembershipChange;
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::command::AgentRef;
@@ -296,7 +297,11 @@ fn replaced_worker_session_is_closed_and_its_reports_are_ignored() {
         Some(LeaderError::Replaced { .. })
     ));
     let reason = "said by a zombie".to_owned();
-    fixture.report_in_session(1, old, WorkerReport::Failed { reason });
+    fixture.report_in_session(
+        1,
+        old,
+        WorkerReport::Failed(released_text::failure(&reason)),
+    );
     fixture.detach_session(1, old, "its connection ended");
     fixture.advance_ms(10_000, &[0, 1]);
     assert_eq!(fixture.phase(), JobPhase::Training);
@@ -491,12 +496,7 @@ fn workers_of_an_ended_job_are_terminated_after_a_grace_period() {
     };
     fixture.report(0, broken_report(unrelated_attempt));
     assert_eq!(fixture.phase(), JobPhase::Forming, "it counts for nothing");
-    fixture.report(
-        0,
-        WorkerReport::Failed {
-            reason: "no memory".to_owned(),
-        },
-    );
+    fixture.report(0, WorkerReport::Failed(released_text::failure("no memory")));
     fixture.assert_failed_with(&["no memory"]);
     fixture.take_agent_directives();
     fixture.advance_ms(9_000, &[0, 1]);

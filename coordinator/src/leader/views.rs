@@ -210,6 +210,7 @@ impl<L: Log> Leader<L> {
             |live| {
                 let progress = live.progress.or(committed_progress);
                 read(LiveState {
+                    is_single_run: self.is_single_run,
                     progress,
                     warnings,
                     uploaded: self.newest_uploaded(job),

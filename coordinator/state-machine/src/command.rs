@@ -7,6 +7,7 @@
 //! *numerics class* identifies the hardware and software that determine its exact results.
 
 mod envelope;
+mod failure;
 mod fence;
 mod formation;
 mod found_checkpoint;
@@ -18,6 +19,7 @@ mod since;
 mod subject;
 
 use convoy_common::accounts::AccountChange;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, UserName, WorkerId,
     WorkerRef,
@@ -288,6 +290,9 @@ pub enum Command {
         job: JobId,
         /// The first line is a one-sentence summary.
         reason: String,
+        /// `reason` in its parts. `None` before cluster version 8.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        diagnostic: Option<Box<Diagnostic>>,
     },
     /// Changes users, join tokens or revocations.
     ChangeAccounts(AccountChange),

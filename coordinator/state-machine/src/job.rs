@@ -19,6 +19,7 @@ mod worker;
 use std::collections::BTreeMap;
 
 use convoy_common::accounts::Actor;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::inputs::Pins;
@@ -79,6 +80,10 @@ pub struct Job {
     #[serde(rename = "standing")]
     pub scheduling: SchedulingState,
     pub phase: JobPhase,
+    /// The reason of [`JobPhase::Failed`] in its parts. It is `None` in other phases, and if the
+    /// job failed before cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<Diagnostic>>,
     /// The reason, if the job was paused. Its workers then save the state and leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,

@@ -20,6 +20,7 @@ pub mod codec;
 pub mod command;
 pub mod curve;
 pub mod event;
+pub mod failure;
 pub mod goodput;
 pub mod hardware;
 pub mod history;

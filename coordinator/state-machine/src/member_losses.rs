@@ -11,8 +11,10 @@
 //!
 //! For example, if generations 4, 5 and 6 all start at step 100 and lose a member, the count is 3.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, JobId, StepIndex, WorkerRef};
+use convoy_common::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::job::Job;
@@ -121,37 +123,48 @@ impl Job {
 impl MemberLosses {
     /// Why `job` fails, if it ran out of memory too often.
     #[must_use]
-    pub fn memory_failure(&self, job: &Job) -> Option<String> {
+    pub fn memory_failure(&self, job: &Job) -> Option<Diagnostic> {
         let (_, limit) = self.last_out_of_memory?;
         let (times, last) = (self.out_of_memory, &self.last);
         (times >= MAX_OUT_OF_MEMORY_LOSSES).then(|| {
-            format!(
+            let headline = format!(
                 "workers ran out of memory {times} times without new progress after step {}, most \
-                 recently {last}; {}",
-                self.furthest,
-                memory_hint(job, limit)
-            )
+                 recently {last}",
+                self.furthest
+            );
+            let hints = memory_hints(job, ExitCause::OutOfMemory(limit));
+            Diagnostic::error(Code::OUT_OF_MEMORY, headline).hints(hints)
         })
     }
 
     /// Why `job` fails, if it lost members too often, for whatever cause.
     #[must_use]
-    pub fn failure(&self, job: &JobId) -> Option<String> {
+    pub fn failure(&self, job: &JobId) -> Option<Diagnostic> {
         let (times, last) = (self.count, &self.last);
         (times >= MAX_MEMBER_LOSSES).then(|| {
-            format!(
+            let headline = format!(
                 "workers were lost {times} times without new progress after step {}, most recently \
-                 {last}. Stop whatever is killing them, such as a scheduler or an out-of-memory \
-                 daemon, then resume job {job}. If the nodes are short-lived, resubmit the job \
-                 with a lower checkpoints.every_steps",
+                 {last}",
                 self.furthest
-            )
+            );
+            Diagnostic::error(Code::NODE_LOST, headline)
+                .hint(format!(
+                    "stop whatever is killing them, such as a scheduler or an out-of-memory \
+                     daemon, then resume job {job}"
+                ))
+                .hint(
+                    "if the nodes are short-lived, resubmit the job with a lower \
+                     checkpoints.every_steps",
+                )
         })
     }
 }
 
-/// Advice for a job whose workers reach this memory limit.
-fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
+/// Advice for a job whose worker ran out of memory. Empty for other causes.
+pub(crate) fn memory_hints(job: &Job, cause: ExitCause) -> Vec<String> {
+    let Some(limit) = cause.memory_limit() else {
+        return Vec::new();
+    };
     let remedy = match limit {
         MemoryLimit::Kernel => {
             "raise the memory limit of the node, container or batch job, or run fewer workers there"
@@ -161,25 +174,19 @@ fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
         MemoryLimit::Gpu => "stop other processes on the GPU, or use a GPU with more memory",
     };
     // A job that never trained has nothing to resume.
-    let next_step = match job.generations.is_empty() {
-        true => "start the job again".to_owned(),
-        false => format!("resume job {}", job.id),
+    let remedy = match job.generations.is_empty() {
+        true => format!("{remedy}, then start the job again"),
+        false => format!("{remedy}, then resume job {}", job.id),
     };
-    if job.runs_script() {
-        return format!(
-            "{remedy}, then {next_step}. Or start a new job with a higher training.data_shards, \
-             or a lower training.global_batch or training.data_threads"
-        );
+    // Until a job has trained, only its spec shows that it has a script.
+    let spec = JobSpec::from_json(job.spec.json());
+    if job.runs_script() || spec.is_ok_and(|spec| spec.python.is_some()) {
+        let smaller = "or start a new job with a higher training.data_shards, or a lower \
+                       training.global_batch or training.data_threads";
+        return vec![remedy, smaller.to_owned()];
     }
-    format!(
-        "{remedy}, then {next_step}. Or start a new job with training.recompute = true, a higher \
-         training.data_shards or a lower training.global_batch. `convoy validate --device-memory \
-         GB` suggests settings that fit"
-    )
-}
-
-/// The hint to append to an exit message if the worker ran out of memory; otherwise empty.
-pub(crate) fn hint_suffix(job: &Job, cause: ExitCause) -> String {
-    let hint = cause.memory_limit().map(|limit| memory_hint(job, limit));
-    hint.map_or_else(String::new, |hint| format!("; {hint}"))
+    let smaller = "or start a new job with training.recompute = true, a higher \
+                   training.data_shards or a lower training.global_batch";
+    let suggestions = "`convoy validate --device-memory GB` suggests settings that fit";
+    vec![remedy, smaller.to_owned(), suggestions.to_owned()]
 }

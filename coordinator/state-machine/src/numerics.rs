@@ -4,6 +4,7 @@
 use std::fmt;
 
 use convoy_common::ids::{NodeId, StepIndex};
+use convoy_common::released_text;
 use convoy_common::script::ScriptFingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -42,18 +43,17 @@ impl NumericsClass {
         self.canary == other.canary
     }
 
-    /// Whether the worker computes on a GPU. Older workers don't report this, but their description
-    /// names an instruction set only on CPUs.
+    /// Whether the worker computes on a GPU. Older workers show this only in their description.
     #[must_use]
     pub fn is_on_gpu(&self) -> bool {
         self.on_gpu
-            .unwrap_or_else(|| !self.declared.contains("instruction set"))
+            .unwrap_or_else(|| released_text::is_gpu_class(&self.declared))
     }
 
     /// Whether the worker runs a Python script.
     #[must_use]
     pub fn is_script(&self) -> bool {
-        self.declared.starts_with("Python ")
+        self.script.is_some() || released_text::is_script_class(&self.declared)
     }
 
     /// Describes this class and `other`, joined by `conjunction`. Of a script's many packages, only
@@ -141,14 +141,8 @@ impl NodeExclusion {
     /// Whether the node is healthy, but of another hardware kind than the job.
     #[must_use]
     pub fn is_kind_mismatch(&self) -> bool {
-        self.numerics.is_some() || is_legacy_kind_mismatch(&self.reason)
+        self.numerics.is_some() || released_text::is_kind_mismatch(&self.reason)
     }
-}
-
-/// Do not change: before cluster version 5, only this text distinguished another hardware kind from
-/// a faulty node.
-pub(crate) fn is_legacy_kind_mismatch(reason: &str) -> bool {
-    reason.contains(" computes other bits than its members: ")
 }
 
 impl Job {

@@ -7,11 +7,13 @@
 //! a job that takes its nodes down. A start that is ended by a pause, drain or resize counts as
 //! neither.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerId;
 
+use crate::failure;
 use crate::job::{AssignedWorker, Job, WorkerProcess};
 use crate::limits::MAX_MEMBER_LOSSES;
-use crate::member_losses::hint_suffix;
+use crate::member_losses::memory_hints;
 
 /// How often a worker is started again after failed starts, unless other workers keep its job
 /// training.
@@ -58,7 +60,7 @@ impl Job {
 
 /// The job's failure reason if it has no workers left, and each has reached a limit on its starts.
 #[must_use]
-pub fn startup_failure(job: &Job) -> Option<String> {
+pub fn startup_failure(job: &Job) -> Option<Diagnostic> {
     if job.paused.is_some() || job.live_workers().next().is_some() {
         return None;
     }
@@ -75,33 +77,35 @@ pub fn startup_failure(job: &Job) -> Option<String> {
         return interruption_failure(job, *id);
     }
     let description = last.exit_reason().unwrap_or_default();
-    let hint = match &last.process {
-        WorkerProcess::Ended(exit_report) if job.runs_script() => {
-            let traceback = exit_report.last_lines.join("\n  ");
-            format!("{}\n  {traceback}", hint_suffix(job, exit_report.cause()))
-        }
-        WorkerProcess::Ended(exit_report) => hint_suffix(job, exit_report.cause()),
-        WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
-            String::new()
-        }
-    };
-    Some(format!(
-        "no worker could join the job: each exited {} times in a row while starting; last error from worker {id} on node {}: {description}{hint}",
+    let text = format!(
+        "no worker could join the job: each exited {} times in a row while starting; last error \
+         from worker {id} on node {}: {description}",
         job.failed_starts_after(*id),
         last.node
-    ))
+    );
+    let WorkerProcess::Ended(exit_report) = &last.process else {
+        return Some(failure::from_text(Code::WORKER_FAILED, &text));
+    };
+    let failure = failure::from_text(failure::code_of_exit(exit_report), &text)
+        .hints(memory_hints(job, exit_report.cause()));
+    Some(match job.runs_script() {
+        true => failure::with_last_lines(failure, exit_report),
+        false => failure,
+    })
 }
 
 /// The job's failure reason if this worker has reached [`MAX_INTERRUPTED_STARTS`].
 #[must_use]
-pub fn interruption_failure(job: &Job, id: WorkerId) -> Option<String> {
+pub fn interruption_failure(job: &Job, id: WorkerId) -> Option<Diagnostic> {
     let times = job.interrupted_starts_after(id);
     let node = &job.workers.get(&id)?.node;
     (times >= MAX_INTERRUPTED_STARTS).then(|| {
-        format!(
-            "worker {id} lost its node {times} times while starting (most recently node {node}); \
-             check whether loading the job uses up the nodes' memory, then run `convoy resume {}`",
+        let headline = format!(
+            "worker {id} lost its node {times} times while starting (most recently node {node})"
+        );
+        Diagnostic::error(Code::NODE_LOST, headline).hint(format!(
+            "check whether loading the job uses up the nodes' memory, then run `convoy resume {}`",
             job.id
-        )
+        ))
     })
 }

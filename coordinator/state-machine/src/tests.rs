@@ -9,6 +9,7 @@ mod codec;
 mod command_fixtures;
 mod command_restarts;
 mod continuations;
+mod diagnostics;
 mod elastic;
 mod fences;
 mod file_copies;

@@ -198,6 +198,8 @@ impl ClusterVersion {
     pub const HANG_COUNTS: Self = Self(8);
     /// A change of a node's usable slots is an event of its own.
     pub const SLOT_EVENTS: Self = Self(8);
+    /// A failed job records its diagnostic beside the text of its reason.
+    pub const FAILURE_DIAGNOSTICS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

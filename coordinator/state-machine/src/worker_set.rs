@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_common::units::id_ranges;
@@ -63,14 +64,16 @@ impl WorkerSet {
 /// worker is not replaced, because its replacement would again use up what other jobs on the node
 /// need.
 #[must_use]
-pub fn limit_failure(job: &Job) -> Option<String> {
+pub fn limit_failure(job: &Job) -> Option<Diagnostic> {
     job.current_workers().find_map(|(id, worker)| {
         let WorkerProcess::Ended(exit_report) = &worker.process else {
             return None;
         };
         let (node, description) = (&worker.node, &exit_report.description);
-        (exit_report.cause() == ExitCause::OverLimit)
-            .then(|| format!("worker {id} on node {node} was stopped: {description}"))
+        (exit_report.cause() == ExitCause::OverLimit).then(|| {
+            let headline = format!("worker {id} on node {node} was stopped: {description}");
+            Diagnostic::error(Code::LIMIT_REACHED, headline)
+        })
     })
 }
 

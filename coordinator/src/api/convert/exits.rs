@@ -1,15 +1,18 @@
-//! Parses an agent's report that a worker process has started or exited.
+//! Parses an agent's report that a worker process has started or exited, and a worker's report of
+//! its own failure.
 
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::owner::OwnerToken;
+use convoy_common::released_text;
 use convoy_proto::v1;
 use convoy_state_machine::job::ExitReport;
 use convoy_wire::command::{parse_port, parse_rank_failure};
+use convoy_wire::diagnostic::parse_diagnostic;
 use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
 
-use crate::leader::{AgentReport, WorkerExit};
+use crate::leader::{AgentReport, WorkerExit, WorkerReport};
 
 pub(super) fn parse_started(wire: v1::WorkerStarted) -> Result<AgentReport, Status> {
     Ok(AgentReport::Started {
@@ -52,4 +55,41 @@ fn parse_exit(wire: v1::WorkerExited) -> Result<WorkerExit, Status> {
             rank_failure: wire.rank_failure.map(parse_rank_failure),
         },
     })
+}
+
+/// Released workers send only text.
+pub(super) fn worker_failed(wire: v1::WorkerFailed) -> WorkerReport {
+    let failure = match wire.diagnostic {
+        Some(diagnostic) => parse_diagnostic(*diagnostic),
+        None => released_text::failure(&wire.reason),
+    };
+    match wire.is_script_fault {
+        true => WorkerReport::ScriptFailed(failure),
+        false => WorkerReport::Failed(failure),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::diagnostic::{Code, Diagnostic};
+    use convoy_wire::diagnostic::diagnostic;
+
+    use super::*;
+
+    #[test]
+    fn failure_gets_its_code_from_the_text_only_if_the_worker_sends_none() {
+        let code = |sent: Option<Diagnostic>| {
+            let WorkerReport::ScriptFailed(failure) = worker_failed(v1::WorkerFailed {
+                reason: "the script raised ModuleNotFoundError\nTraceback".to_owned(),
+                is_script_fault: true,
+                diagnostic: sent.map(|sent| Box::new(diagnostic(&sent))),
+            }) else {
+                panic!("the script is not blamed");
+            };
+            failure.code
+        };
+        assert_eq!(code(None), Code::SCRIPT_EXCEPTION);
+        let sent = Diagnostic::error(Code::MISSING_MODULE, "no timm");
+        assert_eq!(code(Some(sent)), Code::MISSING_MODULE);
+    }
 }

@@ -19,7 +19,7 @@ use convoy_wire::{self as common_wire};
 use tonic::Status;
 
 use super::progress::parse_progress;
-use super::{chaos, copies, inputs, load, logs, numerics, recovery, sizes, switch};
+use super::{chaos, copies, exits, inputs, load, logs, numerics, recovery, sizes, switch};
 use crate::api::callers;
 use crate::leader::{
     Activity, AgentHello, AgentReport, BreakReport, SliceWritten, Submission, WorkerHello,
@@ -236,12 +236,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
         FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
         FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
         FromWorker::Left(left) => WorkerReport::Switch(switch::left(&left)?),
-        FromWorker::Failed(failed) if failed.is_script_fault => WorkerReport::ScriptFailed {
-            reason: failed.reason,
-        },
-        FromWorker::Failed(failed) => WorkerReport::Failed {
-            reason: failed.reason,
-        },
+        FromWorker::Failed(failed) => exits::worker_failed(failed),
     })
 }
 

@@ -109,6 +109,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         owner: super::accounts::user(job.owner.as_ref()),
         state: job_state(job.phase).into(),
         reason: job.reason,
+        reason_code: job.reason_code.to_string(),
         warnings: job.warnings,
         has_lost_checkpoints: job.has_lost_checkpoints,
         workers_wanted: job.max_workers,

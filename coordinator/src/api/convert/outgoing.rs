@@ -174,6 +174,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     // marked as the best.
     let is_ranked = view.evaluations.iter().any(|entry| entry.samples > 0);
     let best = best_checkpoint(&view.checkpoints, &view.evaluations).filter(|_| is_ranked);
+    let excluded_nodes = view.excluded_nodes.iter();
     v1::JobView {
         job_id: view.id.to_string(),
         name: view.name.clone(),
@@ -197,11 +198,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         term: numbered.term,
         annotations: view.annotations.clone(),
         goodput: view.goodput.as_ref().map(goodput),
-        barred_nodes: view
-            .excluded_nodes
-            .iter()
-            .map(numerics::excluded_node)
-            .collect(),
+        barred_nodes: excluded_nodes.map(numerics::excluded_node).collect(),
         repeated_breaks: view.repeated_breaks.clone(),
         rollback_reason: view.rollback_reason.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),

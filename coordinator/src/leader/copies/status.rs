@@ -2,8 +2,8 @@
 //! draining node can be removed without losing data. A *shortfall* is a checkpoint that has fewer
 //! copies than it should.
 
-use convoy_common::bucket::{UPLOAD_DELAY_WARNING, UPLOAD_WARNING};
 use convoy_common::ids::{NodeId, StepIndex};
+use convoy_common::released_text::{UPLOAD_DELAY_MARKER, UPLOAD_FAILURE_MARKER};
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::lost_copies::{CheckpointList, MAX_COUNTED_CHECKPOINTS};
@@ -21,10 +21,10 @@ impl<L: Log> Leader<L> {
     /// Warns of failing or delayed uploads to the job's bucket, or else of failing downloads.
     pub(in crate::leader) fn bucket_warning(&self, job: &Job) -> Option<String> {
         if let Some(problem) = self.copies.uploads.problem(job) {
-            return Some(format!("{UPLOAD_WARNING}: {problem}"));
+            return Some(format!("{UPLOAD_FAILURE_MARKER}: {problem}"));
         }
         if let Some(delay) = self.copies.uploads.delay(job) {
-            return Some(format!("{UPLOAD_DELAY_WARNING}: {delay}"));
+            return Some(format!("{UPLOAD_DELAY_MARKER}: {delay}"));
         }
         let mut inherited = job
             .checkpoints

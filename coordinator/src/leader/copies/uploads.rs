@@ -16,6 +16,7 @@ use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_note};
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
 use convoy_common::inputs::Pins;
 use convoy_common::owner::JobOwner;
+use convoy_common::released_text::{self, MISSING_UPLOADS_MARKER};
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
@@ -24,9 +25,6 @@ use convoy_state_machine::time::MonotonicTime;
 use self::related_jobs::RelatedJobs;
 use crate::leader::planner::Planner;
 use crate::leader::sessions::{SessionId, Sessions};
-
-/// Appears in the note of a job whose bucket still lacks some of its older checkpoints.
-const WITHOUT_STEPS: &str = ", still without steps";
 
 /// How long agents get to connect to a new leader, such as that of a resumed run.
 const RECONNECT_GRACE_MS: u64 = 10_000;
@@ -135,7 +133,7 @@ fn contains(steps: &Steps, (generation, step): (Generation, StepIndex)) -> bool 
 /// Whether the job has ended and has nothing left to upload.
 fn is_settled(job: &Job) -> bool {
     let noted = job.annotations.get(UPLOADED_ANNOTATION);
-    let noted = noted.filter(|noted| !noted.contains(WITHOUT_STEPS));
+    let noted = noted.filter(|noted| !released_text::lacks_uploads(noted));
     let is_noted = |note: String| noted.is_some_and(|noted| noted.ends_with(&note));
     job.phase.is_over() && Summary::new(job).note().is_none_or(is_noted)
 }
@@ -206,7 +204,9 @@ impl BucketState {
         match absent.last().copied() {
             None => Some(format!("{address}{note}")),
             last if last == summary.kept.keys().next_back() => None,
-            Some(_) => Some(format!("{address}{WITHOUT_STEPS} {absent:?},{note}")),
+            Some(_) => Some(format!(
+                "{address}{MISSING_UPLOADS_MARKER} {absent:?},{note}"
+            )),
         }
     }
 

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, WorkerId, WorkerRef};
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::Formation;
+use convoy_state_machine::failure;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::{
     Candidate, FormationAttempt, FormationError, FormationInput, FormationStep, HistorySummary,
@@ -86,7 +88,7 @@ impl Attempts {
 impl LiveJob {
     /// Explains why the current attempt is overdue. Returns `None` until it is overdue and the
     /// stack traces of the unresponsive workers have been collected.
-    pub(super) fn overdue_attempt(&mut self, cx: &mut JobContext<'_>) -> Option<String> {
+    fn overdue_attempt(&mut self, cx: &mut JobContext<'_>) -> Option<String> {
         let current = self.attempts.current()?;
         let overdue = current.overdue(ms(cx.timings.forming_timeout), cx.now)?;
         let reason = overdue.to_string();
@@ -96,6 +98,12 @@ impl LiveJob {
         let unresponsive = self.attempts.unresponsive();
         // `locate` asks the workers for their stacks, and returns `None` until they have arrived.
         Some(self.locate(cx, &unresponsive)?.explain(&reason, ""))
+    }
+
+    /// Like [`Self::overdue_attempt`], for a job that fails because of it.
+    pub(super) fn overdue_failure(&mut self, cx: &mut JobContext<'_>) -> Option<Diagnostic> {
+        let reason = self.overdue_attempt(cx)?;
+        Some(failure::from_text(Code::GROUP_BROKEN, &reason))
     }
 
     /// Evicts a worker that sends heartbeats but blocks the attempt by not responding.
@@ -210,7 +218,7 @@ impl LiveJob {
                 | FormationError::Code { .. }
                 | FormationError::OtherNumerics { .. }
                 | FormationError::Overdue { .. }) => {
-                    self.record_fault(cx, Cause::CoordinatorDecision(explain(cx.job, &other)));
+                    self.record_fault(cx, Cause::CoordinatorDecision(other.diagnostic(cx.job)));
                 }
             },
         }
@@ -277,18 +285,4 @@ fn formation_input(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> Form
         shard_planner: ShardPlanner::from_job(job),
         candidates,
     }
-}
-
-/// The error's message, with its likely cause in a job that continues another from a bucket.
-pub(super) fn explain(job: &Job, error: &FormationError) -> String {
-    if !job.spec.has_bucket() || !matches!(error, FormationError::OtherDataset { .. }) {
-        return error.to_string();
-    }
-    format!(
-        "{error}. A job that resumes from a bucket rescans its dataset. If files were added, \
-         move them elsewhere and rerun the command. Re-uploading a file of a streamed dataset \
-         also counts as a change, even if its contents are the same. To continue with the \
-         current data instead, run `convoy fork {}`",
-        job.id
-    )
 }

@@ -2,6 +2,7 @@
 //! breaks repeatedly although no worker is lost. The group is re-formed with exponential backoff,
 //! and eventually the job fails. A new leader restarts the count.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::Progress;
@@ -75,7 +76,7 @@ impl BreakTracker {
         attempt: Attempt,
         reason: &str,
         now: MonotonicTime,
-    ) -> Option<String> {
+    ) -> Option<Diagnostic> {
         // `group_state` lists all workers, which is slow, so it is called only for the first report
         // of each break.
         // End the streak if this is another break, and the job's step or workers have changed.
@@ -105,12 +106,14 @@ impl BreakTracker {
         let elapsed_ms = now.ms_since(streak.first_at);
         let is_persistent = streak.count >= MAX_BREAKS && elapsed_ms >= MIN_STALL_MS;
         (is_new_break && is_persistent).then(|| {
-            format!(
-                "{}. This continued for {}, although no worker was lost. Check the workers' \
-                 logs, test the network between their nodes with `convoy doctor`, then resume \
-                 the job",
+            let headline = format!(
+                "{}. This continued for {}, although no worker was lost",
                 streak.describe(),
                 Seconds { ms: elapsed_ms }
+            );
+            Diagnostic::error(Code::GROUP_BROKEN, headline).hint(
+                "check the workers' logs, test the network between their nodes with `convoy \
+                 doctor`, then resume the job",
             )
         })
     }

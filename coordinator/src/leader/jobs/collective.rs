@@ -2,6 +2,7 @@
 //! gradients) and of their own failure, and proposes rollbacks. A *generation* is a fixed set of
 //! workers (its *members*) that train together, and an *attempt* is one try to form a generation.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, Generation, Rank, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -168,7 +169,8 @@ impl LiveJob {
         if is_already_restored {
             // Rolling back to the same point again would loop forever.
             let text = format!("the job still can't continue after a rollback: {reason}");
-            return self.record_fault(cx, Cause::CoordinatorDecision(text));
+            let failure = Diagnostic::error(Code::STATE_LOST, text);
+            return self.record_fault(cx, Cause::CoordinatorDecision(failure));
         }
         cx.propose_decision(Command::RestoreFrom {
             job: job.id.clone(),
@@ -187,15 +189,15 @@ impl LiveJob {
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        reason: String,
+        failure: Diagnostic,
     ) {
         let is_joining = !cx.job.is_member(worker) && cx.job.live_members().next().is_some();
         if is_joining || cx.is_evicted(worker) {
-            return self.on_worker_failed(cx, worker, reason);
+            return self.on_worker_failed(cx, worker, failure);
         }
         self.progress.record_now(cx);
         let worker = worker.worker;
-        self.record_fault(cx, Cause::Script { worker, reason });
+        self.record_fault(cx, Cause::Script { worker, failure });
     }
 
     /// A worker reported a fatal error and is about to exit. A job that survives worker loss fails
@@ -204,8 +206,9 @@ impl LiveJob {
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        reason: String,
+        failure: Diagnostic,
     ) {
+        let reason = failure.to_string();
         tracing::warn!(%worker, reason, "a worker failed");
         // Ignore errors from an evicted worker. They are expected, because the signal that stops it
         // also ends its subprocesses.
@@ -214,7 +217,7 @@ impl LiveJob {
         }
         if !cx.survives_worker_loss() || self.recovery.record_worker_failure(cx.job, worker) {
             let worker = worker.worker;
-            self.record_fault(cx, Cause::Failed { worker, reason });
+            self.record_fault(cx, Cause::Failed { worker, failure });
         } else {
             self.exit_errors.record(worker, &reason);
         }

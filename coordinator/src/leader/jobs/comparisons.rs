@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -135,7 +136,9 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
         let can_record_numerics = version >= ClusterVersion::HARDWARE_MOVES;
         Some(Command::ExcludeNode {
             worker,
-            reason: changed_code.unwrap_or_else(|| other_kind.to_string()),
+            reason: changed_code
+                .unwrap_or_else(|| other_kind.diagnostic(job))
+                .to_string(),
             numerics: can_record_numerics.then(|| reported.clone().for_version(version)),
         })
     });
@@ -217,14 +220,14 @@ impl LiveJob {
             (false, _) => self.roll_back_and_exclude(cx, &faulty, Some(verified)),
             // The results differ, but no worker can be blamed, so the job fails.
             (true, Some(mismatch)) => {
-                let hint = match cx.job.runs_script() {
-                    true => SCRIPT_HINT,
-                    false => {
-                        "one of these machines is computing wrong results, but Convoy can't tell which"
-                    }
+                let failure = match cx.job.runs_script() {
+                    true => Diagnostic::error(Code::NONDETERMINISTIC, mismatch).hint(SCRIPT_HINT),
+                    false => Diagnostic::error(Code::HARDWARE_MISMATCH, mismatch).hint(
+                        "one of these machines is computing wrong results, but Convoy can't tell \
+                         which",
+                    ),
                 };
-                let text = format!("{mismatch}; {hint}");
-                self.record_fault(cx, Cause::CoordinatorDecision(text));
+                self.record_fault(cx, Cause::CoordinatorDecision(failure));
             }
             (true, None) => {
                 tracing::warn!(job = %cx.job.id, %step, %shard, "two workers got different results for a data shard, but the mismatch did not recur when it was recomputed");
@@ -267,13 +270,15 @@ impl LiveJob {
         let lacked_majority = self.comparisons.lacks_majority;
         self.comparisons.lacks_majority = faulty.is_empty();
         if !cx.survives_worker_loss() {
-            return self.record_fault(cx, Cause::CoordinatorDecision(mismatch.to_string()));
+            let failure = Diagnostic::error(Code::HARDWARE_MISMATCH, mismatch);
+            return self.record_fault(cx, Cause::CoordinatorDecision(failure));
         }
         if faulty.is_empty() && lacked_majority {
             let text = format!(
                 "{mismatch}; no result has a majority of the workers, even after a rollback"
             );
-            return self.record_fault(cx, Cause::CoordinatorDecision(text));
+            let failure = Diagnostic::error(Code::HARDWARE_MISMATCH, text);
+            return self.record_fault(cx, Cause::CoordinatorDecision(failure));
         }
         let verified = cx.job.verified;
         if faulty.is_empty() {

@@ -4,6 +4,7 @@
 //! the worker and generation that a report came from, so that the state machine can reject the
 //! report if it has become stale.
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Generation, JobId, NodeId, Rank, WorkerRef};
 use convoy_common::topology::MIN_WORLD_FOR_SHORTCUTS;
 use convoy_state_machine::command::Fence;
@@ -145,6 +146,11 @@ impl<'a> JobContext<'a> {
                 tracing::info!(%worker, %generation, "ignored a report about an unknown generation");
             }
         }
+    }
+
+    /// The command that fails the job.
+    pub(super) fn fail_command(&self, failure: Diagnostic) -> Command {
+        Command::fail_job(self.job.id.clone(), failure, self.cluster.version())
     }
 
     pub(super) fn evict(&mut self, worker: &WorkerRef, reason: String) {

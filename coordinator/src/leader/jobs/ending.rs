@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, Position, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::actions::describe_outcome;
@@ -123,7 +124,7 @@ impl LiveJob {
 
     /// The reason to fail the job, if all members are done and the final checkpoint is overdue
     /// although no write is failing.
-    pub(super) fn final_checkpoint_timeout_reason(&self, cx: &JobContext<'_>) -> Option<String> {
+    pub(super) fn final_checkpoint_timeout(&self, cx: &JobContext<'_>) -> Option<Diagnostic> {
         let job = cx.job;
         let waited = self.ending.overdue(cx)?;
         let last = job.final_checkpoint();
@@ -147,9 +148,9 @@ impl LiveJob {
                 last.key.folder
             ),
         };
-        Some(format!(
-            "the final checkpoint was not complete within {waited} of the last step: {detail}"
-        ))
+        let headline =
+            format!("the final checkpoint was not complete within {waited} of the last step");
+        Some(Diagnostic::error(Code::CHECKPOINT_WRITE, headline).cause(detail))
     }
 
     /// The command that finishes the job, once all members are done and the final checkpoint's

@@ -4,8 +4,9 @@
 //! deadlocked, their group is re-formed instead. The job fails after [`MAX_HANGS`] hangs without
 //! getting past the same step.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Phase, Position, WorkerRef};
-use convoy_common::script_failure::HANG_MARKER;
+use convoy_common::released_text::HANG_MARKER;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -123,27 +124,28 @@ impl LiveJob {
 }
 
 /// The reason shown for a job that failed by hanging too often, with advice and stack traces.
-fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
+fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> Diagnostic {
     let reason = format!(
         "{HANG_MARKER}{MAX_HANGS} times, last after step {}{}",
         hang.position.step,
         reader_samples(job, hang).unwrap_or_default()
     );
     let timeout_s = job.spec.step_timeout_ms().unwrap_or_default() / 1_000;
-    let mut advice = format!(
-        "; if the workers are just slow and need more than {timeout_s} s, raise \
+    let failure = stack_report.failure(Code::WORKER_HUNG, &reason);
+    let failure = failure.hint(format!(
+        "if the workers are just slow and need more than {timeout_s} s, raise \
          elastic.step_timeout_s"
-    );
-    if job.restorable_checkpoint(None).is_some() {
-        advice += &format!(
-            ". To continue from the newest checkpoint, run `convoy fork {} --set \
-             elastic.step_timeout_s={}`",
-            job.id,
-            // Suggest ten times the timeout, but at most a day.
-            (10 * timeout_s).min(86_400)
-        );
+    ));
+    if job.restorable_checkpoint(None).is_none() {
+        return failure;
     }
-    stack_report.explain(&reason, &advice).trim_end().to_owned()
+    // Suggest ten times the timeout, but at most a day.
+    let longer_s = (10 * timeout_s).min(86_400);
+    failure.hint(format!(
+        "to continue from the newest checkpoint, run `convoy fork {} --set \
+         elastic.step_timeout_s={longer_s}`",
+        job.id
+    ))
 }
 
 /// Describes the samples of the hung step, if the job uses Convoy's data readers. A script's own

@@ -45,9 +45,8 @@ impl HardwareWait {
                 numerics: with_original_files(job, numerics),
             });
         }
-        if let Some(reason) = search.reason_not_to_move() {
-            let job = job.id.clone();
-            return Some(Command::FailJob { job, reason });
+        if let Some(failure) = search.reason_not_to_move() {
+            return Some(cx.fail_command(failure));
         }
         tracing::warn!(job = %job.id, to = %numerics, waited_ms, "moving the job to different hardware; its results will no longer be bitwise reproducible");
         Some(Command::MoveJob {

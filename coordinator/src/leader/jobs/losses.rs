@@ -1,6 +1,7 @@
 //! Decides when a job fails because it keeps losing workers without making progress. See
 //! [`convoy_state_machine::member_losses`].
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::StepIndex;
 use convoy_state_machine::time::MonotonicTime;
 
@@ -30,7 +31,7 @@ impl LossTracker {
     /// The reason to fail the job, if there is one. Unless workers ran out of memory, the job fails
     /// only at the moment that another worker is lost, because between losses it may still be
     /// catching up.
-    pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<String> {
+    pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<Diagnostic> {
         let Some(losses) = cx.job.losses_without_progress() else {
             self.stall = None;
             return None;

@@ -1,9 +1,11 @@
 //! Detects poison data: a step whose samples crash every worker that computes them.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::order::SampleOrder;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{Balance, JobSpec};
+use convoy_state_machine::failure;
 use convoy_state_machine::job::{Crashes, Job, WorkerProcess};
 use convoy_state_machine::limits::MAX_CRASHES;
 use convoy_state_machine::worker_set::format_workers;
@@ -13,7 +15,7 @@ use convoy_state_machine::worker_set::format_workers;
 const MAX_LISTED_SAMPLES: usize = 8;
 
 /// The reason to fail the job, if repeated crashes point to the data of one step.
-pub(super) fn poison_failure(job: &Job) -> Option<String> {
+pub(super) fn poison_failure(job: &Job) -> Option<Diagnostic> {
     let crashes = job.crashes.as_ref()?;
     let mut workers = crashes.workers.clone();
     let crash_count = workers.len();
@@ -29,31 +31,20 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         .workers
         .last()
         .and_then(|last| job.workers.get(last));
-    let last_exit = match last.map(|last| &last.process) {
-        Some(WorkerProcess::Ended(exit_report)) => {
-            let lines = exit_report
-                .last_lines
-                .iter()
-                .map(|line| format!("\n  {line}"));
-            format!(
-                ". Last crash: {}{}",
-                exit_report.description,
-                lines.collect::<String>()
-            )
-        }
-        Some(
-            WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. },
-        )
-        | None => String::new(),
-    };
-    Some(format!(
+    let text = format!(
         "{crash_count} crashes in a row soon after step {} on {}, which owned data shards \
-         {}{}. The data may be the cause, so Convoy stopped retrying{last_exit}",
+         {}{}. The data may be the cause, so Convoy stopped retrying",
         crashes.start,
         format_workers(&workers),
         shards.join(", "),
         suspected_samples(job, crashes).unwrap_or_default(),
-    ))
+    );
+    let Some(WorkerProcess::Ended(exit_report)) = last.map(|last| &last.process) else {
+        return Some(Diagnostic::error(Code::WORKER_FAILED, text));
+    };
+    let text = format!("{text}. Last crash: {}", exit_report.description);
+    let failure = failure::from_text(Code::WORKER_FAILED, &text);
+    Some(failure::with_last_lines(failure, exit_report))
 }
 
 /// The samples of the suspected shards in the first incomplete step, as a suffix for the message.

@@ -1,6 +1,7 @@
 //! Dispatches a worker's reports to the components of [`LiveJob`], the leader's in-memory state
 //! about the worker's job.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_state_machine::cause::Cause;
@@ -10,7 +11,6 @@ use convoy_state_machine::records::{ClassResult, ClassResults, DatasetFingerprin
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
-use super::attempts::explain;
 use super::{JobContext, LiveJob};
 use crate::leader::WorkerReport;
 
@@ -72,8 +72,8 @@ impl LiveJob {
                 generation,
                 position,
             } => self.on_trained(cx, worker, generation, position),
-            WorkerReport::Failed { reason } => self.on_worker_failed(cx, worker, reason),
-            WorkerReport::ScriptFailed { reason } => self.on_script_failed(cx, worker, reason),
+            WorkerReport::Failed(failure) => self.on_worker_failed(cx, worker, failure),
+            WorkerReport::ScriptFailed(failure) => self.on_script_failed(cx, worker, failure),
         }
     }
 
@@ -127,7 +127,8 @@ impl LiveJob {
             }
             Err(rejection) => {
                 let text = format!("the coordinator rejected a report from {worker}: {rejection}");
-                self.record_fault(cx, Cause::CoordinatorDecision(text));
+                let failure = Diagnostic::error(Code::WORKER_FAILED, text);
+                self.record_fault(cx, Cause::CoordinatorDecision(failure));
             }
         }
         // Other results may have been waiting for this one.
@@ -166,7 +167,7 @@ fn on_loaded(
             given: dataset,
             pinned: pinned.clone(),
         };
-        return cx.evict(worker, explain(cx.job, &reason));
+        return cx.evict(worker, reason.diagnostic(cx.job).to_string());
     }
     if let Some(session) = cx.sessions.worker_mut(worker) {
         session.numerics = numerics;

@@ -6,6 +6,7 @@
 //! **Invariant:** an unreadable checkpoint never restarts a job from its first step unless a user
 //! requests that.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -129,11 +130,11 @@ impl LiveJob {
             true => "the same command without --resume or --resume-or-start".to_owned(),
             false => format!("`convoy resume {job} --from-start`"),
         };
-        let text = format!(
-            "{reason}. There is no older checkpoint; restore this checkpoint's files and resume \
-             the job, or start over with {restart_hint}"
-        );
-        self.record_fault(cx, Cause::CoordinatorDecision(text));
+        let headline = format!("{reason}. There is no older checkpoint");
+        let failure = Diagnostic::error(Code::INVALID_CHECKPOINT, headline)
+            .hint("restore this checkpoint's files and resume the job")
+            .hint(format!("or start over with {restart_hint}"));
+        self.record_fault(cx, Cause::CoordinatorDecision(failure));
     }
 
     /// Call when the loss of a copy is committed.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, Rank, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -189,12 +189,11 @@ impl LiveJob {
         };
         let reported_rank = report.slice.rank;
         if rank != reported_rank {
-            let text = Diagnostic::bug(format!(
+            let bug = Diagnostic::bug(format!(
                 "{worker} reported a checkpoint slice of rank {reported_rank}, but its rank is \
                  {rank}"
-            ))
-            .to_string();
-            return self.record_fault(cx, Cause::CoordinatorDecision(text));
+            ));
+            return self.record_fault(cx, Cause::CoordinatorDecision(bug));
         }
         // Agents will verify, copy and delete the contents of this folder, so a sandboxed job may
         // only report a folder of its own.
@@ -205,7 +204,8 @@ impl LiveJob {
         let is_own = job_folder.is_some_and(|folder| folder.ends_with(worker.job.as_str()));
         if cx.job.is_confined() && !is_own {
             let text = format!("{worker} reported a checkpoint outside its job's folder");
-            return self.record_fault(cx, Cause::CoordinatorDecision(text));
+            let failure = Diagnostic::error(Code::ACCESS_DENIED, text);
+            return self.record_fault(cx, Cause::CoordinatorDecision(failure));
         }
         cx.ensure_started(worker, key.generation);
         let members = cx.members_of(key.generation).len();

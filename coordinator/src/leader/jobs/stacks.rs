@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerRef;
 use convoy_common::stacks::{ProcessStack, StackGroup, group, truncated};
 use convoy_state_machine::Command;
+use convoy_state_machine::failure::with_trace;
 use convoy_state_machine::time::MonotonicTime;
 
 use super::{JobContext, LiveJob};
@@ -45,8 +47,14 @@ pub(super) struct StackReport {
 }
 
 impl StackReport {
-    /// Formats a failure reason: `reason`, the summary and `advice` on the first line, with the
-    /// stacks below.
+    /// An error whose headline ends with the summary, and whose trace has the stacks.
+    pub(super) fn failure(&self, code: Code, headline: &str) -> Diagnostic {
+        let failure = Diagnostic::error(code, format!("{headline}{}", self.summary));
+        with_trace(failure, self.stacks.trim_end())
+    }
+
+    /// Formats an eviction's reason: `reason`, the summary and `advice` on the first line, with
+    /// the stacks below.
     pub(super) fn explain(&self, reason: &str, advice: &str) -> String {
         let line = format!("{reason}{}{advice}", self.summary);
         if self.stacks.is_empty() {

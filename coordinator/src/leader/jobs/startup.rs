@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
+use convoy_common::released_text;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::{Requeue, Resize};
+use convoy_state_machine::failure;
 use convoy_state_machine::job::{AssignedWorker, JobPhase, WorkerProcess};
 use convoy_state_machine::limits::MAX_EXCLUDED_NODES;
 use convoy_state_machine::node::{Node, NodeState};
@@ -18,15 +21,6 @@ use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 use crate::config::ms;
-
-/// Substrings of the errors of a full, over-quota or read-only disk: ENOSPC, EDQUOT, EROFS, and the
-/// input store's own check. Agents and workers of all releases report these only as text.
-const DISK_ERRORS: [&str; 4] = [
-    "(os error 28)",
-    "(os error 122)",
-    "(os error 30)",
-    "don't fit on the disk",
-];
 
 impl LiveJob {
     /// Starts an attempt to form the first generation, once all of the job's workers have loaded
@@ -65,8 +59,8 @@ impl LiveJob {
                 }
                 // Evicted by a leader that was about to place the worker elsewhere.
                 WorkerProcess::Evicted { reason, .. } => {
-                    let reason = reason.clone();
-                    Cause::Unusable { worker, reason }
+                    let failure = failure::from_text(Code::WORKER_FAILED, reason);
+                    Cause::Unusable { worker, failure }
                 }
                 WorkerProcess::Assigned | WorkerProcess::Started { .. } => {
                     let node = cx.cluster.node(&assigned.node);
@@ -102,9 +96,8 @@ impl LiveJob {
         let stuck = workers.filter(|(id, assigned)| !assigned.is_live() || culprits.contains(*id));
         let stuck: BTreeMap<WorkerId, &AssignedWorker> =
             stuck.map(|(id, assigned)| (*id, assigned)).collect();
-        if let Some(reason) = stuck.keys().find_map(|id| interruption_failure(job, *id)) {
-            let job = job.id.clone();
-            return Some(Command::FailJob { job, reason });
+        if let Some(failure) = stuck.keys().find_map(|id| interruption_failure(job, *id)) {
+            return Some(cx.fail_command(failure));
         }
         if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
             return Some(command);
@@ -172,14 +165,15 @@ impl LiveJob {
             "worker {worker} on node {node} did not connect and load the job, with no progress \
              for {waited} (attach_ms)"
         );
-        let advice = format!(
-            "; {process}. If startup is just slow, raise attach_ms or {}",
-            convoy_process::STARTUP_TIMEOUT.name
-        );
         let stack_report = self.locate(cx, job.worker_ref(*worker).as_slice())?;
-        let reason = stack_report.explain(&timeout, &advice);
+        let mut failure = stack_report.failure(Code::WORKER_FAILED, &timeout);
+        failure.headline += &format!("; {}", first_line(&process));
+        let failure = failure.hint(format!(
+            "if startup is just slow, raise attach_ms or {}",
+            convoy_process::STARTUP_TIMEOUT.name
+        ));
         let worker = *worker;
-        Some(Cause::Unusable { worker, reason })
+        Some(Cause::Unusable { worker, failure })
     }
 }
 
@@ -200,7 +194,7 @@ fn avoid_bad_nodes(
     // `avoid` is empty if none of the failed nodes still accepts workers. The job is then requeued
     // without excluding any.
     let avoid = Vec::from_iter(nodes);
-    let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
+    let can_avoid = released_text::is_disk_error(reason)
         && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES
         && fits_without(cx.cluster, cx.job, &avoid);
     (avoid.is_empty() || can_avoid).then(|| {

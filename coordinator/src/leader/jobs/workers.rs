@@ -1,6 +1,7 @@
 //! The sessions of a job's workers: admission, sending directives, and handling disconnects,
 //! timeouts and exits.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerRef;
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::actions::{WorkerAction, pending_actions};
@@ -30,7 +31,7 @@ impl LiveJob {
             // Record the reason here, because the worker will exit without reporting it.
             let cause = Cause::Unusable {
                 worker: hello.worker.worker,
-                reason: error.to_string(),
+                failure: Diagnostic::error(Code::OLD_VERSION, error),
             };
             self.record_fault(cx, cause);
         }
@@ -76,7 +77,8 @@ impl LiveJob {
                     return cx.evict(worker, reason);
                 }
                 let worker = worker.worker;
-                self.record_fault(cx, Cause::Failed { worker, reason });
+                let failure = Diagnostic::error(Code::WORKER_FAILED, reason);
+                self.record_fault(cx, Cause::Failed { worker, failure });
             }
         }
     }

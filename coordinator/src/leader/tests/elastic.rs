@@ -2,6 +2,7 @@
 //! connections.
 
 use convoy_common::ids::{Generation, Phase, Rank, StepIndex, WorkerId};
+use convoy_common::released_text;
 use convoy_state_machine::job::{JobPhase, WorkerProcess};
 use convoy_state_machine::membership::HandoverSource;
 
@@ -268,9 +269,7 @@ fn unreadable_checkpoint_falls_back_to_the_previous_one() {
 #[test]
 fn reported_failure_fails_the_job_only_if_all_members_report_one() {
     let mut fixture = training();
-    let failed = |reason: &str| WorkerReport::Failed {
-        reason: reason.to_owned(),
-    };
+    let failed = |reason: &str| WorkerReport::Failed(released_text::failure(reason));
     fixture.report(1, failed("its disk is full"));
     fixture.crash(1, "exit code 1");
     fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);
@@ -284,7 +283,10 @@ fn script_fault_of_one_member_fails_the_job_with_its_traceback_and_names_no_node
     let mut fixture = training();
     let traceback = "\n  File \"train.py\", line 7\nKeyError: 'boxes'";
     let reason = format!("loss() raised KeyError{traceback}");
-    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.report(
+        1,
+        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+    );
     fixture.assert_failed_with(&["worker 1: loss() raised KeyError"]);
     let reason = fixture.reason();
     assert!(
@@ -301,7 +303,10 @@ fn script_fault_of_a_loading_replacement_does_not_end_the_job() {
     fixture.expect_replacement(1);
     fixture.attach_loading(1);
     let reason = "dataset() has no samples".to_owned();
-    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.report(
+        1,
+        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+    );
     fixture.report_exit(1, "exit code 1");
     fixture.advance_ms(3_000, &[0]);
     assert_eq!(fixture.phase(), JobPhase::Training);

@@ -1,6 +1,7 @@
 //! Tests how the leader reports, locates and ends hangs that no worker waits for.
 
 use convoy_common::ids::{Phase, WorkerId};
+use convoy_common::released_text;
 use convoy_common::stacks::ProcessStack;
 use convoy_state_machine::event::EventKind;
 use convoy_state_machine::job::{Job, PhaseName};
@@ -235,7 +236,10 @@ fn error_that_the_eviction_causes_in_a_script_does_not_fail_the_job() {
     }
     // The signal also ends the script's subprocess, whose output it then can't parse.
     let reason = "the script raised ValueError".to_owned();
-    job.fixture.report(0, WorkerReport::ScriptFailed { reason });
+    job.fixture.report(
+        0,
+        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+    );
     job.fixture.advance_ms(2_000, &[]);
     assert!(!job.job().phase.is_over(), "{}", job.job().phase);
 }

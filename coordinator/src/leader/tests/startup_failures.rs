@@ -2,6 +2,7 @@
 
 use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
 use convoy_common::owner::OwnerToken;
+use convoy_common::released_text;
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::WithheldSlots;
@@ -66,7 +67,7 @@ fn worker_that_reports_a_failure_is_replaced_on_another_node() {
     let mut fixture = Fixture::attached();
     fixture.attach_agent("n2", 2);
     let reason = "cannot listen on 10.0.0.5".to_owned();
-    fixture.report(1, WorkerReport::Failed { reason });
+    fixture.report(1, WorkerReport::Failed(released_text::failure(&reason)));
     fixture.advance_ms(200, &[0]);
     assert_eq!(fixture.phase(), JobPhase::Forming);
     assert_eq!(worker_node(&fixture, 1), node("n2"));
@@ -229,6 +230,9 @@ fn script_fault_is_not_retried_on_another_node() {
     let mut fixture = Fixture::attached();
     fixture.attach_agent("n2", 2);
     let reason = "NameError: torch".to_owned();
-    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.report(
+        1,
+        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+    );
     fixture.assert_failed_with(&["worker 1: NameError: torch"]);
 }

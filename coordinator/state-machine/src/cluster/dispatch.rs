@@ -141,7 +141,11 @@ impl Cluster {
                 step,
             } => self.on_checkpoint_deleted(&worker, generation, step),
             Command::AdoptCheckpoint(adopted) => self.adopt_checkpoint(*adopted),
-            Command::FailJob { job, reason } => self.fail_job(&job, reason),
+            Command::FailJob {
+                job,
+                reason,
+                diagnostic,
+            } => self.fail_job(&job, reason, diagnostic),
             Command::ChangeAccounts(change) => self.change_accounts(change),
             Command::SetClusterVersion { version } => self.set_version(version),
             Command::SetCoordinator {

@@ -131,6 +131,7 @@ impl JobTable {
         }
         self.totals.subtract(job);
         job.phase = phase;
+        job.failure = None;
         self.totals.add(job);
     }
 

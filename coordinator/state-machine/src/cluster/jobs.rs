@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::scheduling::JobRequest;
 
@@ -107,10 +108,16 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn fail_job(&mut self, id: &JobId, reason: String) -> CommandResult {
+    pub(super) fn fail_job(
+        &mut self,
+        id: &JobId,
+        reason: String,
+        diagnostic: Option<Box<Diagnostic>>,
+    ) -> CommandResult {
         self.open_job(id)?;
         let reason = truncate_reason(reason);
         self.jobs.set_phase(id, JobPhase::Failed { reason });
+        self.job_mut(id)?.failure = diagnostic.map(|failure| Box::new(failure.truncated()));
         Ok(Outcome::Done)
     }
 
@@ -208,6 +215,7 @@ pub(super) fn new_job(
         lost_copies: Vec::new(),
         crashes: None,
         hangs: None,
+        failure: None,
         member_losses: None,
         suspicion: None,
         annotations: BTreeMap::new(),

@@ -3,12 +3,13 @@
 //! of nodes that compute bit-identical results.
 
 use convoy_common::ids::{NodeId, StepIndex, WorkerRef};
+use convoy_common::released_text;
 
 use super::Cluster;
 use crate::command::{CommandResult, Fence, Outcome};
 use crate::job::Job;
 use crate::limits::{MAX_EXCLUDED_NODES, MAX_EXCLUSION_REASON_BYTES};
-use crate::numerics::{NodeExclusion, NumericsClass, is_legacy_kind_mismatch};
+use crate::numerics::{NodeExclusion, NumericsClass};
 use crate::rejection::Rejection;
 use crate::text::truncate_text;
 use crate::version::ClusterVersion;
@@ -31,7 +32,7 @@ impl Cluster {
         // recorded.
         let lacks_kind = self.version >= ClusterVersion::HARDWARE_MOVES
             && numerics.is_none()
-            && is_legacy_kind_mismatch(&reason);
+            && released_text::is_kind_mismatch(&reason);
         if numerics.is_some() || lacks_kind {
             if eviction_outcome == Outcome::Unchanged {
                 // The worker was already gone, so don't exclude its node. It may have exited with

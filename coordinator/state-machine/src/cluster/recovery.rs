@@ -9,8 +9,8 @@ use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
 };
 use convoy_common::job_kind::JobKind;
-use convoy_common::released_text::RECOVERY_MARKER;
 use convoy_common::owner::OwnerToken;
+use convoy_common::released_text::RECOVERY_MARKER;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;

@@ -3,7 +3,9 @@
 //!
 //! **Invariant:** a run begins only when every process of the previous one has ended.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, StepIndex, WorkerRef};
+use convoy_common::released_text::STOPPED_MARKER;
 
 use super::Cluster;
 use crate::command::{CommandResult, Outcome, RunChange};
@@ -35,13 +37,17 @@ impl Cluster {
                 Ok(Outcome::Done)
             }
             RunChange::Stop => {
-                job.evict_all(RunChange::STOP_REASON);
+                job.evict_all(STOPPED_MARKER);
                 Ok(Outcome::Done)
             }
             RunChange::Restart { reason } => self.restart_command(id, &reason),
-            RunChange::Fail { reason, exit_code } => {
+            RunChange::Fail {
+                reason,
+                exit_code,
+                diagnostic,
+            } => {
                 job.runs.exit_code = exit_code;
-                self.fail_job(id, reason)
+                self.fail_job(id, reason, diagnostic)
             }
             RunChange::Finish => self.finish_command(id),
         }
@@ -115,10 +121,13 @@ impl Cluster {
     /// Fails a command job after a recovery from a backup. The command may have run since the
     /// backup was taken, and must not run twice unless a user asks for that.
     pub(super) fn fail_recovered_command(&mut self, id: &JobId) {
-        let reason = format!(
-            "the cluster was recovered from a backup, so the command's result is unknown; `convoy resume {id}` runs it again"
-        );
-        if self.fail_job(id, reason).is_ok() {
+        let headline =
+            "the cluster was recovered from a backup, so the command's result is unknown";
+        let hint = format!("`convoy resume {id}` runs it again");
+        let reason = format!("{headline}; {hint}");
+        let diagnostic = (self.version >= ClusterVersion::FAILURE_DIAGNOSTICS)
+            .then(|| Box::new(Diagnostic::error(Code::NODE_LOST, headline).hint(hint)));
+        if self.fail_job(id, reason, diagnostic).is_ok() {
             let unix_ms = self.events.latest_unix_ms();
             self.jobs.update(id, |job| {
                 job.times.ended = Some(unix_ms);

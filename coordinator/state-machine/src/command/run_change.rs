@@ -1,6 +1,7 @@
 //! The leader's decisions about a job that runs an arbitrary command instead of training steps. A
 //! *run* is one start of all of the job's workers.
 
+use convoy_common::diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,12 +15,10 @@ pub enum RunChange {
     Fail {
         reason: String,
         exit_code: Option<u8>,
+        /// `reason` in its parts. `None` before cluster version 8.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        diagnostic: Option<Box<Diagnostic>>,
     },
     /// All workers have succeeded.
     Finish,
-}
-
-impl RunChange {
-    /// The prefix of the exit description of each worker that [`Self::Stop`] ends.
-    pub(crate) const STOP_REASON: &str = "stopped, as another worker failed";
 }

@@ -4,7 +4,7 @@ use convoy_common::accounts::AccountChange;
 use convoy_common::exit::ExitCause;
 use convoy_common::job_kind::JobKind;
 
-use super::{Command, Formation, PlannedFormation};
+use super::{Command, Formation, PlannedFormation, RunChange};
 use crate::version::ClusterVersion;
 
 impl Command {
@@ -24,6 +24,18 @@ impl Command {
                 ..
             } if limits.limits_storage() => ClusterVersion::STORAGE_LIMITS,
             Self::RecordHangs { .. } => ClusterVersion::HANG_COUNTS,
+            Self::FailJob {
+                diagnostic: Some(_),
+                ..
+            }
+            | Self::ChangeRun {
+                change:
+                    RunChange::Fail {
+                        diagnostic: Some(_),
+                        ..
+                    },
+                ..
+            } => ClusterVersion::FAILURE_DIAGNOSTICS,
 
             // Version 7.
             Self::ChangeRun { .. } => ClusterVersion::COMMAND_JOBS,

@@ -1,7 +1,8 @@
 //! An agent's exit report about a worker's process.
 
 use convoy_common::command::RankFailure;
-use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_common::exit::ExitCause;
+use convoy_common::released_text;
 use serde::{Deserialize, Serialize};
 
 /// How a worker's process ended.
@@ -31,23 +32,17 @@ impl ExitReport {
     /// The reported cause or, for old reports, one inferred from the description.
     #[must_use]
     pub fn cause(&self) -> ExitCause {
-        self.cause.unwrap_or_else(|| self.cause_from_old_text())
+        self.cause.unwrap_or_else(|| self.inferred_cause())
     }
 
-    /// Do not change: this matches the text of released agents, and old Raft logs must replay
-    /// identically.
-    fn cause_from_old_text(&self) -> ExitCause {
-        let mentions = |text: &str| self.description.contains(text);
+    /// Do not change: old Raft logs must replay identically.
+    fn inferred_cause(&self) -> ExitCause {
         if self.clean {
             ExitCause::Completed
         } else if self.pid == 0 {
             ExitCause::NotStarted
-        } else if !mentions("(SIGKILL)") && !mentions("(SIGTERM)") {
-            ExitCause::Failed
-        } else if mentions("(worker_memory_limit_mib)") {
-            ExitCause::OutOfMemory(MemoryLimit::Agent)
         } else {
-            ExitCause::Killed
+            released_text::exit_cause(&self.description)
         }
     }
 }

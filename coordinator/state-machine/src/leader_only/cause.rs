@@ -4,14 +4,16 @@
 //! cause arrives later, from the crashed worker or its agent. So the verdict waits for a bounded
 //! grace period.
 
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{NodeId, WorkerId};
+use convoy_common::released_text;
 
+use crate::failure::{code_of_exit, from_text, with_last_lines, with_log};
 use crate::job::{ExitReport, Job};
 use crate::keyed_queue::{Keyed, KeyedQueue};
 use crate::limits::MAX_EVIDENCE;
-use crate::member_losses::hint_suffix;
+use crate::member_losses::memory_hints;
 use crate::suspicion::Suspicion;
-use crate::text::first_line;
 use crate::time::{MonotonicTime, Seconds};
 use crate::worker_set::format_workers;
 
@@ -19,21 +21,21 @@ use crate::worker_set::format_workers;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The coordinator itself found that the job can't continue.
-    CoordinatorDecision(String),
-    /// The coordinator can't use a worker. The reason names the worker.
+    CoordinatorDecision(Diagnostic),
+    /// The coordinator can't use a worker. The failure names the worker.
     Unusable {
         worker: WorkerId,
-        reason: String,
+        failure: Diagnostic,
     },
     /// A worker reported a fatal error.
     Failed {
         worker: WorkerId,
-        reason: String,
+        failure: Diagnostic,
     },
     /// The job's own code failed in a worker, and would in any other.
     Script {
         worker: WorkerId,
-        reason: String,
+        failure: Diagnostic,
     },
     /// A worker's process exited before the job ended.
     Ended {
@@ -173,11 +175,16 @@ impl Evidence {
 
     /// The reason for the failure, once it is explicit or the grace period has expired.
     #[must_use]
-    pub fn verdict(&self, job: &Job, grace: GracePeriods, now: MonotonicTime) -> Option<String> {
+    pub fn verdict(
+        &self,
+        job: &Job,
+        grace: GracePeriods,
+        now: MonotonicTime,
+    ) -> Option<Diagnostic> {
         let (rank, best) = self.best()?;
         // The grace period starts with the first report of `lowest_rank` or better.
         let (lowest_rank, needed_ms) = match rank {
-            CauseRank::Script | CauseRank::Explicit => return Some(best.describe(job)),
+            CauseRank::Script | CauseRank::Explicit => return Some(best.diagnostic(job)),
             CauseRank::Exit | CauseRank::Silence => (CauseRank::Silence, grace.settle_ms),
             CauseRank::Consequence | CauseRank::Symptom => (CauseRank::Symptom, grace.symptom_ms),
         };
@@ -186,14 +193,13 @@ impl Evidence {
         if waited_ms < needed_ms {
             return None;
         }
-        let reason = best.describe(job);
+        let mut failure = best.diagnostic(job);
         if rank == CauseRank::Symptom {
             let waited = Seconds { ms: waited_ms };
-            return Some(format!(
-                "{reason}; no worker exit or failure was reported within {waited}"
-            ));
+            failure.headline +=
+                &format!("; no worker exit or failure was reported within {waited}");
         }
-        Some(reason)
+        Some(failure)
     }
 
     /// The workers that failed to start, according to the best cause. Empty if no worker is at
@@ -234,12 +240,10 @@ impl Evidence {
 
     /// The status message to show while there is no verdict.
     #[must_use]
-    pub fn describe_wait(&self, job: &Job) -> Option<String> {
+    pub fn describe_wait(&self, job: &Job) -> Option<Diagnostic> {
         let (_, best) = self.best()?;
-        Some(format!(
-            "diagnosing a failure: {}",
-            first_line(&best.describe(job))
-        ))
+        let headline = format!("diagnosing a failure: {}", best.diagnostic(job).summary());
+        Some(Diagnostic::new(Severity::Note, Code::RECOVERING, headline))
     }
 
     /// The cause that explains the failure best. Among equal ranks, a connection that a neighbour
@@ -278,105 +282,81 @@ impl Cause {
         matches!(self, Self::Broken { is_peer_closed, .. } if *is_peer_closed)
     }
 
-    /// One sentence, which a traceback or the last lines of the worker's log may follow.
+    /// What the job fails with, if this is the root cause.
     #[must_use]
-    pub fn describe(&self, job: &Job) -> String {
-        let log = |id| log_suffix(job.workers.get(id).map_or("", |worker| worker.log_path()));
+    pub fn diagnostic(&self, job: &Job) -> Diagnostic {
+        let label = |id: &WorkerId| worker_label(job, *id);
+        let log = |id| job.workers.get(id).map_or("", |worker| worker.log_path());
         match self {
-            Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),
-            Self::Script { worker, reason } => {
-                let (summary, traceback) = reason.split_at(first_line(reason).len());
-                format!("worker {worker}: {summary}{}{traceback}", log(worker))
+            Self::CoordinatorDecision(failure) | Self::Unusable { failure, .. } => failure.clone(),
+            Self::Script { worker, failure } => {
+                with_log(reported(&format!("worker {worker}"), failure), log(worker))
             }
-            Self::Failed { worker, reason } => {
-                let (summary, traceback) = reason.split_at(first_line(reason).len());
-                format!(
-                    "{} failed: {summary}{}{traceback}",
-                    worker_label(job, *worker),
-                    log(worker)
-                )
+            Self::Failed { worker, failure } => {
+                let subject = format!("{} failed", label(worker));
+                with_log(reported(&subject, failure), log(worker))
             }
             Self::Ended {
                 worker,
                 exit_report,
-            } => describe_exit(job, *worker, exit_report),
+            } => exit_failure(job, *worker, exit_report),
             Self::NodeLost { node, reason } => {
                 let on_node = job
                     .current_workers()
                     .filter(|(_, worker)| worker.node == *node);
-                let ids: Vec<WorkerId> = on_node.map(|(id, _)| *id).collect();
-                let workers = format_workers(&ids);
-                format!("node {node}, which ran {workers} of this job, was lost: {reason}")
+                let workers = format_workers(&Vec::from_iter(on_node.map(|(id, _)| *id)));
+                let headline = format!("node {node}, which ran {workers} of this job, was lost");
+                Diagnostic::error(Code::NODE_LOST, headline).cause(reason)
             }
             Self::Silent { worker, silent_ms } => {
                 let silent = Seconds { ms: *silent_ms };
-                format!(
-                    "no heartbeat from {} for {silent}{}",
-                    worker_label(job, *worker),
-                    log(worker)
-                )
+                let headline = format!("no heartbeat from {} for {silent}", label(worker));
+                with_log(Diagnostic::error(Code::NODE_LOST, headline), log(worker))
             }
             Self::Broken { worker, reason, .. } => {
-                format!(
-                    "{} lost contact with the other workers: {reason}",
-                    worker_label(job, *worker)
-                )
+                let worker = label(worker);
+                let headline = format!("{worker} lost contact with the other workers: {reason}");
+                Diagnostic::error(Code::GROUP_BROKEN, headline)
             }
             Self::Detached { worker, reason } => {
-                format!("{} disconnected: {reason}", worker_label(job, *worker))
+                let headline = format!("{} disconnected: {reason}", label(worker));
+                Diagnostic::error(Code::NODE_LOST, headline)
             }
         }
     }
 }
 
-fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> String {
-    let ExitReport {
-        pid,
-        description,
-        clean,
-        last_lines,
-        log_path,
-        cause: _,
-        rank_failure: _,
-    } = exit_report;
-    let label = worker_label(job, worker);
-    // Omit the verb if the process never started (pid 0), or if the description already begins with
-    // one.
-    let verb = if *pid == 0 || description.starts_with("ended") {
-        ""
-    } else {
-        "ended: "
-    };
-    let early = if *clean {
-        ", before the job was done"
-    } else {
-        ""
-    };
-    let progress = job.progress.as_ref();
-    let at = progress.map_or_else(String::new, |at| {
-        format!(", soon after step {}", at.position.step)
-    });
-    let log = log_suffix(log_path);
-    let hint = hint_suffix(job, exit_report.cause());
-    let mut reason = format!("{label} {verb}{description}{early}{at}{hint}{log}");
-    for line in last_lines {
-        reason.push_str("\n  ");
-        reason.push_str(line);
+/// A worker's own diagnostic, with `subject` before its headline.
+fn reported(subject: &str, failure: &Diagnostic) -> Diagnostic {
+    let mut failure = failure.clone().with_severity(Severity::Error);
+    failure.headline = format!("{subject}: {}", failure.headline);
+    if failure.code == Code::OTHER {
+        failure.code = Code::WORKER_FAILED;
     }
-    reason
+    failure
+}
+
+fn exit_failure(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Diagnostic {
+    let (label, description) = (worker_label(job, worker), &exit_report.description);
+    let has_verb = exit_report.pid == 0 || released_text::exit_has_verb(description);
+    let mut text = match has_verb {
+        true => format!("{label} {description}"),
+        false => format!("{label} ended: {description}"),
+    };
+    if exit_report.clean {
+        text += ", before the job was done";
+    }
+    if let Some(progress) = &job.progress {
+        text += &format!(", soon after step {}", progress.position.step);
+    }
+    let hints = memory_hints(job, exit_report.cause());
+    let failure = from_text(code_of_exit(exit_report), &text).hints(hints);
+    with_last_lines(with_log(failure, &exit_report.log_path), exit_report)
 }
 
 fn worker_label(job: &Job, worker: WorkerId) -> String {
     match job.workers.get(&worker) {
         Some(assigned) => format!("worker {worker} on node {}", assigned.node),
         None => format!("worker {worker}"),
-    }
-}
-
-fn log_suffix(path: &str) -> String {
-    if path.is_empty() {
-        String::new()
-    } else {
-        format!("; its log is {path}")
     }
 }

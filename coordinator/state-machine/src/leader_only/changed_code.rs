@@ -7,8 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
-use convoy_common::script::{CHANGED_CODE, CHANGED_CODE_ANNOTATION, ScriptFingerprint};
+use convoy_common::released_text::{self, CHANGED_CODE_MARKER};
+use convoy_common::script::{CHANGED_CODE_ANNOTATION, ScriptFingerprint};
 use convoy_common::units::short_list;
 
 use crate::job::Job;
@@ -119,7 +121,7 @@ pub fn explain_results(
     node: &NodeId,
     before: &NumericsClass,
     now: &NumericsClass,
-) -> Option<String> {
+) -> Option<Diagnostic> {
     if !is_same_platform(before, now) {
         return None;
     }
@@ -133,27 +135,41 @@ pub fn explain_results(
     };
     let Some(files) = changed_files(before, now) else {
         let builds = differing_builds(before, now)?;
-        return Some(format!(
+        let headline = format!(
             "job {id} gives different results on node {node}, which has another build of a \
-             compiled module: {builds}. Use the same build on all nodes and {next}, or run \
-             `convoy fork {id}` to continue with the new build"
-        ));
+             compiled module: {builds}"
+        );
+        let failure = Diagnostic::error(Code::CHANGED_CODE, headline)
+            .hint(format!("use the same build on all nodes and {next}"))
+            .hint(format!(
+                "or run `convoy fork {id}` to continue with the new build"
+            ));
+        return Some(failure);
+    };
+    let changed = |effect: &str| {
+        let headline = format!(
+            "job {id} {CHANGED_CODE_MARKER} on node {node}, and the new code {effect}: {files}"
+        );
+        Diagnostic::error(Code::CHANGED_CODE, headline)
     };
     if differs_only_in_imports(before, now) {
-        return Some(format!(
-            "job {id} {CHANGED_CODE} on node {node}, and the new code imports different \
-             packages: {files}. To continue with the new code, {next}"
-        ));
+        let hint = format!("to continue with the new code, {next}");
+        return Some(changed("imports different packages").hint(hint));
     }
-    Some(format!(
-        "job {id} {CHANGED_CODE} on node {node}, and the new code gives different results: \
-         {files}. Undo the change and {next}, or run `convoy fork {id}` to continue with the new \
-         code"
-    ))
+    let failure = changed("gives different results")
+        .hint(format!("undo the change and {next}"))
+        .hint(format!(
+            "or run `convoy fork {id}` to continue with the new code"
+        ));
+    Some(failure)
 }
 
 /// Why the job must not move to the kind of `node`, if the difference is not in the hardware.
-pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass) -> Option<String> {
+pub(crate) fn reason_not_to_move(
+    job: &Job,
+    node: &NodeId,
+    kind: &NumericsClass,
+) -> Option<Diagnostic> {
     let own = job.numerics.as_ref()?;
     // Normally `is_same_platform` compares the fingerprints. A script's job without a fingerprint
     // has only a text description of its platform (`declared`), which misses some differences
@@ -171,14 +187,24 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
     } else {
         return None;
     };
-    let id = &job.id;
     // Name the changed files if there are any, and otherwise list the possible causes.
-    explain_results(job, node, own, kind).or(Some(format!(
+    if let Some(failure) = explain_results(job, node, own, kind) {
+        return Some(failure);
+    }
+    let id = &job.id;
+    let headline = format!(
         "job {id} gives different results than before on node {node}, although the hardware and \
-         library versions are the same. Either the script is not deterministic, which `convoy \
-         validate` checks, or {suspects} has changed. Undo the change, or run `convoy fork {id}` \
-         to continue with it"
-    )))
+         library versions are the same"
+    );
+    let failure = Diagnostic::error(Code::NONDETERMINISTIC, headline)
+        .cause(format!(
+            "either the script is not deterministic, which `convoy validate` checks, or \
+             {suspects} has changed"
+        ))
+        .hint(format!(
+            "undo the change, or run `convoy fork {id}` to continue with it"
+        ));
+    Some(failure)
 }
 
 /// Returns `kind` with the file list that the job began with, so that a move to other hardware does
@@ -198,7 +224,7 @@ pub fn with_original_files(job: &Job, kind: &NumericsClass) -> NumericsClass {
 pub(crate) fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let reasons = job.excluded_nodes.iter().map(|excluded| &excluded.reason);
     let mut reasons = reasons.filter(|_| !job.phase.is_over());
-    let rejected = reasons.find(|reason| reason.contains(CHANGED_CODE));
+    let rejected = reasons.find(|reason| released_text::is_changed_code(reason));
     let accepted = job.annotations.get(CHANGED_CODE_ANNOTATION);
     rejected.into_iter().chain(accepted).cloned()
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::NodeId;
 
 use crate::changed_code;
@@ -143,36 +144,48 @@ impl<'a> HardwareSearch<'a> {
     /// Why the job must not move to the other kind, if something other than the hardware makes its
     /// results differ.
     #[must_use]
-    pub fn reason_not_to_move(&self) -> Option<String> {
+    pub fn reason_not_to_move(&self) -> Option<Diagnostic> {
         let (node, other_kind) = self.other_kind?;
         changed_code::reason_not_to_move(self.job, node, other_kind)
     }
 
     /// A status message with a hint for the user; `None` while no other kind is known.
     #[must_use]
-    pub fn describe_wait(&self) -> Option<String> {
-        if let Some(reason) = self.reason_not_to_move() {
-            return Some(format!("waiting because {reason}"));
+    pub fn describe_wait(&self) -> Option<Diagnostic> {
+        if let Some(mut reason) = self.reason_not_to_move() {
+            reason.headline.insert_str(0, "waiting because ");
+            return Some(reason.with_severity(Severity::Warning));
         }
         let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
-        let hint = if self.job.spec.needs_same_hardware() {
-            "The setting elastic.same_hardware does not let the job move there".to_owned()
+        let (severity, hint) = if self.job.spec.needs_same_hardware() {
+            let hint = "provide a node like those that the job ran on: the setting \
+                        elastic.same_hardware does not let the job move there";
+            (Severity::Warning, hint.to_owned())
         } else if self.is_move_requested() {
-            "The job will move there unless another node turns out to match".to_owned()
+            let hint = "the job will move there unless another node turns out to match";
+            (Severity::Note, hint.to_owned())
         } else if self.leaves_gpus(other_kind) {
-            format!("The job will move from GPUs to CPUs only if you run `convoy resume {id}`")
+            let hint =
+                format!("the job will move from GPUs to CPUs only if you run `convoy resume {id}`");
+            (Severity::Warning, hint)
         } else {
-            format!(
-                "The job will move there if no matching node joins in time (10 minutes by \
+            let hint = format!(
+                "the job will move there if no matching node joins in time (10 minutes by \
                  default: timings.other_hardware_ms), or immediately with `convoy resume {id}`"
-            )
+            );
+            (Severity::Note, hint)
         };
-        Some(format!(
+        let headline = format!(
             "waiting for a node with matching hardware. Node {node} has a different setup, so its \
-             results would not be bit-identical. {hint}. The job ran on {}",
-            self.own_kind.contrast("but the node has", other_kind)
-        ))
+             results would not be bit-identical"
+        );
+        let mut wait = Diagnostic::new(severity, Code::NO_MATCHING_NODE, headline).hint(hint);
+        // The comparison is long. As context it follows the hint, which lists would cut off.
+        let contrast = self.own_kind.contrast("but the node has", other_kind);
+        let context = format!("The job ran on {contrast}");
+        wait.place_mut().context.push(context);
+        Some(wait)
     }
 
     /// Continuing a job from its bucket counts as resuming it.

@@ -6,15 +6,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use convoy_common::command::{Rendezvous, TIME_LIMIT_EXIT_CODE};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_common::job_kind::JobKind;
+use convoy_common::released_text;
 use convoy_common::units;
 
 use super::failed_installations::try_other_nodes;
 use super::moved_commands::{earlier_files, lacks_files};
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize, RunChange};
+use crate::failure::{code_of_exit, from_text, with_last_lines};
 use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
 use crate::node::Node;
 use crate::text::first_line;
@@ -28,9 +31,8 @@ const MAX_REQUEUED_RUNS: u64 = 100;
 /// exiting.
 #[must_use]
 pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command> {
-    if let Some(reason) = limit_failure(job) {
-        let exit_code = None;
-        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
+    if let Some(failure) = limit_failure(job) {
+        return Some(fail(cluster, job, failure, None));
     }
     if !job.has_failed_run() {
         if !job.has_processes() {
@@ -47,7 +49,8 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         return None;
     }
     let failure = first_failure(job)?;
-    let reason = failure.describe();
+    let mut diagnostic = failure.diagnostic();
+    let reason = diagnostic.to_string();
     let is_requeued = job.can_be_requeued(cluster.version())
         && failure.is_interruption(cluster, job)
         && job.runs.number < MAX_REQUEUED_RUNS;
@@ -58,10 +61,12 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
     }
     if !is_requeued && !job.has_restarts_left() {
         let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
-        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
+        return Some(fail(cluster, job, diagnostic, exit_code));
     }
     if let Some(limit) = reached_time_limit(job, now_unix_ms) {
-        return Some(time_out(job, format!("{limit}; in its last run, {reason}")));
+        diagnostic.code = Code::LIMIT_REACHED;
+        diagnostic.headline = format!("{limit}; in its last run, {}", diagnostic.headline);
+        return Some(fail(cluster, job, diagnostic, Some(TIME_LIMIT_EXIT_CODE)));
     }
     if is_requeued {
         return Some(requeue(job, first_line(&reason).to_owned()));
@@ -71,7 +76,7 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
 
 /// Ends a command at its time limit. A training job is paused instead, which saves it first.
 #[must_use]
-pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
+pub fn enforce_time_limit(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command> {
     let reason = reached_time_limit(job, now_unix_ms)?;
     match job.kind() {
         JobKind::Training => {
@@ -81,7 +86,8 @@ pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
         JobKind::Command(_) => {
             // If no worker is live, the run has already ended, and `decide` looks at its result.
             job.live_entries().next()?;
-            Some(time_out(job, reason))
+            let failure = Diagnostic::error(Code::LIMIT_REACHED, reason);
+            Some(fail(cluster, job, failure, Some(TIME_LIMIT_EXIT_CODE)))
         }
     }
 }
@@ -95,9 +101,8 @@ fn reached_time_limit(job: &Job, now_unix_ms: u64) -> Option<String> {
     Some(format!("it reached its time limit of {limit}"))
 }
 
-fn time_out(job: &Job, reason: String) -> Command {
-    let exit_code = Some(TIME_LIMIT_EXIT_CODE);
-    change_run(job, RunChange::Fail { reason, exit_code })
+fn fail(cluster: &Cluster, job: &Job, failure: Diagnostic, exit_code: Option<u8>) -> Command {
+    change_run(job, RunChange::fail(failure, exit_code, cluster.version()))
 }
 
 /// What `worker` needs to join the current run. `None` unless the job is a command that has slots.
@@ -209,7 +214,7 @@ impl Failure<'_> {
             Some(rank) => FailureKind::Rank {
                 unix_ms: rank.unix_ms,
             },
-            None if self.report.description.starts_with(RunChange::STOP_REASON)
+            None if released_text::was_stopped_by_leader(&self.report.description)
                 && !self.worker.has_lost_node =>
             {
                 FailureKind::StoppedByLeader
@@ -228,18 +233,17 @@ impl Failure<'_> {
         cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !could_start)
     }
 
-    /// One sentence, followed by the last lines of output.
-    fn describe(&self) -> String {
+    fn diagnostic(&self) -> Diagnostic {
         let node = &self.worker.node;
         let description = &self.report.description;
-        let mut text = match self.report.rank_failure {
+        let text = match self.report.rank_failure {
             Some(_) => format!("on node {node}, {description}"),
             None => format!("worker {} on node {node} failed: {description}", self.id),
         };
-        for line in &self.report.last_lines {
-            text.push_str("\n  ");
-            text.push_str(line);
-        }
-        text
+        let code = match self.worker.has_lost_node {
+            true => Code::NODE_LOST,
+            false => code_of_exit(self.report),
+        };
+        with_last_lines(from_text(code, &text), self.report)
     }
 }

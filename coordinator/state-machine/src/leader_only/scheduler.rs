@@ -7,6 +7,7 @@
 //! **Invariant:** `apply` checks slots and sizes, never the order, so the policy may change without
 //! a cluster version.
 
+mod advice;
 mod backfill;
 mod changes;
 mod claims;

@@ -9,10 +9,13 @@ mod reason;
 mod recovery_point;
 mod scheduling;
 mod stall;
+mod training_reason;
+mod wording;
 mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, StepIndex, UserName, WorkerId};
 use convoy_common::inputs::StagingView;
@@ -54,6 +57,8 @@ pub struct JobView {
     pub state: PhaseName,
     /// A one-sentence status message, present in every phase.
     pub reason: String,
+    /// `reason` with its code, and with its hints apart.
+    pub diagnostic: Diagnostic,
     /// 0 before the first generation.
     pub generation: Generation,
     pub max_workers: u32,
@@ -180,6 +185,8 @@ pub struct LiveState<'a> {
     pub inputs: LiveInputs<'a>,
     /// The scheduler's newest plan, which may lag slightly behind the state.
     pub plan: &'a Plan,
+    /// Whether the cluster lasts for one CLI command, which provides its nodes.
+    pub is_single_run: bool,
 }
 
 #[must_use]
@@ -187,16 +194,15 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
     let progress = progress(job, live);
     let goodput = stall::goodput(job, live);
     let generation = job.newest_generation();
-    let written = job
-        .checkpoints
-        .iter()
-        .filter(|checkpoint| checkpoint.manifest_written);
+    let warnings = warnings(cluster, job, live);
+    let diagnostic = reason(cluster, job, live, &warnings);
     JobView {
         id: job.id.clone(),
         name: job.spec.name().to_owned(),
         owner: job.owner_name().cloned(),
         state: job.state(),
-        reason: reason(cluster, job, live),
+        reason: diagnostic.to_string(),
+        diagnostic,
         generation: job.current_generation(),
         max_workers: job.max_workers,
         scheduling: SchedulingView::new(cluster, job, live.plan),
@@ -224,7 +230,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
             .as_ref()
             .map_or_else(Vec::new, |results| results.classes.clone()),
         not_finite_steps: job.not_finite_steps.clone(),
-        checkpoints: written.cloned().collect(),
+        checkpoints: written_checkpoints(job),
         annotations: job.annotations.clone(),
         excluded_nodes: job.excluded_nodes.clone(),
         repeated_breaks: live
@@ -234,7 +240,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         rollback_reason: generation.and_then(|newest| newest.restored.clone()),
         comparable_until: job.comparable_until(),
         is_untrained_continuation: job.is_untrained_continuation(),
-        warnings: warnings(cluster, job, live),
+        warnings,
         cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
         recovery_point: RecoveryPoint::new(job, live.uploaded),
         lost_checkpoints: job.lost_checkpoints(),
@@ -243,6 +249,13 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         file_holders: job.file_holders(cluster),
         copied_nodes: job.copied_nodes(cluster),
     }
+}
+
+fn written_checkpoints(job: &Job) -> Vec<Checkpoint> {
+    let all = job.checkpoints.iter();
+    all.filter(|entry| entry.manifest_written)
+        .cloned()
+        .collect()
 }
 
 /// The job's warnings, starting with the most serious.

@@ -1,6 +1,8 @@
 //! Tests of which report becomes a job's failure reason, and when.
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerId;
+use convoy_common::released_text;
 
 use super::fixtures::*;
 use crate::cause::{Cause, Evidence, GracePeriods};
@@ -24,7 +26,7 @@ fn broken(worker: u32) -> Cause {
 fn failed(worker: u32, reason: &str) -> Cause {
     Cause::Failed {
         worker: WorkerId(worker),
-        reason: reason.to_owned(),
+        failure: released_text::failure(reason),
     }
 }
 
@@ -35,7 +37,8 @@ fn verdict(causes: &[(u64, Cause)], now: u64) -> Option<String> {
     for (at, cause) in causes {
         evidence.record(cause.clone(), MonotonicTime::from_ms(*at));
     }
-    evidence.verdict(scenario.job(), GRACE, MonotonicTime::from_ms(now))
+    let verdict = evidence.verdict(scenario.job(), GRACE, MonotonicTime::from_ms(now));
+    verdict.as_ref().map(Diagnostic::to_string)
 }
 
 #[test]
@@ -160,10 +163,11 @@ fn clearing_worker_causes_keeps_coordinator_decisions() {
     let scenario = Scenario::training();
     let mut evidence = Evidence::default();
     evidence.record(broken(0), MonotonicTime::from_ms(0));
-    let decided = Cause::CoordinatorDecision("two workers differ".to_owned());
+    let failure = Diagnostic::error(Code::HARDWARE_MISMATCH, "two workers differ");
+    let decided = Cause::CoordinatorDecision(failure.clone());
     evidence.record(decided, MonotonicTime::from_ms(0));
     evidence.clear_worker_causes();
     let at = MonotonicTime::from_ms(9_000);
     let verdict = evidence.verdict(scenario.job(), GRACE, at);
-    assert_eq!(verdict.as_deref(), Some("two workers differ"));
+    assert_eq!(verdict, Some(failure));
 }

@@ -277,7 +277,7 @@ fn job_fails_when_all_workers_repeatedly_fail_to_start() {
             scenario.apply_ok(worker_exited(worker_ref));
         }
     }
-    let reason = startup_failure(scenario.job()).unwrap();
+    let reason = startup_failure(scenario.job()).unwrap().headline;
     assert!(
         reason.contains("4 times in a row") && reason.contains("SIGKILL"),
         "{reason}"

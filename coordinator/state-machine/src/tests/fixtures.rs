@@ -50,6 +50,7 @@ pub(super) fn job(name: &str) -> JobId {
 pub(super) fn with_fresh_leader<T>(inspect: impl FnOnce(LiveState<'_>) -> T) -> T {
     let (no_workers, evidence) = (BTreeSet::new(), Evidence::default());
     inspect(LiveState {
+        is_single_run: false,
         inputs: crate::view::LiveInputs::default(),
         attached: &no_workers,
         loaded: &no_workers,

@@ -217,6 +217,7 @@ fn command_samples() -> Vec<Command> {
         vec![portable::accepted_code()],
         vec![super::file_copies::copied("a", Some("b"))],
         runs::commands(),
+        super::diagnostics::commands(),
     ]
     .concat()
 }
@@ -283,6 +284,7 @@ fn golden_snapshots() {
         ("not finite", super::not_finite::with_step_3().cluster),
         ("drained", super::file_copies::copied_to_b().cluster),
         ("notified", super::notifications::with_long_wait().cluster),
+        ("failed", super::diagnostics::failed_state()),
     ];
     let goldens = states.map(|(name, state)| {
         let mut bytes = Vec::new();

@@ -349,6 +349,7 @@ fn overlong_failure_reason_is_truncated() {
     scenario.apply_ok(Command::FailJob {
         job: scenario.id.clone(),
         reason: "x".repeat(MAX_REASON_BYTES + 1),
+        diagnostic: None,
     });
     let summary = summary(&scenario.cluster, &scenario.id);
     assert_eq!(summary.phase, PhaseName::Failed);

@@ -1,5 +1,6 @@
 //! Tests of which member losses count against a job, and what resets the count.
 
+use convoy_common::diagnostic::Code;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{StepIndex, WorkerId};
 
@@ -100,8 +101,9 @@ fn repeated_out_of_memory_at_the_same_step_fails_the_job() {
         lose_and_replace(&mut scenario, &[1], OOM, 0);
     }
     let failure = failure(&scenario).unwrap();
-    for fragment in ["out of memory", "after step 10", "training.data_shards"] {
-        assert!(failure.contains(fragment), "{failure}");
+    assert_eq!(failure.code, Code::OUT_OF_MEMORY);
+    for fragment in ["after step 10", "training.data_shards"] {
+        assert!(failure.to_string().contains(fragment), "{failure}");
     }
 }
 

@@ -67,6 +67,7 @@ fn resumed_job_starts_without_hangs() {
     scenario.apply_ok(Command::FailJob {
         job: job("digits-1"),
         reason: "it hung".to_owned(),
+        diagnostic: None,
     });
     scenario.apply_ok(Command::ResumeJob {
         job: job("digits-1"),

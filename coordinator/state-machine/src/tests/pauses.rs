@@ -85,7 +85,11 @@ fn cancelled_or_failed_job_resumes_from_its_checkpoint() {
         let (job, reason) = (scenario.id.clone(), "no more".to_owned());
         scenario.apply_ok(match fails {
             false => Command::CancelJob { job, reason },
-            true => Command::FailJob { job, reason },
+            true => Command::FailJob {
+                job,
+                reason,
+                diagnostic: None,
+            },
         });
         assert_eq!(scenario.apply_ok(resume(&scenario)), Outcome::Done);
         scenario.cluster.check_indexes();
@@ -108,7 +112,11 @@ fn each_end_of_a_job_is_counted() {
     scenario.apply_ok(cancel(&scenario));
     scenario.apply_ok(resume(&scenario));
     let (job, reason) = (scenario.id.clone(), "no disk".to_owned());
-    scenario.apply_ok(Command::FailJob { job, reason });
+    scenario.apply_ok(Command::FailJob {
+        job,
+        reason,
+        diagnostic: None,
+    });
     let expected = EndedJobCounts {
         finished: 0,
         failed: 1,
@@ -123,7 +131,11 @@ fn job_that_ended_before_it_trained_is_placed_again() {
     let version = ClusterVersion::RESUMABLE;
     scenario.apply_ok(Command::SetClusterVersion { version });
     let (job, reason) = (scenario.id.clone(), "no libtorch".to_owned());
-    scenario.apply_ok(Command::FailJob { job, reason });
+    scenario.apply_ok(Command::FailJob {
+        job,
+        reason,
+        diagnostic: None,
+    });
     scenario.apply_ok(resume(&scenario));
     assert_eq!(scenario.job().state(), PhaseName::Waiting);
     scenario.apply_ok(register("b", 2, 2));

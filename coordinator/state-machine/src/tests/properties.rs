@@ -298,6 +298,7 @@ fn job_command(cluster: &Cluster, state: &Job, job: JobId, op: JobOp) -> Option<
         JobOp::Fail => Some(Command::FailJob {
             job,
             reason: "disk full".to_owned(),
+            diagnostic: None,
         }),
         JobOp::Pause => Some(Command::PauseJob {
             job,

@@ -407,6 +407,7 @@ fn ended_job_rejects_further_commands() {
     scenario.apply_ok(Command::FailJob {
         job: job.clone(),
         reason: reason.clone(),
+        diagnostic: None,
     });
     let job_over = Rejection::JobOver {
         job: job.clone(),
@@ -422,6 +423,7 @@ fn ended_job_rejects_further_commands() {
         Command::FailJob {
             job: job.clone(),
             reason,
+            diagnostic: None,
         },
         Command::GenerationStarted {
             by: by(),

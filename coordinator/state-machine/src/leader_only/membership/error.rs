@@ -2,39 +2,22 @@
 //! together. All members must have the same data, code and state, and the same *numerics class*
 //! (hardware and software that give identical results).
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, JobId, NodeId, StepIndex, WorkerId};
 
 use super::FormationInput;
 use crate::digest_mismatch::DigestMismatch;
+use crate::job::Job;
 use crate::numerics::NumericsClass;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::time::Seconds;
-
-/// The hint for workers whose results are not bit-identical. It suggests no setting, because none
-/// makes CPUs of two vendors agree.
-const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the \
-                             same numerics version, which `convoy --version` shows. Exclude the \
-                             other nodes with `convoy drain`, or request only as many workers as \
-                             fit on one node";
-
-fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
-    match first.is_script() {
-        // Both nodes describe themselves alike. In that case the text from `contrast` already
-        // includes a hint.
-        true if first.declared == other.declared => String::new(),
-        true => "; the workers of a job need the same versions of Python and its packages, and the same \
-                 CPU or GPU model. Install the same versions on all nodes, or exclude the nodes that \
-                 differ with `convoy drain`".to_owned(),
-        false => format!("; {NUMERICS_HINT}"),
-    }
-}
 
 /// A mismatch between candidates, with both values, or a timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormationError {
     #[error(
         "{first} and {other} of job {job} train on different data: the first has \
-         {first_dataset}, and the second has {other_dataset}; give all nodes the same files"
+         {first_dataset}, and the second has {other_dataset}"
     )]
     Datasets {
         job: JobId,
@@ -43,9 +26,7 @@ pub enum FormationError {
         other: WorkerLocation,
         other_dataset: DatasetFingerprint,
     },
-    #[error(
-        "{worker} of job {job} trains on {given}, but the job began with {pinned}; restore the original files"
-    )]
+    #[error("{worker} of job {job} trains on {given}, but the job began with {pinned}")]
     OtherDataset {
         job: JobId,
         worker: WorkerLocation,
@@ -53,9 +34,8 @@ pub enum FormationError {
         pinned: DatasetFingerprint,
     },
     #[error(
-        "{first} and {other} of job {job} give different results: {}{}",
-        first_class.contrast("and", other_class),
-        numerics_hint(first_class, other_class)
+        "{first} and {other} of job {job} give different results: {}",
+        first_class.contrast("and", other_class)
     )]
     Numerics {
         job: JobId,
@@ -74,10 +54,7 @@ pub enum FormationError {
         given: NumericsClass,
         pinned: NumericsClass,
     },
-    #[error(
-        "{first} and {other} of job {job} run different code: {files}; give all nodes the same \
-         files, or set python.project to a folder that contains them"
-    )]
+    #[error("{first} and {other} of job {job} run different code: {files}")]
     Code {
         job: JobId,
         first: WorkerLocation,
@@ -94,6 +71,68 @@ pub enum FormationError {
         attempt: Attempt,
         waited_ms: u64,
     },
+}
+
+impl FormationError {
+    /// The error with its code, and with advice for `job`.
+    #[must_use]
+    pub fn diagnostic(&self, job: &Job) -> Diagnostic {
+        let error = |code| Diagnostic::error(code, self);
+        match self {
+            Self::Datasets { .. } => {
+                error(Code::DATA_MISMATCH).hint("give all nodes the same files")
+            }
+            Self::OtherDataset { .. } => error(Code::DATA_MISMATCH)
+                .hint("restore the original files")
+                .hints(bucket_hints(job)),
+            Self::Numerics {
+                first_class,
+                other_class,
+                ..
+            } => error(Code::HARDWARE_MISMATCH).hints(numerics_hints(first_class, other_class)),
+            Self::OtherNumerics { .. } | Self::States(_) => error(Code::HARDWARE_MISMATCH),
+            Self::Code { .. } => error(Code::CHANGED_CODE).hint(
+                "give all nodes the same files, or set python.project to a folder that contains \
+                 them",
+            ),
+            Self::Overdue { .. } => error(Code::GROUP_BROKEN),
+        }
+    }
+}
+
+/// Advice on a changed dataset, for a job that may continue another from a bucket.
+fn bucket_hints(job: &Job) -> Vec<String> {
+    if !job.spec.has_bucket() {
+        return Vec::new();
+    }
+    let rescan = "a job that resumes from a bucket rescans its dataset. If files were added, move \
+                  them elsewhere and rerun the command. Re-uploading a file of a streamed dataset \
+                  also counts as a change, even if its contents are the same";
+    let id = &job.id;
+    let fork = format!("to continue with the current data instead, run `convoy fork {id}`");
+    vec![rescan.to_owned(), fork]
+}
+
+/// Advice for workers whose results are not bit-identical. It suggests no setting, because none
+/// makes CPUs of two vendors agree.
+fn numerics_hints(first: &NumericsClass, other: &NumericsClass) -> &'static [&'static str] {
+    match first.is_script() {
+        // Both nodes describe themselves alike. In that case the text from `contrast` already
+        // includes a hint.
+        true if first.declared == other.declared => &[],
+        true => &[
+            "the workers of a job need the same versions of Python and its packages, and the same \
+             CPU or GPU model",
+            "install the same versions on all nodes, or exclude the nodes that differ with \
+             `convoy drain`",
+        ],
+        false => &[
+            "the workers of a job need the same CPU or GPU model and the same numerics version, \
+             which `convoy --version` shows",
+            "exclude the other nodes with `convoy drain`, or request only as many workers as fit \
+             on one node",
+        ],
+    }
 }
 
 /// A worker and its node, for error messages.

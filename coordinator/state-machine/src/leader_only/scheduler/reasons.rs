@@ -87,6 +87,7 @@ pub enum WaitReason {
     },
 }
 
+/// The headline, without advice; see [`WaitReason::diagnostic`].
 impl fmt::Display for WaitReason {
     #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -148,15 +149,12 @@ impl fmt::Display for WaitReason {
                 f,
                 "waiting for a node with the labels {labels} (see `convoy nodes`)"
             ),
-            Self::NoUv => f.write_str(
-                "waiting for a node with uv, which installs the job's packages; an admin must \
-                 install uv on a node, and restart its agent",
-            ),
+            Self::NoUv => {
+                f.write_str("waiting for a node with uv, which installs the job's packages")
+            }
             Self::SpecTooLarge { bytes } => write!(
                 f,
-                "waiting for a node that accepts a spec of {}: shorten env, command.arguments or \
-                 training.class_weights, upgrade the agents and coordinators, or add a node with \
-                 fewer slots",
+                "waiting for a node that accepts a spec of {}",
                 size(*bytes)
             ),
             Self::MixedHardware { wanted } => write!(
@@ -175,11 +173,7 @@ impl fmt::Display for WaitReason {
                     pluralize(*workers, "worker")
                 )?;
                 if largest < slots_per_worker {
-                    write!(
-                        f,
-                        ", and the largest node has only {largest} (see training.gpus_per_worker \
-                         or command.slots)"
-                    )?;
+                    write!(f, ", and the largest node has only {largest}")?;
                 }
                 Ok(())
             }
@@ -189,15 +183,12 @@ impl fmt::Display for WaitReason {
                  `convoy limit ls`)",
                 pluralize(*slots, "slot")
             ),
-            Self::PreviousNodes { nodes } => write!(
-                f,
-                "waiting for slots on {nodes}, where the job's files are; to start the job \
-                 elsewhere without those files, use `convoy drain` or `convoy forget`"
-            ),
+            Self::PreviousNodes { nodes } => {
+                write!(f, "waiting for slots on {nodes}, where the job's files are")
+            }
             Self::StoredBytes => f.write_str(
                 "waiting because the unfinished jobs of its owner take too much of the \
-                 coordinators' storage: cancel some of them, or let the paused and preempted ones \
-                 finish",
+                 coordinators' storage",
             ),
             Self::GrantedToOthers => {
                 f.write_str("waiting for slots: jobs ahead in the queue get the free ones")

@@ -2,9 +2,11 @@
 //! training steps.
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_common::units::{duration, short_list};
 
+use super::wording::note;
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::moved_commands;
@@ -36,7 +38,7 @@ impl CommandView {
 
 /// The status message of a command job that has not ended. Returns `None` for other jobs, and while
 /// the job only waits for slots.
-pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
+pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<Diagnostic> {
     if job.phase.is_over() {
         return None;
     }
@@ -52,52 +54,46 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
         .find(|node| !cluster.node(node).is_some_and(Node::is_alive))
     {
         let timeout = duration(LOST_NODE_TIMEOUT);
-        return Some(format!(
-            "waiting up to {timeout} for node {lost}, which is unreachable"
-        ));
+        let headline = format!("waiting up to {timeout} for node {lost}, which is unreachable");
+        return Some(note(Code::RECOVERING, headline));
     }
     if job.has_failed_run() {
-        return Some("stopping because a worker failed".to_owned());
+        return Some(note(Code::RECOVERING, "stopping because a worker failed"));
     }
     if !job.has_current_run() {
-        let cause = job
-            .workers
-            .values()
-            .find_map(|worker| worker.released.as_deref());
-        return Some(format!(
-            "stopping: {}",
-            cause.unwrap_or("its last run has ended")
-        ));
+        let mut workers = job.workers.values();
+        let cause = workers.find_map(|worker| worker.released.as_deref());
+        let cause = cause.unwrap_or("its last run has ended");
+        return Some(note(Code::RECOVERING, format!("stopping: {cause}")));
     }
     if nodes.is_empty() {
-        return Some("finishing".to_owned());
+        return Some(note(Code::FINISHING, "finishing"));
     }
-    let verb = if job.is_command_running() {
-        "running"
-    } else {
-        "starting"
+    let (code, verb) = match job.is_command_running() {
+        true => (Code::RUNNING, "running"),
+        false => (Code::STARTING, "starting"),
     };
     let slots = pluralize(job.size() * job.spec.slots_per_worker(), "slot");
-    Some(format!("{verb} with {slots} on {}", short_list(nodes)))
+    let headline = format!("{verb} with {slots} on {}", short_list(nodes));
+    Some(note(code, headline))
 }
 
-fn files_wait(cluster: &Cluster, job: &Job) -> Option<String> {
+fn files_wait(cluster: &Cluster, job: &Job) -> Option<Diagnostic> {
     let node = moved_commands::awaited_node(cluster, job)?;
     let is_shutting_down = |node: &Node| node.is_alive() && !node.needs_evacuation();
     if cluster.node(node).is_some_and(is_shutting_down) {
-        return Some(format!(
+        let headline = format!(
             "waiting for node {node}, which has its files and whose agent is shutting down"
-        ));
+        );
+        return Some(note(Code::WAITING_FOR_FILES, headline));
     }
     if cluster.node(node).is_some_and(Node::is_alive) {
-        return Some(format!(
-            "waiting for its files to be copied from node {node}"
-        ));
+        let headline = format!("waiting for its files to be copied from node {node}");
+        return Some(note(Code::WAITING_FOR_FILES, headline));
     }
-    Some(format!(
-        "waiting for node {node}, which has its files and is unreachable; after `convoy forget \
-         {node}`, it starts without them"
-    ))
+    let headline = format!("waiting for node {node}, which has its files and is unreachable");
+    let hint = format!("after `convoy forget {node}`, it starts without them");
+    Some(Diagnostic::warning(Code::WAITING_FOR_FILES, headline).hint(hint))
 }
 
 /// Warns about the last restart, and about a worker that moved without its files.

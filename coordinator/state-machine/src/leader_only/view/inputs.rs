@@ -45,12 +45,4 @@ impl LiveInputs<'_> {
     pub(super) fn active_staging(self, job: &Job) -> Option<StagingView> {
         self.staging.filter(|_| !job.phase.is_over()).cloned()
     }
-
-    /// Puts the staging status before `reason`, since lists truncate long messages.
-    pub(super) fn prefix_staging(self, reason: String, job: &Job) -> String {
-        match self.active_staging(job) {
-            Some(staging) => format!("{staging}; {reason}"),
-            None => reason,
-        }
-    }
 }

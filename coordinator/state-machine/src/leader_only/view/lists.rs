@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::{
     EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, UserName, WorkerRef,
 };
@@ -30,6 +31,7 @@ pub struct JobSummary {
     pub phase: PhaseName,
     /// A one-sentence status message, truncated to [`MAX_SUMMARY_REASON_BYTES`].
     pub reason: String,
+    pub reason_code: Code,
     /// The first [`MAX_SUMMARY_WARNINGS`], truncated like `reason`.
     pub warnings: Vec<String>,
     /// If set, the first warning names a lost checkpoint.
@@ -129,7 +131,9 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let progress = progress(job, live);
     let (progress, staging) = (progress.as_ref(), live.inputs.active_staging(job));
     let scheduling = SchedulingView::new(cluster, job, live.plan);
-    let reason = reason(cluster, job, live);
+    let warnings = warnings(cluster, job, live);
+    let diagnostic = reason(cluster, job, live, &warnings);
+    let reason = diagnostic.to_string();
     // A summary reports the first step with NaN or infinite values as a warning. The full view of a
     // job has a separate field for such steps.
     let not_finite = job.not_finite_steps.first();
@@ -139,7 +143,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
             first.step, first.summary
         )
     });
-    let warnings = warnings(cluster, job, live).into_iter().chain(not_finite);
+    let warnings = warnings.into_iter().chain(not_finite);
     let warnings = warnings.take(MAX_SUMMARY_WARNINGS);
     let capacity = stall::capacity(job, live);
     let training = training_workers(job);
@@ -154,6 +158,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
         owner: job.owner_name().cloned(),
         phase: job.state(),
         reason: truncate_text(first_line(&reason).to_owned(), MAX_SUMMARY_REASON_BYTES),
+        reason_code: diagnostic.code,
         warnings: warnings
             .map(|warning| truncate_text(warning, MAX_SUMMARY_REASON_BYTES))
             .collect(),

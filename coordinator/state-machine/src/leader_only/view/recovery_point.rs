@@ -1,7 +1,8 @@
 //! Computes the step that a job would roll back to if all of its workers were lost now.
 
-use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_step};
+use convoy_common::bucket::UPLOADED_ANNOTATION;
 use convoy_common::ids::{Generation, StepIndex};
+use convoy_common::released_text;
 
 use crate::job::Job;
 use crate::records::GenerationRecord;
@@ -40,11 +41,11 @@ impl RecoveryPoint {
 /// inherited from an earlier job that this one continues, which are in that job's folder.
 fn known_in_bucket(job: &Job) -> Option<StepIndex> {
     let annotation = job.annotations.get(UPLOADED_ANNOTATION);
-    let uploaded = annotation.and_then(|text| uploaded_step(text));
+    let uploaded = annotation.and_then(|text| released_text::uploaded_step(text));
     let inherited = job.checkpoints.iter().filter(|entry| {
         let generation = job.generation(entry.key.generation);
         generation.is_some_and(GenerationRecord::is_inherited)
     });
     let inherited = inherited.map(|entry| entry.key.step);
-    inherited.chain(uploaded.map(StepIndex)).max()
+    inherited.chain(uploaded).max()
 }

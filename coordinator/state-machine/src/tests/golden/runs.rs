@@ -28,6 +28,7 @@ pub(super) fn commands() -> Vec<Command> {
     let change = RunChange::Fail {
         reason: "rank 3 failed".to_owned(),
         exit_code: Some(1),
+        diagnostic: None,
     };
     vec![
         Command::SetLimits {

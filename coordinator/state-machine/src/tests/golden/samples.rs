@@ -1,7 +1,7 @@
 //! Golden-file samples of commands, outcomes and cluster states.
 
 use convoy_common::goodput::TimeAccount;
-use convoy_common::ids::{Generation, ReplicaId, SlotIndex, StepIndex, WorkerId};
+use convoy_common::ids::{Generation, JobId, ReplicaId, SlotIndex, StepIndex, WorkerId};
 
 use super::super::fixtures::*;
 use crate::Cluster;
@@ -27,6 +27,14 @@ fn submission() -> Command {
         request: Default::default(),
         spec: spec(),
         workers: 2,
+    }
+}
+
+fn full_disk(job: JobId) -> Command {
+    Command::FailJob {
+        job,
+        reason: "disk full".to_owned(),
+        diagnostic: None,
     }
 }
 
@@ -77,10 +85,7 @@ pub(super) fn commands() -> Vec<Command> {
             evaluation: Some(StepIndex(30)),
             checkpoint: StepIndex(30),
         },
-        Command::FailJob {
-            job: id,
-            reason: "disk full".to_owned(),
-        },
+        full_disk(id),
         Command::SetClusterVersion {
             version: ClusterVersion(1),
         },
@@ -274,10 +279,7 @@ pub(super) fn state() -> Cluster {
         job: job("digits-4"),
         reason: "no more".to_owned(),
     });
-    scenario.apply_ok(Command::FailJob {
-        job: job("digits-5"),
-        reason: "disk full".to_owned(),
-    });
+    scenario.apply_ok(full_disk(job("digits-5")));
     scenario.apply_ok(with_origin());
     let invalid = annotate(&job("other-9"), "a", None).from_client("tool", 3);
     scenario.cluster.apply(invalid).unwrap_err();
