@@ -3,6 +3,7 @@
 
 use convoy_cli::formatting::{count, whole_percent};
 use convoy_cli::spec_file::{Workload, uses_batch_statistics};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::partition::{EpochPlan, MIN_SHARD_SAMPLES};
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::{Freeze, JobSpec};
@@ -124,7 +125,7 @@ pub(crate) fn script_batch(report: &ScriptReport, data_shards: u32, gpu_bytes: O
 }
 
 /// Warns if the batch size that a script sets had to be raised, or gives small data shards.
-pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Option<String> {
+pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Option<Diagnostic> {
     let stated = report.stated_batch?;
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
     // The last condition checks that this module raised the batch, rather than the user.
@@ -132,20 +133,24 @@ pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Opt
         && !spec.has_equal_shards()
         && u64::from(batch) == script_batch(report, shards, None)
     {
-        return Some(format!(
-            "warning: the script's batch of {stated} was raised to {batch}, since each data \
-             shard needs at least {MIN_SHARD_SAMPLES} samples; to override this, set \
-             training.global_batch and training.data_shards"
-        ));
+        let headline = format!(
+            "the script's batch of {stated} was raised to {batch}, since each data shard needs at \
+             least {MIN_SHARD_SAMPLES} samples"
+        );
+        let warning = Diagnostic::warning(Code::CHANGED_TRAINING, headline);
+        return Some(
+            warning.hint("to override this, set training.global_batch and training.data_shards"),
+        );
     }
     let samples = batch / shards;
     (shards > 1 && samples < MIN_BATCH_NORM_SHARD).then(|| {
-        format!(
-            "warning: with a batch of {batch}, each of {shards} data shards gets {}, which may be \
-             too few if the model has BatchNorm; lower training.data_shards, or raise \
-             training.global_batch",
+        let headline = format!(
+            "with a batch of {batch}, each of {shards} data shards gets {}, which may be too few \
+             if the model has BatchNorm",
             count(samples.into(), "sample")
-        )
+        );
+        Diagnostic::warning(Code::BATCH_SIZE, headline)
+            .hint("lower training.data_shards, or raise training.global_batch")
     })
 }
 
@@ -198,7 +203,7 @@ impl ShardContext {
     }
 }
 
-/// Returns a warning with suggested settings if the spec's shards are too small.
+/// Returns a rendered warning with suggested settings if the spec's shards are too small.
 pub(crate) fn warning(
     spec: &JobSpec,
     context: ShardContext,
@@ -232,11 +237,16 @@ pub(crate) fn warning(
         ),
         Some(_) | None => format!("a batch of {batch} split into"),
     };
-    Some(format!(
-        "warning: {step} {} leaves {} per shard, too few {reason}; {hint}",
+    let headline = format!(
+        "{step} {} leaves {} per shard, too few {reason}",
         count(shards.into(), "data shard"),
         count(size.into(), "sample"),
-    ))
+    );
+    Some(
+        Diagnostic::warning(Code::BATCH_SIZE, headline)
+            .hint(hint)
+            .render(),
+    )
 }
 
 /// Returns a note on how much a large job without spares slows down when it loses a worker, or
@@ -291,109 +301,4 @@ fn shard_size(batch: u32, shards: u32, samples: Option<u64>) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn spec(batch: u32, shards: u32) -> JobSpec {
-        let text = include_str!("../../deploy/examples/fashion-mnist.toml");
-        let mut spec = JobSpec::parse(text, "job.toml").unwrap();
-        (spec.training.global_batch, spec.training.data_shards) = (batch, Some(shards));
-        spec
-    }
-
-    fn context(samples: Option<u64>) -> ShardContext {
-        ShardContext {
-            samples,
-            uses_batch_statistics: true,
-        }
-    }
-
-    #[test]
-    fn warning_about_small_shards_suggests_settings() {
-        let check = |spec: &JobSpec, count, on_gpus, expected: Option<&str>| {
-            let actual = warning(spec, context(None), TargetWorkers { count, on_gpus });
-            assert_eq!(actual.is_some(), expected.is_some(), "{actual:?}");
-            let (actual, expected) = (actual.unwrap_or_default(), expected.unwrap_or_default());
-            assert!(actual.ends_with(expected), "{actual}");
-        };
-        let fewer = "set `data_shards = 2` in [training] and `max_workers = 2` in [elastic]";
-        check(&spec(32, 8), 2, false, Some(fewer));
-        check(&spec(64, 8), 2, false, None);
-        check(&spec(64, 8), 2, true, Some(fewer));
-        let larger = "for up to 8 workers, set `global_batch = 128` in [training]";
-        check(&spec(64, 8), 8, true, Some(larger));
-        assert_eq!(TargetWorkers::max_for_batch(&spec(32, 8), true).count, 2);
-        let mut frozen = spec(32, 8);
-        frozen.model.freeze = Freeze::Backbone;
-        check(&frozen, 2, false, None);
-        frozen.model.freeze_epochs = Some(1);
-        check(&frozen, 2, false, Some(fewer));
-    }
-
-    #[test]
-    fn suggested_settings_fix_small_shards_of_a_small_dataset() {
-        let (count, on_gpus) = (2, true);
-        let warn = |batch, shards, samples| {
-            let workers = TargetWorkers {
-                count: shards,
-                on_gpus,
-            };
-            warning(&spec(batch, shards), context(Some(samples)), workers)
-        };
-        assert_eq!(warn(32, count, 50_001), None);
-        let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples per shard, \
-                        too few to keep a GPU busy; for up to 2 workers, set `global_batch = 40` in [training]";
-        assert_eq!(warn(32, count, 40).unwrap(), expected);
-        assert_eq!(warn(40, count, 40), None);
-        let single_worker = "for up to 1 worker, set `data_shards = 1` in [training] and `max_workers = 1` in [elastic]";
-        assert!(warn(32, count, 20).unwrap().ends_with(single_worker));
-        assert_eq!(warn(32, 1, 20), None);
-        assert_eq!(warn(32, 1, 5), None, "no line would help");
-    }
-
-    #[test]
-    fn suitable_batches_cause_no_warning() {
-        for (count, samples) in [(1, 40), (2, 40), (3, 100), (8, 244), (64, 1_281_167)] {
-            for (on_gpus, cost) in [
-                (false, SampleCost::Classifier),
-                (true, SampleCost::Classifier),
-                (true, SampleCost::Task),
-                (false, SampleCost::Dense),
-                (true, SampleCost::Dense),
-            ] {
-                let workers = TargetWorkers { count, on_gpus };
-                let batch = workers.suitable_batch(samples, cost);
-                let mut spec = spec(batch, count);
-                if cost == SampleCost::Dense {
-                    spec.model.task = convoy_common::spec::TaskName::Detection;
-                }
-                let actual = warning(&spec, context(Some(samples)), workers);
-                assert_eq!(actual, None);
-            }
-        }
-        let (count, on_gpus) = (4, true);
-        let batch = |samples| {
-            TargetWorkers { count, on_gpus }.suitable_batch(samples, SampleCost::Classifier)
-        };
-        assert_eq!([244, 1_100, 50_000].map(batch), [64, 128, 256]);
-    }
-
-    #[test]
-    fn script_gets_the_largest_shard_that_fits_its_gpu_unless_it_states_a_batch() {
-        let mut resnet50 = ScriptReport {
-            train_samples: 1_281_167,
-            trained_values: 25_557_032,
-            bytes_per_sample: Some(86_000_000),
-            ..ScriptReport::default()
-        };
-        let shard = |report: &ScriptReport, gib: Option<u64>| {
-            script_batch(report, 8, gib.map(|gib| gib << 30)) / 8
-        };
-        assert_eq!(shard(&resnet50, Some(80)), 256);
-        assert_eq!(shard(&resnet50, Some(16)), 64);
-        assert_eq!(shard(&resnet50, Some(1)), 2);
-        assert_eq!(shard(&resnet50, None), 16);
-        resnet50.stated_batch = Some(96);
-        assert_eq!(shard(&resnet50, Some(80)), 12);
-    }
-}
+mod tests;

@@ -1,12 +1,14 @@
 //! The command-line arguments that specify a job spec: a file and `--set` overrides.
 
 use std::ffi::OsStr;
+use std::io;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use clap::Args;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, diagnose};
 use convoy_cli::settings::{Setting, SparesFlag, parse_spec};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::decode_text;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
@@ -50,7 +52,8 @@ impl SpecSource {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
-        let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)?;
+        let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)
+            .map_err(|error| self.explain_if_no_file(error))?;
         let settings = self.spares.added_to(&self.settings);
         let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &settings)
             .map_err(|error| self.explain_if_script(error))?;
@@ -61,17 +64,36 @@ impl SpecSource {
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 
+    /// Adds a hint if the path is missing, or is a folder.
+    fn explain_if_no_file(&self, error: anyhow::Error) -> anyhow::Error {
+        let kind = error.downcast_ref().map(io::Error::kind);
+        let hint = if kind == Some(io::ErrorKind::NotFound) {
+            "check the path, or write a spec with `convoy new SCRIPT` or `convoy new FOLDER`"
+                .to_owned()
+        } else if kind == Some(io::ErrorKind::IsADirectory) {
+            let path = self.path.display();
+            format!("pass a .toml file; for a dataset, write one with `convoy new {path}`")
+        } else {
+            return error;
+        };
+        let diagnostic = Diagnostic {
+            code: Code::FILE_NOT_FOUND,
+            ..diagnose(&error)
+        };
+        diagnostic.hint(hint).into()
+    }
+
     /// Replaces the syntax errors of a Python script that was given in place of its spec.
     fn explain_if_script(&self, error: anyhow::Error) -> anyhow::Error {
         if self.path.extension() != Some(OsStr::new("py")) {
             return error;
         }
         let path = self.path.display();
-        let message = format!(
-            "{path} is a Python script, but this command needs a job spec; write one with \
-             `convoy new {path}`"
-        );
-        UsageError::new(message).into()
+        UsageError::new(format!(
+            "{path} is a Python script, but this command needs a job spec"
+        ))
+        .hint(format!("write one with `convoy new {path}`"))
+        .into()
     }
 
     /// Like [`Self::read_any`], but rejects a spec with a `[command]` section.
@@ -83,7 +105,10 @@ impl SpecSource {
                 let path = self.path.display();
                 let reason =
                     format!("{path} has a [command] section, which only `convoy submit` supports");
-                Err(UsageError::new(reason).into())
+                let error = Diagnostic::error(Code::WRONG_JOB_KIND, reason).hint(format!(
+                    "to run it on a cluster, use `convoy submit {path}`"
+                ));
+                Err(UsageError(error).into())
             }
         }
     }

@@ -5,11 +5,16 @@ use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
-use convoy_client::InvalidEndpoints;
+use convoy_client::{ClientError, InvalidEndpoints};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::partition::PlanError;
-use convoy_common::spec::{SpecErrors, SpecTooLong, WorkerCountError};
+use convoy_common::spec::{
+    ClassWeightsMismatch, ForkMismatch, ImagesTooSmall, SpecErrors, SpecTooLong, WorkerCountError,
+};
+use convoy_hub::HubError;
+use convoy_inputs::InputError;
 use convoy_output::eprint_line;
+use convoy_packages::PackagesError;
 
 /// Exit code for invalid arguments or an invalid spec.
 pub const EXIT_USAGE: u8 = 2;
@@ -62,8 +67,22 @@ pub fn diagnose(error: &anyhow::Error) -> Diagnostic {
 
 /// The errors with fields of their own that have a diagnostic.
 fn typed_diagnostic(error: &(dyn Error + 'static)) -> Option<Diagnostic> {
-    let errors = error.downcast_ref::<SpecErrors>()?;
-    errors.diagnostics().first().cloned()
+    if let Some(errors) = error.downcast_ref::<SpecErrors>() {
+        return errors.diagnostics().first().cloned();
+    }
+    let candidates = [
+        error.downcast_ref().map(ClassWeightsMismatch::diagnostic),
+        error.downcast_ref().map(ClientError::diagnostic),
+        error.downcast_ref().map(ForkMismatch::diagnostic),
+        error.downcast_ref().map(HubError::diagnostic),
+        error.downcast_ref().map(ImagesTooSmall::diagnostic),
+        error.downcast_ref().map(InputError::diagnostic),
+        error.downcast_ref().map(PackagesError::diagnostic),
+        error.downcast_ref().map(PlanError::diagnostic),
+        error.downcast_ref().map(SpecTooLong::diagnostic),
+        error.downcast_ref().map(WorkerCountError::diagnostic),
+    ];
+    candidates.into_iter().flatten().next()
 }
 
 /// Like [`diagnose`], but a document may have several errors. They follow the operations that
@@ -138,6 +157,15 @@ mod tests {
             error_line(&error.context("no\nexcerpt")),
             "no: the checkpoint failed: cannot write /x: the disk is on fire"
         );
+    }
+
+    #[test]
+    fn typed_error_keeps_its_code_and_hint_below_a_context() {
+        let error = EpochPlan::new(7, 8, 4).context("cannot cut the epochs");
+        let diagnostic = diagnose(&error.unwrap_err());
+        assert_eq!(diagnostic.code, Code::BATCH_SIZE);
+        assert_eq!(diagnostic.headline, "cannot cut the epochs");
+        assert_eq!((diagnostic.causes.len(), diagnostic.hints.len()), (1, 1));
     }
 
     #[test]

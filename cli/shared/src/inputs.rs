@@ -1,6 +1,7 @@
 //! Prepares a job's inputs (network file or code, data, starting weights) for submission. For each,
 //! decides whether to use files that the nodes already have or to upload this machine's.
 
+mod choice;
 mod code;
 mod comparison;
 mod environments;
@@ -11,29 +12,25 @@ mod upload;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, bail};
-use convoy_client::inputs::{RemoteStore, run_on_thread};
+use anyhow::Context;
+use convoy_client::inputs::run_on_thread;
 use convoy_client::{Caller, upload_network};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_inputs::{FileList, PinnedFiles, Progress, Store, digest_of};
 use convoy_network::NetworkFile;
-use convoy_proto::v1;
 
 use crate::display::TransferBar;
-use crate::formatting::{count, printable, size};
+use crate::formatting::{count, printable, printable_lines, size};
 use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
 use nodes::UploadNodes;
 
 pub(crate) use code::copy_code;
 pub use code::{TemporaryCode, code_files};
-
-/// How long a node may take to search its disks.
-const FIND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes a job's inputs available to a cluster.
 pub struct InputUploader<'a> {
@@ -74,6 +71,10 @@ struct Submission<'a> {
 }
 
 impl InputUploader<'_> {
+    fn emit(&self, diagnostic: &Diagnostic) {
+        (self.print_line)(&printable_lines(&diagnostic.render()));
+    }
+
     /// Uploads the inputs that need it and updates `spec` to refer to them. The paths in `spec`
     /// must be unresolved.
     ///
@@ -161,7 +162,7 @@ impl Submission<'_> {
         };
         if self.spec.streaming().is_some() {
             for line in crate::streaming::announcement(self.spec) {
-                self.print_line(&line);
+                (self.uploader.print_line)(&line);
             }
             return Ok(());
         }
@@ -197,105 +198,6 @@ impl Submission<'_> {
             self.upload_file(kind, path, name).await?;
         }
         Ok(())
-    }
-
-    /// Decides whether to upload an input, preferring the nodes' own files. If not, prints whose
-    /// files are used. `missing_locally` is a path of the input that this machine lacks.
-    async fn must_upload(
-        &mut self,
-        kind: InputKind,
-        missing_locally: Option<PathBuf>,
-        identity: &[u8],
-    ) -> anyhow::Result<bool> {
-        if self.uploader.always_uploads {
-            let Some(path) = missing_locally else {
-                return Ok(true);
-            };
-            bail!(
-                "--upload needs the {kind} on this machine, but {} does not exist",
-                path.display()
-            );
-        }
-        let replies = self
-            .nodes
-            .find(&self.spec.to_json()?, kind, usize::MAX, FIND_TIMEOUT)
-            .await;
-        let has_input = |(_, reply): &&(RemoteStore, v1::FindReply)| reply.missing.is_empty();
-        let Some((node, reply)) = replies.iter().find(has_input) else {
-            return Ok(self.handle_missing_on_nodes(kind, replies.first(), missing_locally));
-        };
-        // A node whose reply has this machine's `identity` needs no comparison of contents.
-        let is_same = |(_, reply): &(RemoteStore, v1::FindReply)| reply.identity == identity;
-        let exists_locally = missing_locally.is_none();
-        let may_differ = exists_locally && !replies.iter().any(is_same);
-        let warning = match may_differ {
-            true => self.difference_from(kind, node).await,
-            false => None,
-        };
-        // Nodes fetch data from each other, but not weights. So upload weights that some lack.
-        let is_on_all = replies.iter().all(|reply| has_input(&reply));
-        if kind == InputKind::Weights
-            && exists_locally
-            && warning.is_none()
-            && !is_on_all
-            && self.nodes.all_accept_uploads()
-        {
-            return Ok(true);
-        }
-        self.print_line(&format!(
-            "{kind}: using the files on the nodes, found {} on node {}",
-            reply.found,
-            node.node()
-        ));
-        if let Some(warning) = warning {
-            self.print_line(&format!(
-                "warning: the local files for the {kind} {warning}; add --upload to train on the local files"
-            ));
-        }
-        Ok(false)
-    }
-
-    /// A warning about how the local files differ from those on `node`, or `None` if they are
-    /// equal.
-    async fn difference_from(&self, kind: InputKind, node: &RemoteStore) -> Option<String> {
-        let name = node.node();
-        match self.compare(kind, node).await {
-            Ok(file_mismatches) if file_mismatches.is_empty() => None,
-            Ok(file_mismatches) => Some(format!(
-                "differ from those on node {name}: {file_mismatches}"
-            )),
-            Err(error) => Some(format!(
-                "could not be compared with those on node {name}: {error}"
-            )),
-        }
-    }
-
-    /// Returns whether to upload an input that was found on no node. If that is impossible, the job
-    /// is still submitted, since the files may appear before it starts.
-    fn handle_missing_on_nodes(
-        &self,
-        kind: InputKind,
-        reply: Option<&(RemoteStore, v1::FindReply)>,
-        missing_locally: Option<PathBuf>,
-    ) -> bool {
-        // `reply` is one node's answer, or `None` if no node answered.
-        match (reply, missing_locally) {
-            // Only if all nodes can be queried: one with an older agent may have the files.
-            (Some(_), None) if self.nodes.all_support_queries() => return true,
-            (Some((node, reply)), Some(path)) => self.print_line(&format!(
-                "warning: cannot find the {kind}: there is no {} on this machine, and on node {} \
-                 {}",
-                path.display(),
-                node.node(),
-                reply.missing
-            )),
-            (None, Some(_)) => self.print_line(&format!("{kind}: using the files on the nodes")),
-            (Some(_) | None, None) => self.print_line(&format!(
-                "warning: the {kind} will not be uploaded and must already be on the nodes, because {}",
-                self.nodes.unavailable_reason()
-            )),
-        }
-        false
     }
 
     async fn list_data(

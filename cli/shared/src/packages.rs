@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{PinnedFiles, Progress, Store};
 use convoy_output::eprint_line;
@@ -90,7 +91,8 @@ pub fn resolve_for_agent(spec: &JobSpec) -> Option<String> {
     spec.packages_file()?;
     let mut code = code_files(spec).ok()?;
     let shared = crate::shared_locks::get();
-    convoy_packages::pin(&mut code, spec, shared.as_ref(), &Progress::default()).ok()?
+    let warning = convoy_packages::pin(&mut code, spec, shared.as_ref(), &Progress::default());
+    Some(warning.ok()??.render())
 }
 
 fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnvironment> {
@@ -114,7 +116,11 @@ fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnviron
                 .context("cannot start uv")?;
             ensure!(
                 status.success(),
-                "cannot install the job's packages (see above); use --python to run with an existing Python environment instead"
+                Diagnostic::error(
+                    Code::PACKAGES,
+                    "cannot install the job's packages (see above)"
+                )
+                .hint("use --python to run with an existing Python environment instead")
             );
         }
         build.finish()?;

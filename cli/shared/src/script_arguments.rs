@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
+
 /// The prefix that turns an option name into a key for `--set` and for spec comparisons, as in
 /// `python.arguments.lr`.
 pub const KEY_PREFIX: &str = "python.arguments.";
@@ -94,7 +96,7 @@ pub fn values_by_name(words: &[String]) -> BTreeMap<String, String> {
 ///
 /// # Errors
 /// If the option is missing and cannot be added, or its current value is ambiguous.
-pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), String> {
+pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Diagnostic> {
     let options = parse(words);
     let same_name = |option: &&ScriptOption<'_>| {
         option.name().replace('-', "_") == bare_name(name).replace('-', "_")
@@ -112,19 +114,21 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         (Some(_), _, _) => vec![format!("{flag}={value}")],
         (None, 1, "true") => vec![flag],
         (None, 2, "true" | "false") if !is_boolean(&words[option.words.start + 1]) => {
-            return Err(format!(
-                "cannot tell whether the word after {flag} is its value or another argument; set \
-                 python.arguments to the complete list of arguments instead"
-            ));
+            let headline = format!(
+                "cannot tell whether the word after {flag} is its value or another argument"
+            );
+            return Err(error(headline)
+                .hint("set python.arguments to the complete list of arguments instead"));
         }
         (None, 1 | 2, _) => vec![flag, value.to_owned()],
         (None, count, _) => {
-            return Err(format!(
-                "{flag} is followed by {} words, so its value is ambiguous; write it as \
-                 {flag}=VALUE in the spec, or set python.arguments to the complete list of \
-                 arguments",
-                count - 1
-            ));
+            let following = count - 1;
+            let headline =
+                format!("{flag} is followed by {following} words, so its value is ambiguous");
+            return Err(error(headline).hint(format!(
+                "write it as {flag}=VALUE in the spec, or set python.arguments to the complete \
+                 list of arguments"
+            )));
         }
     };
     let range = option.words.clone();
@@ -136,18 +140,29 @@ fn is_boolean(word: &str) -> bool {
     word.eq_ignore_ascii_case("true") || word.eq_ignore_ascii_case("false")
 }
 
-fn new_option(name: &str, value: &str) -> Result<Vec<String>, String> {
+fn new_option(name: &str, value: &str) -> Result<Vec<String>, Diagnostic> {
     match value {
-        "" => Err(format!("python.arguments has no option {name} to remove")),
+        "" => Err(error(format!(
+            "python.arguments has no option {name} to remove"
+        ))),
         "true" if name.starts_with('-') => Ok(vec![name.to_owned()]),
-        "false" if name.starts_with('-') => Err(format!(
-            "python.arguments has no flag {name} to remove; if that option takes a value, write {KEY_PREFIX}{name}=False"
-        )),
+        "false" if name.starts_with('-') => {
+            let hint = format!("if that option takes a value, write {KEY_PREFIX}{name}=False");
+            Err(error(format!("python.arguments has no flag {name} to remove")).hint(hint))
+        }
         _ if name.starts_with(['-', '+']) => Ok(vec![format!("{name}={value}")]),
-        _ => Err(format!(
-            "python.arguments has no option {name}; to add one, write {KEY_PREFIX}--{name}={value}, or for Hydra '{KEY_PREFIX}\"++{name}\"={value}'"
-        )),
+        _ => {
+            let hint = format!(
+                "to add one, write {KEY_PREFIX}--{name}={value}, or for Hydra \
+                 '{KEY_PREFIX}\"++{name}\"={value}'"
+            );
+            Err(error(format!("python.arguments has no option {name}")).hint(hint))
+        }
     }
+}
+
+fn error(headline: String) -> Diagnostic {
+    Diagnostic::error(Code::INVALID_USAGE, headline)
 }
 
 #[cfg(test)]
@@ -160,7 +175,9 @@ mod tests {
 
     fn edited(line: &str, name: &str, value: &str) -> Result<String, String> {
         let mut words = words(line);
-        set(&mut words, name, value).map(|()| words.join(" "))
+        set(&mut words, name, value)
+            .map(|()| words.join(" "))
+            .map_err(|error| error.to_string())
     }
 
     #[test]

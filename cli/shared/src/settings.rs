@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::decode_text;
 use convoy_common::limits::{MAX_SPARES, MAX_SPEC_BYTES};
 use convoy_common::spec::JobSpec;
@@ -48,7 +49,10 @@ impl Setting {
         if self.key().starts_with(script_arguments::KEY_PREFIX) {
             return self
                 .apply_to_script_arguments(document)
-                .map_err(|reason| UsageError::new(format!("--set {self}: {reason}")));
+                .map_err(|mut error| {
+                    error.headline = format!("--set {self}: {}", error.headline);
+                    UsageError(error)
+                });
         }
         let mut table: &mut dyn TableLike = document.as_table_mut();
         for name in &self.tables {
@@ -62,8 +66,10 @@ impl Setting {
             })?;
         }
         if self.value.is_empty() {
-            let missing =
-                || UsageError::new(format!("--set {self}: the spec has no such key to remove"));
+            let missing = || {
+                UsageError::new(format!("--set {self}: the spec has no such key to remove"))
+                    .hint("check the key's spelling, or give it a value after the =")
+            };
             return table.remove(&self.name).map(drop).ok_or_else(missing);
         }
         // Parse the value as TOML, and fall back to a string, because the shell strips quotes.
@@ -88,14 +94,16 @@ impl Setting {
     }
 
     /// Changes one option in the list `python.arguments`.
-    fn apply_to_script_arguments(&self, document: &mut DocumentMut) -> Result<(), String> {
+    fn apply_to_script_arguments(&self, document: &mut DocumentMut) -> Result<(), Diagnostic> {
+        let error = |headline| Diagnostic::error(Code::INVALID_USAGE, headline);
         let python = document.as_table_mut().get_mut("python");
         let python = python.and_then(Item::as_table_like_mut);
-        let python = python.ok_or("the spec has no [python] section")?;
+        let python = python.ok_or_else(|| error("the spec has no [python] section"))?;
         let list = python.get("arguments").and_then(Item::as_array);
         let word = |value: &Value| value.as_str().map(str::to_owned);
         let words: Option<Vec<String>> = list.into_iter().flatten().map(word).collect();
-        let mut words = words.ok_or("every item of python.arguments must be a quoted string")?;
+        let mut words =
+            words.ok_or_else(|| error("every item of python.arguments must be a quoted string"))?;
         // Rejoin the parts after `python.arguments`: option names of the Hydra library contain
         // dots.
         let parts = self.tables.iter().chain([&self.name]).skip(2);
@@ -196,9 +204,8 @@ fn remove_overridden_epochs(
     let sets_epochs =
         |setting: &&Setting| setting.key() == "training.epochs" && !setting.value.is_empty();
     if let Some(setting) = settings.iter().find(sets_epochs) {
-        return Err(UsageError::new(format!(
-            "--set {setting}: this job trains by steps, so set training.steps instead"
-        )));
+        let headline = format!("--set {setting}: this job trains by steps");
+        return Err(UsageError::new(headline).hint("set training.steps instead"));
     }
     training.remove("epochs");
     Ok(())

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
 use convoy_common::task::Task;
@@ -113,10 +114,10 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 
 /// The `[data]` table, for commands that need Convoy's readers.
 pub fn data_table(spec: &JobSpec) -> Result<&DataSpec, UsageError> {
-    let message = "the spec has no [data] section, because its script loads the data: to inspect samples, call the script's dataset() in Python";
-    spec.data
-        .as_ref()
-        .ok_or_else(|| UsageError::new(message.to_owned()))
+    spec.data.as_ref().ok_or_else(|| {
+        UsageError::new("the spec has no [data] section, because its script loads the data")
+            .hint("to inspect samples, call the script's dataset() in Python")
+    })
 }
 
 /// Opens the data with the inputs and targets that the network declares.
@@ -196,7 +197,11 @@ pub fn inspect_data(
         convoy_datasets::inspect(files, data, classes, task, is_new)
     })?;
     if source.is_sampled() {
-        notes.push("note: only some shards were read, so the numbers of images are estimates, and classes may be missing".to_owned());
+        let note = Diagnostic::note(
+            "only some shards were read, so the numbers of images are estimates, and classes may \
+             be missing",
+        );
+        notes.push(note.render());
     }
     Ok((splits, notes.iter().map(|note| printable(note)).collect()))
 }
@@ -242,7 +247,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
                 split
                     .notes()
                     .into_iter()
-                    .map(move |note| format!("note: {name} split: {note}"))
+                    .map(move |note| Diagnostic::note(format!("{name} split: {note}")).render())
             })
             .chain(unused_notes)
             .collect(),

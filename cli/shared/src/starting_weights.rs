@@ -4,9 +4,10 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use convoy_checkpoint::{Dtype, SCRIPT_KEY, WeightsFile};
 use convoy_common::best::{RankingMetric, is_reserved};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
@@ -24,7 +25,8 @@ use crate::failure::UsageError;
 use crate::formatting::printable;
 use crate::spec_file::Workload;
 
-/// Validates the files, if the spec names any, and returns a one-line summary with any warnings.
+/// Validates the files, if the spec names any, and returns a one-line summary, followed by any
+/// rendered warnings.
 pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
@@ -45,30 +47,6 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     let file = file.context("model.file can't be used")?;
     let RankingMetric { metric, direction } = ranking_metric(spec, &file.network)?;
     let mut summary = format!("network: {}", file.summary());
-    let freezes_initial_weights = spec.model.freeze == Freeze::Backbone && model.init.is_none();
-    if freezes_initial_weights && !file.network.is_trained {
-        summary += "; model.freeze freezes weights that may be untrained: make sure that the model is pretrained";
-    }
-    if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
-        summary += "; model.freeze_batch_norm freezes statistics that may be untrained: make sure that the model is pretrained";
-    }
-    let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
-    let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
-    if has_other_classes && model.init.is_none() && !data.class_names.is_empty() && !data.is_sampled
-    {
-        summary += "; warning: the model was trained for other classes than this dataset has. To fine-tune it, move its path from model.file to model.init, and set model.file to the untrained model";
-    }
-    let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
-    if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
-        let names = nondeterministic.join(", ");
-        summary += &format!(
-            "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" to train on GPUs"
-        );
-    }
-    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
-    if is_channels_last && file.network.writes_through_reshape() {
-        summary += "; warning: the model modifies a reshaped tensor in place, and that write may be lost with channels_last: export the model again, or set training.memory_format = \"contiguous\"";
-    }
     if !is_reserved(&metric) {
         summary += &format!(
             "; the best epoch is the one with the {} {metric}",
@@ -78,7 +56,63 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     if let Some(weights) = check_init(spec, data, shape)? {
         summary += &format!("; {weights}");
     }
+    for warning in network_warnings(spec, data, path, &file.network) {
+        summary += &format!("\n{}", warning.render());
+    }
     Ok(Some(summary))
+}
+
+/// What may go wrong with the custom `network`, which was read from `path`.
+fn network_warnings(
+    spec: &JobSpec,
+    data: &Workload,
+    path: &Path,
+    network: &NetworkDescription,
+) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    let mut warn = |headline: &str, hint: &str| {
+        warnings.push(Diagnostic::warning(Code::INVALID_MODEL, headline).hint(hint));
+    };
+    let has_init = data.model.init.is_some();
+    let may_be_untrained = !has_init && !network.is_trained;
+    if may_be_untrained && spec.model.freeze == Freeze::Backbone {
+        warn(
+            "model.freeze freezes weights that may be untrained",
+            "make sure that the model is pretrained",
+        );
+    }
+    if may_be_untrained && spec.model.freeze_batch_norm {
+        warn(
+            "model.freeze_batch_norm freezes statistics that may be untrained",
+            "make sure that the model is pretrained",
+        );
+    }
+    let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
+    let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
+    if has_other_classes && !has_init && !data.class_names.is_empty() && !data.is_sampled {
+        warn(
+            "the model was trained for other classes than this dataset has",
+            "to fine-tune it, move its path from model.file to model.init, and set model.file to \
+             the untrained model",
+        );
+    }
+    let nondeterministic = Vec::from_iter(network.nondeterministic_gpu_operators());
+    if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
+        let names = nondeterministic.join(", ");
+        warn(
+            &format!("GPUs have no deterministic kernel for {names}"),
+            "set training.reproducibility = \"fast\" to train on GPUs",
+        );
+    }
+    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
+    if is_channels_last && network.writes_through_reshape() {
+        warn(
+            "the model modifies a reshaped tensor in place, and that write may be lost with \
+             channels_last",
+            "export the model again, or set training.memory_format = \"contiguous\"",
+        );
+    }
+    warnings
 }
 
 /// Fills the Hub's cache with `model.init`, for compute nodes that have no internet.
@@ -101,8 +135,12 @@ pub fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), Us
     let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
     let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
-    let ranking_metric = RankingMetric::from_spec(&spec.training, &names)
-        .map_err(|error| UsageError::new(error.to_string()))?;
+    let ranking_metric = RankingMetric::from_spec(&spec.training, &names).map_err(|error| {
+        UsageError(Diagnostic {
+            code: Code::INVALID_VALUE,
+            ..Diagnostic::from_error(&error)
+        })
+    })?;
     check_direction(&ranking_metric)
 }
 
@@ -125,13 +163,15 @@ fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Resul
 
 /// Rejects `best_is = "lowest"` for any standard metric other than the loss.
 fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
-    match *direction == BestIs::Lowest && metric != metrics::LOSS {
-        true => Err(UsageError::new(format!(
-            "training.best_is can't be \"lowest\", because higher is always better for {metric}; \
-             remove this key"
-        ))),
-        false => Ok(()),
+    if *direction != BestIs::Lowest || metric == metrics::LOSS {
+        return Ok(());
     }
+    let headline = format!(
+        "training.best_is can't be \"lowest\", because higher is always better for {metric}"
+    );
+    Err(UsageError(
+        Diagnostic::error(Code::INVALID_VALUE, headline).hint("remove this key"),
+    ))
 }
 
 /// Opens the network file and checks it against the data and the spec.
@@ -158,7 +198,7 @@ fn check_init(
             return Ok(None);
         }
         spec.check_fork(data.train_samples, plan.steps_per_epoch())
-            .map_err(|error| UsageError::new(error.to_string()))?;
+            .map_err(|error| UsageError(error.diagnostic()))?;
         let rate = Schedule::from_spec(spec, plan.steps_per_epoch()).at(fork.step);
         let (parent, step) = (printable(&fork.job), fork.step);
         return Ok(Some(format!(
@@ -176,27 +216,33 @@ fn check_init(
             .context(unusable)?,
     };
     let mut file = WeightsFile::open(&path).context(unusable)?;
-    let mismatch = match file.metadata(SCRIPT_KEY) {
-        Some(_) => {
-            "model.init was trained by a Python script and does not match this model. Continue \
-             the original job with `convoy fork`, or download its weights with `convoy fetch` \
-             and load them in a script's model()"
-        }
-        None => unusable,
+    let is_from_script = file.metadata(SCRIPT_KEY).is_some();
+    let mut weight_mapping = match WeightMapping::new(model, images, &file) {
+        Err(error) if is_from_script => bail!(script_weights_error(&error)),
+        result => result.context(unusable)?,
     };
-    let mut weight_mapping = WeightMapping::new(model, images, &file).context(mismatch)?;
     weight_mapping.match_classes(&file, &data.class_names);
     for name in weight_mapping.sources.values().map(|tensor| &tensor.name) {
         let tensor = file.read(name).context(unusable)?;
-        ensure!(
-            are_finite(tensor.dtype, &tensor.bytes),
-            "{unusable}: {source} has NaN or infinite values in {}; use another file",
-            printable(name)
-        );
+        if !are_finite(tensor.dtype, &tensor.bytes) {
+            let name = printable(name);
+            let headline = format!("{unusable}: {source} has NaN or infinite values in {name}");
+            bail!(Diagnostic::error(Code::INVALID_MODEL, headline).hint("use another file"));
+        }
     }
     Ok(Some(format!(
         "weights: starting from {source}, {weight_mapping}"
     )))
+}
+
+fn script_weights_error(mismatch: &(dyn std::error::Error + 'static)) -> Diagnostic {
+    let headline = "model.init was trained by a Python script and does not match this model";
+    Diagnostic::error(Code::INVALID_MODEL, headline)
+        .cause(Diagnostic::from_error(mismatch).summary())
+        .hint(
+            "continue the original job with `convoy fork`, or download its weights with `convoy \
+             fetch` and load them in a script's model()",
+        )
 }
 
 /// Whether all values are finite. Infinity and NaN have all exponent bits set, and the exponent is

@@ -5,7 +5,9 @@
 //! listing all samples first.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::stream::Blocks;
 use convoy_data::{Dataset, Splits, TaskDataset};
@@ -38,12 +40,13 @@ pub fn announcement(spec: &JobSpec) -> Vec<String> {
     let warning = sizes
         .shuffle_mb
         .and_then(|window| cache_warning(spec, u64::from(window) * MB));
+    let warning = warning.as_ref().map(Diagnostic::render);
     [line].into_iter().chain(warning).collect()
 }
 
 /// Returns a line about the shuffle window, and any warnings. `None` unless the data is streamed.
 #[must_use]
-pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> {
+pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<Diagnostic>)> {
     let train = splits.train.as_streamed()?;
     let (blocks, cache) = (train.blocks()?, spec.streaming()?.cache_bytes());
     // If only some shards were read, `sampling_factor` scales counts up to the whole dataset.
@@ -66,11 +69,15 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
                 count(all_blocks, "block")
             ),
         };
-        warnings.push(format!(
-            "warning: the data is sorted by class and will be poorly shuffled. The shuffle \
-             buffer holds only {window}, but at least {MIN_SORTED_BLOCKS} are needed; {setting}, \
-             or rewrite the data in random order or with smaller row groups"
-        ));
+        let headline = format!(
+            "the data is sorted by class and will be poorly shuffled. The shuffle buffer holds \
+             only {window}, but at least {MIN_SORTED_BLOCKS} are needed"
+        );
+        warnings.push(
+            Diagnostic::warning(Code::DATA_QUALITY, headline).hint(format!(
+                "{setting}, or rewrite the data in random order or with smaller row groups"
+            )),
+        );
     }
     // These warnings apply only if the data does not fit into a node's cache.
     if all_blocks * block_bytes > cache {
@@ -114,25 +121,45 @@ pub fn needs_lazy_index(spec: &JobSpec, train: &dyn Dataset) -> bool {
 }
 
 /// Warns if the job would spend much time or memory on the index of its samples.
-fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
+fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<Diagnostic> {
     let DataFiles::Images(images) = spec.data_files()? else {
         return None;
     };
     if needs_lazy_index(spec, train) {
-        return Some("warning: each worker scans all samples before its first step; for a new job, set data.lazy_index = true".to_owned());
+        let warning = waiting_warning("each worker scans all samples before its first step");
+        return Some(warning.hint("for a new job, set data.lazy_index = true"));
     }
     let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
     if bytes > MAX_LIST_BYTES && train.needs_sample_list(images) {
-        return Some(format!(
-            "warning: each worker and each agent needs {} or more of memory to list the samples. \
-             To avoid this, use tar shards, point data.test to separate shards, and remove the \
-             spec keys test_share, validation_share and missing_values",
+        let headline = format!(
+            "each worker and each agent needs {} or more of memory to list the samples",
             size(bytes)
+        );
+        return Some(Diagnostic::warning(Code::MACHINE_RESOURCES, headline).hint(
+            "to avoid this, use tar shards, point data.test to separate shards, and remove the \
+             spec keys test_share, validation_share and missing_values",
         ));
     }
     (images.lazy_index && !train.has_deferred_labels()).then(|| {
-        "warning: data.lazy_index does not apply to this dataset, so the whole index is read before the first step. For a lazy index, labels must be class numbers starting at 0, and balance_classes, missing_values and numeric_labels must be unset. For tar shards, also run `convoy data index` and set model.classes. Parquet files need column statistics and data.test. See docs/reference/streaming.md for all conditions".to_owned()
+        waiting_warning(
+            "data.lazy_index does not apply to this dataset, so the whole index is read before \
+             the first step",
+        )
+        .hint(
+            "for a lazy index, labels must be class numbers starting at 0, and balance_classes, \
+             missing_values and numeric_labels must be unset",
+        )
+        .hint(
+            "for tar shards, also run `convoy data index` and set model.classes. Parquet files \
+             need column statistics and data.test",
+        )
+        .hint("see docs/reference/streaming.md for all conditions")
     })
+}
+
+/// A warning that workers will wait for their data.
+fn waiting_warning(headline: impl Display) -> Diagnostic {
+    Diagnostic::warning(Code::WAITING_FOR_DATA, headline)
 }
 
 fn is_on_hub(spec: &JobSpec) -> bool {
@@ -146,7 +173,7 @@ fn is_on_hub(spec: &JobSpec) -> bool {
 
 /// Compares the job's requests with the Hub's rate limit. Each node asks the Hub for a link to each
 /// file that it reads, and a link lasts an hour.
-fn hub_estimate(files: u64, max_workers: u32) -> String {
+fn hub_estimate(files: u64, max_workers: u32) -> Diagnostic {
     let max_nodes = HUB_RESOLVES_PER_HOUR / files.max(1);
     let estimate = format!(
         "each node requests up to {} per hour from the Hub, and the limit for a free account is {}",
@@ -154,31 +181,34 @@ fn hub_estimate(files: u64, max_workers: u32) -> String {
         grouped(HUB_RESOLVES_PER_HOUR)
     );
     if max_nodes >= max_workers.into() {
-        return format!("note: {estimate}");
+        return Diagnostic::note(estimate);
     }
     let nodes = count(max_nodes + 1, "node");
-    format!(
-        "warning: {estimate}, so a job on {nodes} or more may have to wait; copy the data to a bucket, or pack it into fewer shards"
-    )
+    waiting_warning(format!(
+        "{estimate}, so a job on {nodes} or more may have to wait"
+    ))
+    .hint("copy the data to a bucket, or pack it into fewer shards")
 }
 
 /// Warns if a node's cache can't hold the windows of all data shards. One node may have to train
 /// all of them, from the start or after the other nodes are lost.
-fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
+fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<Diagnostic> {
     let (cache, shards) = (
         spec.streaming()?.cache_bytes(),
         u64::from(spec.data_shards()),
     );
     (cache < shards * window_bytes).then(|| {
-        format!(
-            "warning: a cache of {} is enough for only {} of the {shards} data shards, which \
-             each need {} for shuffling. A node that trains more shards will download the same \
-             data repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
+        waiting_warning(format!(
+            "a cache of {} is enough for only {} of the {shards} data shards, which each need {} \
+             for shuffling. A node that trains more shards will download the same data repeatedly",
             size(cache),
             cache / window_bytes,
             size(window_bytes),
+        ))
+        .hint(format!(
+            "set data.cache_mb = {}, which also leaves room to read ahead",
             (2 * shards * window_bytes).div_ceil(MB)
-        )
+        ))
     })
 }
 
@@ -190,7 +220,7 @@ fn share_warning(
     name: &str,
     split: &dyn Dataset,
     train: &dyn Dataset,
-) -> Option<String> {
+) -> Option<Diagnostic> {
     let DataFiles::Images(images) = spec.data_files()? else {
         return None;
     };
@@ -204,14 +234,16 @@ fn share_warning(
     let of_bytes = bytes as f64 / train.as_streamed()?.blocks()?.bytes as f64;
     let of_samples = split.len() as f64 / train.len() as f64;
     let takes_whole_shards = images.lazy_index && train.as_streamed()?.suits_lazy_index(images);
-    (path.is_none() && !takes_whole_shards && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(|| {
-        let (bytes, samples) = (size(bytes), count(split.len() as u64, "sample"));
-        format!(
-            "warning: each evaluation downloads {bytes} again, because the {samples} held out by \
-             data.{name}_share are scattered across most of the training data; set data.{name} \
-             to separate files"
-        )
-    })
+    (path.is_none() && !takes_whole_shards && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(
+        || {
+            let (bytes, samples) = (size(bytes), count(split.len() as u64, "sample"));
+            waiting_warning(format!(
+                "each evaluation downloads {bytes} again, because the {samples} held out by \
+             data.{name}_share are scattered across most of the training data"
+            ))
+            .hint(format!("set data.{name} to separate files"))
+        },
+    )
 }
 
 /// Whether two samples are much likelier to have the same class if they are in the same block.
@@ -239,12 +271,22 @@ fn is_sorted_by_class(split: &dyn Dataset, blocks: &Blocks) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use convoy_common::diagnostic::Severity;
+
     use super::*;
 
     #[test]
     fn limit_of_the_hub_is_a_warning_only_if_the_job_can_reach_it() {
-        assert!(hub_estimate(4_096, 14).starts_with("note: each node requests up to 4,096"));
-        assert!(hub_estimate(4_096, 16).contains("a job on 15 nodes or more may have to wait"));
-        assert!(hub_estimate(100_000, 1).contains("a job on 1 node or more"));
+        assert_eq!(hub_estimate(4_096, 14).severity, Severity::Note);
+        assert!(
+            hub_estimate(4_096, 16)
+                .headline
+                .contains("a job on 15 nodes or more may have to wait")
+        );
+        assert!(
+            hub_estimate(100_000, 1)
+                .headline
+                .contains("a job on 1 node or more")
+        );
     }
 }

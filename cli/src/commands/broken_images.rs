@@ -2,14 +2,16 @@
 //! unusable samples by cause, and checks the content of the rest. Of streamed data it reads
 //! only some blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use anyhow::Context;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, printable};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataFiles, JobSpec, OnBroken};
 use convoy_common::task::Task;
 use convoy_data::{DataError, Dataset, Defect, Files, ImagesError, Sample, Splits};
@@ -52,10 +54,16 @@ pub(super) fn check_images(source: &Files, spec: &JobSpec) -> anyhow::Result<Spl
             .for_each(|cause| eprint_line(format_args!("skipped: {cause}")));
         return Ok(splits);
     }
-    let empty = broken.empty_split.filter(|_| on_broken == OnBroken::Skip);
-    let empty =
-        empty.map(|split| format!("skipping the broken files would leave the {split} split empty"));
-    anyhow::bail!(Vec::from_iter(causes.into_iter().chain(empty)).join("\n"))
+    // One error for all kinds of defect, each on a line of its own.
+    let mut lines = Vec::from_iter(causes.iter().map(|cause| cause.headline.clone()));
+    if let Some(split) = broken.empty_split.filter(|_| on_broken == OnBroken::Skip) {
+        lines.push(format!(
+            "skipping the broken files would leave the {split} split empty"
+        ));
+    }
+    let hints = BTreeSet::from_iter(causes.iter().flat_map(|cause| &cause.hints));
+    let error = Diagnostic::error(Code::DATA_QUALITY, lines.join("\n"));
+    Err(error.hints(hints).into())
 }
 
 /// The unusable samples of a dataset.
@@ -80,10 +88,10 @@ impl BrokenSamples {
             .map(|(_, split)| samples_to_read(*split).len() as u64)
             .sum();
         if splits[0].1.as_streamed().is_some() {
-            eprint_line(format_args!(
-                "note: the data is streamed, so the content check covers only {}",
+            emit(&Diagnostic::note(format!(
+                "the data is streamed, so the content check covers only {}",
                 count(samples, "sample")
-            ));
+            )));
         }
         // Hidden if stderr is not a terminal.
         let bar = ProgressBar::with_draw_target(Some(samples), ProgressDrawTarget::stderr());
@@ -114,7 +122,7 @@ impl BrokenSamples {
         bar.finish_and_clear();
         warnings(&content.finish(), splits, data)
             .iter()
-            .for_each(eprint_line);
+            .for_each(emit);
         Self {
             files,
             unreadable,
@@ -148,7 +156,7 @@ impl BrokenSamples {
     }
 
     /// One message per kind of defect, with the number of files and a hint.
-    pub(super) fn causes(&self, on_broken: OnBroken) -> Vec<String> {
+    pub(super) fn causes(&self, on_broken: OnBroken) -> Vec<Diagnostic> {
         // Maps `(noun, cause)` to the number of files and the hint.
         let mut kinds = BTreeMap::new();
         for (defect, paths) in &self.files {
@@ -161,23 +169,25 @@ impl BrokenSamples {
                 ),
                 Defect::UnknownClass { .. } => ("mask", "can't be used with the model's classes"),
             };
-            let (files, hint) = kinds.entry(kind).or_insert((0, String::new()));
+            let (files, hint) = kinds.entry(kind).or_insert((0, None));
             *files += paths.len() as u64;
             let skipping_would_help = on_broken == OnBroken::Fail && self.empty_split.is_none();
             // Defects are sorted and the last hint wins, so it is for the largest unknown class.
             if matches!(defect, Defect::UnknownClass { .. }) || skipping_would_help {
-                *hint = format!("; {}", defect.hint());
+                *hint = Some(defect.hint());
             } else if self.empty_split.is_some() {
-                "; repair or replace each such file".clone_into(hint);
+                *hint = Some("repair or replace each such file".to_owned());
             }
         }
         if !self.unreadable.is_empty() {
             let files = self.unreadable.len() as u64;
-            kinds.insert(("file", "can't be read"), (files, String::new()));
+            kinds.insert(("file", "can't be read"), (files, None));
         }
-        let message =
-            |((noun, cause), (files, hint))| format!("{} {cause}{hint}", count(files, noun));
-        kinds.into_iter().map(message).collect()
+        let errors = kinds.into_iter().map(|((noun, cause), (files, hint))| {
+            let headline = format!("{} {cause}", count(files, noun));
+            Diagnostic::error(Code::DATA_QUALITY, headline).hints(hint)
+        });
+        errors.collect()
     }
 }
 

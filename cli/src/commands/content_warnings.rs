@@ -1,9 +1,8 @@
 //! Formats the warnings of `convoy validate` about readable but suspicious samples, such as
 //! duplicates, blank images and clipped boxes.
 
-use std::fmt::Write;
-
 use convoy_cli::formatting::{count, grouped};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{BoxFormat, DataFiles, DataLayout};
 use convoy_data::Dataset;
 use convoy_datasets::{ContentFindings, Occurrences, SampleId, similar_classes};
@@ -11,16 +10,17 @@ use convoy_datasets::{ContentFindings, Occurrences, SampleId, similar_classes};
 /// The limit on listed pairs of similar class names.
 const MAX_PAIRS: usize = 10;
 
-/// One paragraph per finding, with a count, a hint and examples.
+/// One diagnostic per finding, with a count, a hint and examples.
 pub(super) fn warnings(
     findings: &ContentFindings,
     splits: &[(&str, &dyn Dataset)],
     files: &DataFiles,
-) -> Vec<String> {
+) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
-    let mut warn = |samples: &Occurrences, message: String| {
+    let mut warn = |samples: &Occurrences, mut diagnostic: Diagnostic| {
         if samples.count > 0 {
-            warnings.push(message + &format_examples(samples, splits));
+            diagnostic.place_mut().context = format_examples(samples, splits);
+            warnings.push(diagnostic);
         }
     };
     let share = |samples: &Occurrences, total: u64| {
@@ -28,30 +28,28 @@ pub(super) fn warnings(
     };
     for (copies, (name, split)) in findings.duplicates.iter().zip(splits) {
         let duplicates = share(copies, split.len() as u64);
+        let headline = format!(
+            "{duplicates} {name} samples are copies of training samples, so the {name} metrics \
+             will be too optimistic"
+        );
         warn(
             copies,
-            format!(
-                "warning: {duplicates} {name} samples are copies of training samples, so the {name} metrics will be too optimistic; remove them from one of the splits"
-            ),
+            warning(headline, "remove them from one of the splits"),
         );
     }
     let conflicts = count(findings.conflicts.count, "sample");
-    let hint = "keep one label per image; for multi-label classification, use a model with a \"classes\" target";
-    warn(
-        &findings.conflicts,
-        format!("warning: conflicting labels for {conflicts} with the same content; {hint}"),
-    );
+    let headline = format!("conflicting labels for {conflicts} with the same content");
+    let hint = "keep one label per image; for multi-label classification, use a model with a \
+                \"classes\" target";
+    warn(&findings.conflicts, warning(headline, hint));
     let blank = share(&findings.blank, findings.samples);
+    let headline = format!("{blank} images are blank (a single colour)");
     let hint = "remove them, or inspect the model's input with `convoy data show`";
-    warn(
-        &findings.blank,
-        format!("warning: {blank} images are blank (a single colour); {hint}"),
-    );
+    warn(&findings.blank, warning(headline, hint));
     let truncated = share(&findings.truncated, findings.samples);
-    let message = format!(
-        "warning: {truncated} images are truncated, so their missing pixels are filled in; replace them"
-    );
-    warn(&findings.truncated, message);
+    let headline =
+        format!("{truncated} images are truncated, so their missing pixels are filled in");
+    warn(&findings.truncated, warning(headline, "replace them"));
     let masks = share(&findings.uniform_masks, findings.with_mask);
     warn(
         &findings.uniform_masks,
@@ -61,13 +59,8 @@ pub(super) fn warnings(
         grouped(findings.clipped_boxes),
         count(findings.clipped.count, "image"),
     );
-    let hint = clipping_hint(files);
-    warn(
-        &findings.clipped,
-        format!(
-            "warning: boxes extend beyond the image and are clipped ({boxes} in {images}); {hint}"
-        ),
-    );
+    let headline = format!("boxes extend beyond the image and are clipped ({boxes} in {images})");
+    warn(&findings.clipped, warning(headline, clipping_hint(files)));
     let names = splits
         .first()
         .map_or(&[][..], |(_, train)| train.class_names());
@@ -75,15 +68,21 @@ pub(super) fn warnings(
     warnings
 }
 
-fn uniform_masks_warning(findings: &ContentFindings, masks: &str) -> String {
+fn warning(headline: String, hint: &str) -> Diagnostic {
+    Diagnostic::warning(Code::DATA_QUALITY, headline).hint(hint)
+}
+
+fn uniform_masks_warning(findings: &ContentFindings, masks: &str) -> Diagnostic {
     match findings.uniform_masks.count == findings.with_mask {
-        true => format!(
-            "warning: {masks} masks have a single value in every pixel, so there is no outline \
-             to learn; each pixel's grey value or palette index must be its class"
+        true => warning(
+            format!(
+                "{masks} masks have a single value in every pixel, so there is no outline to learn"
+            ),
+            "each pixel's grey value or palette index must be its class",
         ),
-        false => format!(
-            "note: {masks} masks have a single value, which is expected for images without an object"
-        ),
+        false => Diagnostic::note(format!(
+            "{masks} masks have a single value, which is expected for images without an object"
+        )),
     }
 }
 
@@ -102,7 +101,7 @@ fn clipping_hint(files: &DataFiles) -> &'static str {
     }
 }
 
-fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> String {
+fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> Vec<String> {
     let name = |SampleId { split, index }| {
         let (name, split) = splits[usize::from(split)];
         let path = split.path(index as usize);
@@ -113,27 +112,28 @@ fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> St
     };
     let line =
         |&(sample, other): &(SampleId, Option<SampleId>)| match (name(sample), other.map(name)) {
-            (sample, None) => format!("\n    {sample}"),
+            (sample, None) => format!("  {sample}"),
             (sample, Some(other)) if other == sample => {
-                format!("\n    {sample}, listed more than once")
+                format!("  {sample}, listed more than once")
             }
-            (sample, Some(other)) => format!("\n    {sample} and {other}"),
+            (sample, Some(other)) => format!("  {sample} and {other}"),
         };
     samples.examples.iter().map(line).collect()
 }
 
-fn similar_names_warning(names: &[String], counts: &[u64]) -> Option<String> {
+fn similar_names_warning(names: &[String], counts: &[u64]) -> Option<Diagnostic> {
     let pairs = similar_classes(names, counts);
-    let mut text = format!(
-        "warning: nearly identical names for {} of classes; if two names mean the same class, \
-         use the same spelling",
+    let headline = format!(
+        "nearly identical names for {} of classes",
         count(pairs.len() as u64, "pair")
     );
+    let hint = "if two names mean the same class, use the same spelling";
+    let mut diagnostic = warning(headline, hint);
     for pair in pairs.iter().take(MAX_PAIRS) {
         let [rare, common] =
             pair.map(|class| format!("{:?} ({})", names[class], count(counts[class], "sample")));
-        // Writing to a String can't fail.
-        let _ = write!(text, "\n    {rare} and {common}");
+        let line = format!("  {rare} and {common}");
+        diagnostic.place_mut().context.push(line);
     }
-    (!pairs.is_empty()).then_some(text)
+    (!pairs.is_empty()).then_some(diagnostic)
 }

@@ -2,10 +2,12 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use convoy_cli::display::TransferBar;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, printable, short_list};
 use convoy_cli::spec_file;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
 use convoy_data::stream::{ExistingIndexes, write_indexes};
@@ -50,7 +52,7 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     let images: u64 = splits.iter().map(|(_, split)| split.len() as u64).sum();
     let broken = BrokenSamples::find(&splits, task.clone(), &data.files);
     broken.print(usize::MAX);
-    broken.causes(OnBroken::Fail).iter().for_each(eprint_line);
+    broken.causes(OnBroken::Fail).iter().for_each(emit);
     if has_labels {
         print_line(class_list(&names));
     }
@@ -88,10 +90,10 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
     if !is_unlabelled || !folder.is_dir() || convoy_data::image_files(folder)?.is_empty() {
         return Err(error);
     }
-    eprint_line(
-        "note: Convoy did not find exactly one class per image, so labels are not checked; to \
-         check them, run `convoy validate` on a job spec",
+    let note = Diagnostic::note(
+        "Convoy did not find exactly one class per image, so labels are not checked",
     );
+    emit(&note.hint("to check them, run `convoy validate` on a job spec"));
     // With a task that has no targets, the paired layout just lists the folder's images.
     let mut images = ImagesSpec::new(folder.clone(), None);
     (images.layout, images.folders[0].labels) =
@@ -120,7 +122,7 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
     drop(bar);
     let report = report?;
     for warning in &report.warnings {
-        eprint_line(format_args!("warning: {}", printable(warning)));
+        emit(&Diagnostic::warning(Code::DATA_QUALITY, printable(warning)));
     }
     print_line(format_args!(
         "{} in {}: {} newly indexed, {} already indexed",
@@ -129,11 +131,14 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
         report.written,
         report.unchanged
     ));
-    ensure!(
-        report.foreign.is_empty(),
-        "these files are damaged or belong to another program, and were not overwritten: {}; move them elsewhere and run the command again",
-        printable(&short_list(&report.foreign))
-    );
+    if !report.foreign.is_empty() {
+        let headline = format!(
+            "these files are damaged or belong to another program, and were not overwritten: {}",
+            printable(&short_list(&report.foreign))
+        );
+        let error = Diagnostic::error(Code::FILE_EXISTS, headline);
+        bail!(error.hint("move them elsewhere and run the command again"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -174,10 +179,10 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
             count(split.shards.len() as u64, "shard")
         ));
         if split.unscaled > 0 {
-            eprint_line(format_args!(
-                "note: {} not scaled down, because JPEG would lose bit depth, bands or transparency",
+            emit(&Diagnostic::note(format!(
+                "{} not scaled down, because JPEG would lose bit depth, bands or transparency",
                 count(split.unscaled, "image")
-            ));
+            )));
         }
     }
     let out = arguments.out.canonicalize();
@@ -188,10 +193,8 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
         print_line(format_args!("{key} = {:?}", files.display().to_string()));
     }
     if *recognised.images.pixels != PixelsSpec::default() {
-        eprint_line(
-            "note: these images also need [data.pixels] in the job spec; run `convoy new` on the \
-             original folder to generate that section",
-        );
+        let note = Diagnostic::note("these images also need [data.pixels] in the job spec");
+        emit(&note.hint("run `convoy new` on the original folder to generate that section"));
     }
     Ok(ExitCode::SUCCESS)
 }

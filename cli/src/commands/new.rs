@@ -4,29 +4,36 @@
 mod checkpoints;
 mod chosen_keys;
 mod data_keys;
+mod flags;
+mod layout;
 mod network;
 mod packages;
 mod parameters;
 mod recipe;
 mod script;
 mod streaming;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::bail;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, printable};
 use convoy_cli::settings::edited_text;
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::starting_weights;
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::redaction::redacted_path;
-use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
-use convoy_data::{Files, image_files};
-use convoy_datasets::{RecognisedDataset, TaskStats};
+use convoy_common::spec::{ImagesSpec, JobSpec, is_remote};
+use convoy_data::image_files;
+use convoy_datasets::RecognisedDataset;
 use convoy_files::CreateOutcome;
 use convoy_output::{eprint_line, print_line};
 
 use self::data_keys::DataKeys;
+use self::layout::detect_layout;
 use self::network::NetworkTemplate;
 use self::recipe::Sizing;
 use super::spec::found_classes;
@@ -45,7 +52,7 @@ const MAX_NAME_BYTES: usize = 40;
 
 /// Finds the images, writes the spec if they can be trained on, and prints the next steps.
 pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
-    if script::is_script(arguments)? {
+    if flags::is_script(arguments)? {
         return script::new(arguments);
     }
     let folder = &arguments.folder;
@@ -90,9 +97,8 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         found_classes(&workload)
     ));
     if let Err(error) = starting_weights::prefetch(&spec) {
-        eprint_line(format_args!(
-            "warning: could not download the initial weights (model.init): {error}"
-        ));
+        let warning = error.diagnostic().with_severity(Severity::Warning);
+        emit(&warning.context("could not download the initial weights (model.init)"));
     }
     print_line(next_steps(&out, &spec, workers, arguments));
     Ok(ExitCode::SUCCESS)
@@ -118,106 +124,10 @@ fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
     }
 }
 
-/// Detects the layout of `data`, as read through `source`. Without `exported`, picks a network.
-fn detect_layout(
-    source: &Files,
-    data: &Path,
-    exported: Option<NetworkTemplate>,
-    arguments: &NewArguments,
-) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
-    let choices = arguments.reading.choices();
-    let (mut dataset, network) = match exported {
-        Some(network) => (
-            spec_file::recognise(source, data, network.task.as_ref(), &choices)?,
-            network,
-        ),
-        None => detect_built_in_task(source, data, arguments)?,
-    };
-    if arguments.skip_broken {
-        dataset.images.on_broken = OnBroken::Skip;
-        dataset.images.labels.skip_missing = true;
-    }
-    Ok((dataset, network))
-}
-
 pub(super) fn print_guesses(dataset: &RecognisedDataset) {
     for note in &dataset.notes {
-        eprint_line(format_args!("note: {}", printable(note)));
+        emit(&Diagnostic::note(printable(note)));
     }
-}
-
-/// Detects the layout and task, and picks its built-in network. Classification has no `stats`.
-fn detect_built_in_task(
-    source: &Files,
-    data: &Path,
-    arguments: &NewArguments,
-) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
-    let NewArguments {
-        task,
-        ignore_index,
-        gpus,
-        ..
-    } = *arguments;
-    let choices = arguments.reading.choices();
-    let result = spec_file::with_files(source, |files| {
-        convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
-    });
-    let (mut dataset, stats) = match task {
-        Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; omit the flag to detect the task from the labels"))?,
-        None => result?,
-    };
-    let name = stats.as_ref().map(|stats| stats.task).unwrap_or_default();
-    ensure!(
-        ignore_index.is_none() || name == TaskName::Segmentation,
-        "--ignore-index is for segmentation masks, but the task is {name}: remove the flag"
-    );
-    let Some(stats) = stats else {
-        return Ok((dataset, NetworkTemplate::classifier(arguments.all_layers)));
-    };
-    check_enough_classes(&stats, &dataset.images.masks, ignore_index)?;
-    let images = &dataset.images;
-    let network_template = NetworkTemplate::built_in(&stats, arguments.all_layers, gpus)?;
-    let has_numeric_masks =
-        stats.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
-    ensure!(
-        ignore_index.is_none() || has_numeric_masks,
-        "--ignore-index only applies to masks of class indexes or grey levels: remove the flag, and list unlabelled colours in data.masks.ignore in the spec"
-    );
-    let has_plain_masks = stats.has_mask_files && *images.masks == MasksSpec::default();
-    if has_plain_masks
-        && stats.classes > 2
-        && ignore_index.is_none()
-        && images.labels.class_names.is_none()
-    {
-        let last = stats.classes - 1;
-        dataset.notes.push(format!(
-            "the mask values 0 to {last} are read as classes; if one of them marks unlabelled pixels, exclude it with a flag such as --ignore-index {last}"
-        ));
-    }
-    dataset.evidence += &format!("; task: {name}");
-    Ok((dataset, network_template))
-}
-
-fn check_enough_classes(
-    data: &TaskStats,
-    masks: &MasksSpec,
-    ignore_index: Option<u16>,
-) -> anyhow::Result<()> {
-    let TaskStats { task, classes, .. } = *data;
-    let min_classes = if task == TaskName::Segmentation { 2 } else { 1 };
-    // The ignored value reduces the number of classes only if the masks hold class indexes. A list
-    // of grey levels already excludes it.
-    let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
-    let usable_classes = classes - u32::from(ignore_index.is_some_and(is_class));
-    let hint = match ignore_index {
-        Some(_) => "remove --ignore-index, since the background is a class too",
-        None => "label more classes, or choose another --task",
-    };
-    ensure!(
-        usable_classes >= min_classes,
-        "{task} needs {min_classes} or more classes, but the training images have {usable_classes}: {hint}"
-    );
-    Ok(())
 }
 
 /// The job is named after `out` if given, so that several specs for one folder get distinct names.
@@ -239,8 +149,8 @@ fn print_dataset_summary(dataset: &RecognisedDataset, workload: &Workload) {
         printable(&dataset.evidence)
     ));
     print_guesses(dataset);
-    let classes = streaming::classes_note(workload);
-    workload.notes.iter().chain(&classes).for_each(eprint_line);
+    workload.notes.iter().for_each(eprint_line);
+    streaming::classes_note(workload).iter().for_each(emit);
 }
 
 fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
@@ -251,8 +161,10 @@ fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn exists_error(out: &Path) -> anyhow::Error {
-    let out = out.display();
-    anyhow!("{out} already exists: choose another file with --out")
+    let headline = format!("{} already exists", out.display());
+    Diagnostic::error(Code::FILE_EXISTS, headline)
+        .hint("choose another file with --out")
+        .into()
 }
 
 fn check_enough_samples(
@@ -262,10 +174,14 @@ fn check_enough_samples(
 ) -> anyhow::Result<()> {
     let min = min_shard(on_gpus, cost);
     let max_workers = (samples / u64::from(min)).max(1);
-    ensure!(
-        u64::from(count) <= max_workers,
-        "{samples} training images are too few for {count} workers, which need at least {min} images each; use --workers {max_workers} or fewer"
-    );
+    if u64::from(count) > max_workers {
+        let headline = format!(
+            "{samples} training images are too few for {count} workers, which need at least {min} \
+             images each"
+        );
+        let error = Diagnostic::error(Code::WORKER_COUNT, headline);
+        bail!(error.hint(format!("use --workers {max_workers} or fewer")));
+    }
     Ok(())
 }
 
@@ -275,12 +191,15 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
         true => image_files(folder)?.len(),
         false => 0, // Not counted here, which passes the check below.
     };
-    ensure!(
-        images == 0 || images >= MIN_IMAGES,
-        "{} contains only {}: at least {MIN_IMAGES} are needed for training and testing",
-        folder.display(),
-        count(images as u64, "image")
-    );
+    if (1..MIN_IMAGES).contains(&images) {
+        let headline = format!(
+            "{} contains only {}: at least {MIN_IMAGES} are needed for training and testing",
+            folder.display(),
+            count(images as u64, "image")
+        );
+        let error = Diagnostic::error(Code::INVALID_DATA, headline);
+        bail!(error.hint("add images, or pass the folder that holds the whole dataset"));
+    }
     Ok(())
 }
 
@@ -355,8 +274,10 @@ fn job_name(folder: &Path) -> String {
 }
 
 pub(super) fn quote_path(path: &Path) -> anyhow::Result<String> {
-    let text = path.to_str();
-    let text = text.with_context(|| format!("{} is not valid UTF-8: rename it", path.display()))?;
+    let Some(text) = path.to_str() else {
+        let headline = format!("{} is not valid UTF-8", path.display());
+        bail!(Diagnostic::error(Code::INVALID_VALUE, headline).hint("rename it"));
+    };
     // A JSON string is also a valid TOML string.
     Ok(serde_json::to_string(text)?)
 }
@@ -392,55 +313,4 @@ format = "images"{lines}{data}
 {training}
 {checkpoints}"#
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use convoy_common::spec::Freeze;
-
-    use super::*;
-
-    fn spec_for(name: &str, folder: &Path, network: &NetworkTemplate) -> String {
-        render_spec(name, &ImagesSpec::new(folder.into(), None), network, None).unwrap()
-    }
-
-    #[test]
-    fn exported_network_sets_file_and_image_size_and_is_frozen_only_if_trained() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("net.graph");
-        let mut description = convoy_network::example::description([3, 96, 96], 4);
-        for is_trained in [false, true] {
-            description["is_trained"] = is_trained.into();
-            let text = description.to_string();
-            convoy_network::example::write_with_description(&file, &text, 3, 4).unwrap();
-            let network_template = NetworkTemplate::exported(&file, false, false).unwrap();
-            let text = spec_for("x", folder.path(), &network_template);
-            let model = JobSpec::parse(&text, "x.toml").unwrap().model;
-            assert_eq!(model.file.as_deref(), Some(file.as_path()));
-            assert_eq!(model.freeze == Freeze::Backbone, is_trained, "{text}");
-            assert!(text.contains("image_size = 96"), "{text}");
-        }
-    }
-
-    #[test]
-    fn any_folder_name_gives_a_valid_spec() {
-        for (folder, expected) in [
-            ("/data/Flowers 2026", "flowers-2026"),
-            ("/", "images"),
-            ("https://example.com/a.tar?sig=se/cret", "a-tar"),
-            ("/data/\"x\" \\ y", "x----y"),
-            ("/data/\u{82b1}", "images"),
-        ] {
-            let name = job_name(Path::new(folder));
-            assert_eq!(name, expected);
-            let text = spec_for(
-                &name,
-                Path::new(folder),
-                &NetworkTemplate::classifier(false),
-            );
-            let mut parsed = JobSpec::parse(&text, "job.toml").unwrap();
-            parsed.resolve_paths(Path::new("/elsewhere"));
-            assert!(text.contains("test_share"), "{text}");
-        }
-    }
 }

@@ -11,8 +11,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::{count, one_line, percent_roughly, relative_to};
 use convoy_cli::result_file;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::StepIndex;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
@@ -50,11 +52,11 @@ pub(crate) fn samples(arguments: &SamplesArguments) -> anyhow::Result<ExitCode> 
     }
     list.print(arguments.output)?;
     if list.recorded_share < MIN_QUIET_SHARE {
-        eprint_line(format_args!(
-            "warning: only {} of the job's per-sample losses were found, so suspect samples may \
-             be missing",
+        let headline = format!(
+            "only {} of the job's per-sample losses were found, so suspect samples may be missing",
             percent_roughly(list.recorded_share)
-        ));
+        );
+        emit(&Diagnostic::warning(Code::INCOMPLETE_FILES, headline));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -68,19 +70,28 @@ async fn find_suspects(
         JobSpec::from_masked_json(&ledger.spec_json).context("the job's spec can't be read")?;
     ensure!(
         spec.logging.records_sample_losses(),
-        "job {id} does not record per-sample losses: remove `logging.sample_losses = false` from its spec, and train again"
+        Diagnostic::error(
+            Code::JOB_STATE,
+            format!("job {id} does not record per-sample losses")
+        )
+        .hint("remove `logging.sample_losses = false` from its spec, and train again")
     );
     let first_step = spec.fork.as_ref().map_or(0, |fork| fork.step);
     let (last_step, train_samples) = (ledger.reached_step, ledger.train_samples);
     ensure!(
         last_step > first_step,
-        "job {id} has not completed any steps"
+        Diagnostic::error(
+            Code::JOB_STATE,
+            format!("job {id} has not completed any steps")
+        )
     );
     if ledger.skipped > 0 {
         let steps = count(ledger.skipped, "step");
-        eprint_line(format_args!(
-            "warning: the job skipped {steps} with NaN or infinite values, and those losses are excluded; run `convoy describe {id}` for details"
-        ));
+        let headline = format!(
+            "the job skipped {steps} with NaN or infinite values, and those losses are excluded"
+        );
+        let warning = Diagnostic::warning(Code::NOT_FINITE, headline);
+        emit(&warning.hint(format!("run `convoy describe {id}` for details")));
     }
     let plan = SamplePlan::from_spec(&spec, train_samples)?;
     // A visit is one occurrence of a sample in a step. Comparing the expected number with the
@@ -99,11 +110,12 @@ async fn find_suspects(
     // `descriptions` are in the order of `indexes`, or empty if the data can't be read.
     let described = describe(job, arguments, &indexes).await;
     let (class_names, descriptions) = described.unwrap_or_else(|error| {
-        let error = one_line(&format!("{error:#}"));
-        eprint_line(format_args!(
-            "note: samples are shown by index only, because their names and pictures could not \
-             be read from the job's data: {error}"
-        ));
+        let error = one_line(&error_line(&error));
+        let note = Diagnostic::note(
+            "samples are shown by index only, because their names and pictures could not be read \
+             from the job's data",
+        );
+        emit(&note.cause(error));
         Default::default()
     });
     let mut descriptions = descriptions.into_iter();
@@ -144,19 +156,23 @@ async fn read_histories(
     })
     .await?;
     let id = &job.id;
-    ensure!(
-        has_steps,
-        "no losses of job {id} were found in its checkpoint folder. The loss files were deleted \
-         or are on offline nodes, or the job ran on an older version of Convoy"
-    );
+    if !has_steps {
+        let headline = format!("no losses of job {id} were found in its checkpoint folder");
+        bail!(Diagnostic::error(Code::INCOMPLETE_FILES, headline).cause(
+            "the loss files were deleted or are on offline nodes, or the job ran on an older \
+             version of Convoy"
+        ));
+    }
     if !has_samples {
         let function = match spec.python {
             Some(_) => "the script's `loss`",
             None => "the network's `loss`",
         };
-        bail!(
-            "the loss of job {id} has no per-sample values. Make {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, reduction=\"none\")` does, and train again; Convoy takes the mean"
-        );
+        let headline = format!("the loss of job {id} has no per-sample values");
+        bail!(Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint(format!(
+            "make {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, \
+             reduction=\"none\")` does, and train again; Convoy takes the mean"
+        )));
     }
     // If the script has its own sampler, `train_samples` is only the number of samples drawn per
     // epoch, and the dataset may be larger.
@@ -176,8 +192,14 @@ async fn read_histories(
             }
         })
     });
-    sorted
-        .context("cannot sort the losses in temporary files; set TMPDIR to use another folder")?;
+    sorted.map_err(|error| {
+        Diagnostic::error(
+            Code::FILE_ACCESS,
+            "cannot sort the losses in temporary files",
+        )
+        .cause(error)
+        .hint("set TMPDIR to use another folder")
+    })?;
     Ok(histories)
 }
 

@@ -9,8 +9,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::grouped;
 use convoy_cli::spec_file;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::order::SampleOrder;
 use convoy_common::sample_plan::SamplePlan;
@@ -36,9 +38,13 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     let (name, dataset) = match arguments.split {
         SplitName::Train => ("training", splits.train),
         SplitName::Test => ("test", splits.test),
-        SplitName::Validation => ("validation", splits.validation.context(
-            "the spec has no validation split: set data.validation or data.validation_share, or show another --split",
-        )?),
+        SplitName::Validation => (
+            "validation",
+            splits.validation.ok_or_else(|| {
+                Diagnostic::error(Code::INVALID_USAGE, "the spec has no validation split")
+                    .hint("set data.validation or data.validation_share, or show another --split")
+            })?,
+        ),
     };
     let count = u64::from(arguments.count).min(dataset.len() as u64);
     let is_training = arguments.split == SplitName::Train;
@@ -63,12 +69,14 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     sheet::compose(&title, &tiles, &painter.legend()).save(&out)?;
     let augment = &data.augment;
     if is_training && (augment.mixup > 0.0 || augment.cutmix > 0.0) {
-        eprint_line(
-            "note: mixup and cutmix are not shown; they mix these images in the training step",
-        );
+        emit(&Diagnostic::note(
+            "mixup and cutmix are not shown; they mix these images in the training step",
+        ));
     }
     if dataset.shape().channels > 3 {
-        eprint_line("note: the first three channels are shown as red, green and blue");
+        emit(&Diagnostic::note(
+            "the first three channels are shown as red, green and blue",
+        ));
     }
     painter.unrenderable_names().iter().for_each(eprint_line);
     print_line(format_args!("wrote {}: {title}", out.display()));

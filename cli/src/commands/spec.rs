@@ -5,10 +5,11 @@ mod memory;
 use std::path::Path;
 use std::process::ExitCode;
 
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::{starting_weights, streaming};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
@@ -48,7 +49,9 @@ fn check_worker_count(spec: &JobSpec, workers: u32) -> anyhow::Result<()> {
         JobKind::Command(_) => result.map_err(|_| {
             let bounds = spec.worker_bounds();
             let (min, max) = (bounds.min_workers, bounds.max_workers);
-            anyhow::anyhow!("a command can have {min} to {max} workers, but --workers is {workers}")
+            let headline =
+                format!("a command can have {min} to {max} workers, but --workers is {workers}");
+            Diagnostic::error(Code::WORKER_COUNT, headline).into()
         }),
     }
 }
@@ -108,11 +111,8 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
     // `window` (a line for the summary) and `warnings` come from the review of streamed data.
     let (window, warnings) = streaming::review(spec, &check_images(&source, spec)?).unzip();
     let workload = spec_file::check_data_in(&source, spec, true)?;
-    workload
-        .notes
-        .iter()
-        .chain(warnings.iter().flatten())
-        .for_each(eprint_line);
+    workload.notes.iter().for_each(eprint_line);
+    warnings.iter().flatten().for_each(emit);
     let weights = starting_weights::check(spec, &workload)?;
     hash_local_data(spec, workload.task.as_ref(), work_dir)?;
     Ok((workload, window.into_iter().chain(weights).collect()))
@@ -120,8 +120,13 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
 
 fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.device_memory.is_some() {
-        let message = "a script's memory use can't be estimated; remove --device-memory. To test whether the script fits on a GPU, run `convoy validate` with --gpus on a machine that has that GPU";
-        return Err(UsageError::new(message.to_owned()).into());
+        let error = UsageError::new("a script's memory use can't be estimated")
+            .hint("remove --device-memory")
+            .hint(
+                "to test whether the script fits on a GPU, run `convoy validate` with --gpus on a \
+                 machine that has that GPU",
+            );
+        return Err(error.into());
     }
     let checked = spec
         .data

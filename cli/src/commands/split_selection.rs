@@ -3,15 +3,16 @@
 
 use std::path::Path;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::bail;
 use convoy_checkpoint::WeightsFile;
+use convoy_cli::failure::{diagnose, emit};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{Files, ImageReader, SelectedSplit, Split, labelled_images};
 use convoy_datasets::{LayoutChoices, RecognisedDataset};
-use convoy_output::eprint_line;
 
 /// Writes the `requested` split of `data` to `file`, for `convoy-worker predict --evaluate`.
 /// Returns the warnings about unused files and rows.
@@ -30,19 +31,19 @@ pub(super) fn write_split(
         let read = || labelled_images(&implied.spec, implied.split, &trained.classes);
         match task.is_classifier && read().is_ok() {
             true => Ok(implied),
-            // Keep only the error's text, so that an invalid spec gives the same exit code as any
-            // other unusable data.
-            false => Err(anyhow!("{error:#}")),
+            // Drop the error's type, so that an invalid spec gives the same exit code as any other
+            // unusable data.
+            false => Err(diagnose(&error)),
         }
     })?;
     let SelectedSplit { spec, split } = &selected;
     // True if the mask settings are neither the defaults nor those used in training.
     let overrides_masks = ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks);
     if !task.is_classifier && overrides_masks {
-        eprint_line(
-            "note: masks are read with this spec's [data.masks] settings, which differ from \
-             those used in training",
-        );
+        emit(&Diagnostic::note(
+            "masks are read with this spec's [data.masks] settings, which differ from those used \
+             in training",
+        ));
     }
     let warnings = match spec.stream {
         // Finding unused files would require indexing all splits, which streaming avoids.
@@ -81,9 +82,9 @@ fn select_split(
     {
         let spec: JobSpec = convoy_documents::read(path)?;
         let Some(DataFiles::Images(images)) = spec.data_files().cloned() else {
-            bail!(
-                "{display_path} does not set data.format = \"images\": pass a folder of images to --data"
-            );
+            let headline = format!("{display_path} does not set data.format = \"images\"");
+            let error = Diagnostic::error(Code::INVALID_DATA, headline);
+            bail!(error.hint("pass a folder of images to --data"));
         };
         return Ok(SelectedSplit::new(images, requested));
     }
@@ -100,11 +101,12 @@ fn select_split(
     if !has_label_map
         && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
     {
-        eprint_line(
-            "warning: these masks look different from the training masks, but are read with the \
-             training job's mask settings; to use other settings, put them under [data.masks] in \
-             a job spec and pass that spec to --data",
-        );
+        let headline = "these masks look different from the training masks, but are read with the \
+                        training job's mask settings";
+        emit(&Diagnostic::warning(Code::DATA_QUALITY, headline).hint(
+            "to use other settings, put them under [data.masks] in a job spec and pass that spec \
+             to --data",
+        ));
     }
     if !has_label_map {
         *dataset.images.masks = MasksSpec::default();
@@ -120,7 +122,7 @@ fn select_split(
         .iter()
         .filter(|note| !is_about_conversion(note))
     {
-        eprint_line(format_args!("note: {note}"));
+        emit(&Diagnostic::note(note));
     }
     test_split(path, dataset)
 }
@@ -131,11 +133,15 @@ fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<Selecte
     let split_path =
         |split: &Path| redacted_path(dataset.images.root.as_deref().unwrap_or(path)).join(split);
     let Some(test) = &dataset.images.test else {
-        ensure!(
-            !dataset.is_training_split,
-            "{display_path} has a training split but no test split: to evaluate on the training split, pass --data {}",
-            split_path(&dataset.images.train).display()
-        );
+        if dataset.is_training_split {
+            let headline = format!("{display_path} has a training split but no test split");
+            bail!(
+                Diagnostic::error(Code::INVALID_DATA, headline).hint(format!(
+                    "to evaluate on the training split, pass --data {}",
+                    split_path(&dataset.images.train).display()
+                ))
+            );
+        }
         return Ok(SelectedSplit::whole(dataset.images));
     };
     // If the split has its own folder, name that folder in the note.
@@ -147,9 +153,10 @@ fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<Selecte
         .unwrap_or(test);
     let subset = dataset.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
-    eprint_line(format_args!(
-        "note: {display_path} has several splits: evaluating {}{subset}; select another with --data",
+    let note = Diagnostic::note(format!(
+        "{display_path} has several splits: evaluating {}{subset}",
         split_path(test).display()
     ));
+    emit(&note.hint("select another with --data"));
     Ok(SelectedSplit::new(dataset.images, Split::Test))
 }

@@ -1,11 +1,13 @@
 //! Collects the code of a job with a Python script on this machine.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::JobSpec;
 use convoy_common::units::short_list;
@@ -41,7 +43,7 @@ pub(crate) fn copy_code(
         print_line(&format!("packages: resolving {file:?}"));
         let (shared, progress) = (crate::shared_locks::get(), Progress::default());
         if let Some(warning) = convoy_packages::pin(&mut code, &spec, shared.as_ref(), &progress)? {
-            print_line(&warning);
+            print_line(&warning.render());
         }
         // Only admins may read inputs from nodes, so a member's replay takes the pinned versions
         // from this copy. Without it, the replay warns.
@@ -56,7 +58,7 @@ pub(crate) fn copy_code(
         JobKind::Training => {}
         JobKind::Command(_) => {
             for note in omission_notes(&list) {
-                print_line(&note);
+                print_line(&note.render());
             }
         }
     }
@@ -64,7 +66,7 @@ pub(crate) fn copy_code(
 }
 
 /// Names the top-level entries that a command will not find in its copy of the folder.
-fn omission_notes(list: &FileList) -> Vec<String> {
+fn omission_notes(list: &FileList) -> Vec<Diagnostic> {
     let copied = BTreeSet::from_iter(
         list.entries()
             .filter_map(|(_, entry)| entry.name.iter().next()),
@@ -87,18 +89,16 @@ fn omission_notes(list: &FileList) -> Vec<String> {
             unsupported.insert(name);
         }
     }
-    let cure = "to include an ignored file or folder, add a line !NAME to .convoyignore";
+    let note = |names: BTreeSet<OsString>| {
+        let list = short_list(names.iter().map(|name| format!("{name:?}")));
+        let headline = format!("excluded from the job's copy of this folder: {list}");
+        (!names.is_empty()).then(|| Diagnostic::note(headline))
+    };
+    let hint = "to include an ignored file or folder, add a line !NAME to .convoyignore";
     let cause = "sockets, pipes, devices, broken links and empty folders are never copied";
-    let mut notes = Vec::new();
-    for (names, hint) in [(ignored, cure), (unsupported, cause)] {
-        if !names.is_empty() {
-            let names = short_list(names.iter().map(|name| format!("{name:?}")));
-            notes.push(format!(
-                "note: excluded from the job's copy of this folder: {names}; {hint}"
-            ));
-        }
-    }
-    notes
+    let ignored = note(ignored).map(|note| note.hint(hint));
+    let unsupported = note(unsupported).map(|note| note.cause(cause));
+    ignored.into_iter().chain(unsupported).collect()
 }
 
 /// A temporary copy of a job's code, in which its script is checked. It is removed on drop.

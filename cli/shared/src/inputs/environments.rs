@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::scheduling::ENVIRONMENT_LABEL_PREFIX;
 
 use super::InputUploader;
-use crate::formatting::printable;
 
 impl InputUploader<'_> {
     /// Warns if no node offers the environment. This is not an error, since such a node may still
@@ -25,9 +25,11 @@ impl InputUploader<'_> {
         } else {
             Vec::from_iter(offered).join(", ")
         };
-        (self.print_line)(&printable(&format!(
-            "warning: the job will wait for a node with the environment {name}; available environments: {choices}"
-        )));
+        let headline = format!(
+            "the job will wait for a node with the environment {name}; available environments: \
+             {choices}"
+        );
+        self.emit(&Diagnostic::warning(Code::NO_MATCHING_NODE, headline));
         Ok(())
     }
 }

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
+use convoy_common::diagnostic::Severity;
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::{HubAddress, WeightsSource};
 
@@ -59,11 +60,14 @@ impl Submission<'_> {
                 self.spec.model.init = Some(WeightsSource::Hub(pinned));
             }
             Err(error) if self.uploader.always_uploads => {
-                bail!("model.init can't be used: {error}")
+                return Err(error).context("model.init can't be used");
             }
-            Err(error) => self.print_line(&format!(
-                "warning: cannot check model.init on this machine, so a node will try to download it: {error}"
-            )),
+            Err(error) => {
+                let warning = error.diagnostic().with_severity(Severity::Warning).context(
+                    "cannot check model.init on this machine, so a node will try to download it",
+                );
+                self.uploader.emit(&warning);
+            }
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use convoy_client::inputs::RemoteStore;
 use convoy_client::{AccountsClient, Caller, JobsClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::{Digest, InputKind, InputSource};
 use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_inputs::digest_of;
@@ -133,13 +134,19 @@ impl<'a> UploadNodes<'a> {
     }
 
     /// Explains why not all nodes accept uploads or queries.
-    pub(super) fn unavailable_reason(&self) -> String {
+    pub(super) fn unavailable_reason(&self) -> Diagnostic {
         match (&self.outdated, self.connect_errors.first()) {
-            (Some(node), _) => format!(
-                "node {node} does not accept uploads; start and upgrade all coordinators, and upgrade the node's agent"
+            (Some(node), _) => Diagnostic::error(
+                Code::OLD_VERSION,
+                format!("node {node} does not accept uploads"),
+            )
+            .hint("start and upgrade all coordinators, and upgrade the node's agent"),
+            (None, Some(reason)) => Diagnostic::error(
+                Code::NODES_UNAVAILABLE,
+                format!("not every node can be reached ({reason})"),
             ),
-            (None, Some(reason)) => format!("not every node can be reached ({reason})"),
-            (None, None) => "the cluster has no live node; start an agent".to_owned(),
+            (None, None) => Diagnostic::error(Code::NO_NODES, "the cluster has no live node")
+                .hint("start an agent"),
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::InputSource;
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{MissingFiles, PinnedFiles, Progress};
@@ -15,6 +16,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::nodes::{SETTLE_TIMEOUT, UploadNodes};
+use crate::failure::emit;
 use crate::interrupt::{Interrupt, before_signal_exit};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -29,8 +31,8 @@ pub(super) struct UploadResult {
 
 enum AttemptError {
     /// A node is gone or busy. The next attempt chooses nodes again and resumes.
-    Transient(String),
-    Permanent(String),
+    Transient(Diagnostic),
+    Permanent(Diagnostic),
 }
 
 struct Upload<'a> {
@@ -101,9 +103,9 @@ pub(super) async fn upload(
             SETTLE_TIMEOUT
         };
         if last_progress.elapsed() > timeout {
-            bail!("{reason}; run the same command to resume the upload");
+            bail!(reason.hint("run the same command to resume the upload"));
         }
-        progress.start_stage(format!("retrying ({reason})"), 0);
+        progress.start_stage(format!("retrying ({})", reason.summary()), 0);
         sleep(RETRY_DELAY).await;
         nodes.reconnect().await?;
     }
@@ -142,9 +144,10 @@ impl Upload<'_> {
                 .map_err(node_error(store))?
                 .is_complete
             {
-                return Err(AttemptError::Transient(format!(
-                    "node {} no longer has the uploaded files",
-                    store.node()
+                let headline = format!("node {} no longer has the uploaded files", store.node());
+                return Err(AttemptError::Transient(Diagnostic::error(
+                    Code::OTHER,
+                    headline,
                 )));
             }
         }
@@ -185,7 +188,7 @@ impl Upload<'_> {
                 .start_stage(format!("freeing space on node {}", store.node()), 0);
             match store.reserve(self.files).await.map_err(node_error(store)) {
                 Ok(missing) => targets.push((store, missing)),
-                Err(AttemptError::Permanent(reason)) => rejections.push(reason),
+                Err(AttemptError::Permanent(reason)) => rejections.push(reason.to_string()),
                 Err(transient @ AttemptError::Transient(_)) => return Err(transient),
             }
         }
@@ -193,12 +196,15 @@ impl Upload<'_> {
             rejections.truncate(INPUT_COPIES);
             let reason = rejections.join("; ");
             if holders.is_empty() && targets.is_empty() {
-                return Err(AttemptError::Permanent(reason));
+                return Err(AttemptError::Permanent(Diagnostic::error(
+                    Code::OTHER,
+                    reason,
+                )));
             }
             let (noun, reason) = (self.noun, crate::formatting::one_line(&reason));
-            convoy_output::eprint_line(format_args!(
-                "warning: only one node will store the {noun} until another has free space: {reason}"
-            ));
+            let headline =
+                format!("only one node will store the {noun} until another has free space");
+            emit(&Diagnostic::warning(Code::MACHINE_RESOURCES, headline).cause(reason));
         }
         // This machine sends to the first target, so pick the one that lacks the least.
         targets.sort_by_cached_key(|(_, missing)| missing.bytes(self.files.list()));
@@ -223,19 +229,20 @@ impl Upload<'_> {
             self.sent_bytes += self.progress.status().map_or(0, |status| status.done_bytes);
             missing = written.map_err(node_error(store))?;
         }
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(AttemptError::Permanent(format!(
-                "files changed during the upload: {}; submit again when nothing is writing to them",
-                self.files.mismatches(missing.indexes())
-            ))),
+        if missing.is_empty() {
+            return Ok(());
         }
+        let changed = self.files.mismatches(missing.indexes());
+        let headline = format!("files changed during the upload: {changed}");
+        let error = Diagnostic::error(Code::FILE_ACCESS, headline)
+            .hint("submit again when nothing is writing to them");
+        Err(AttemptError::Permanent(error))
     }
 }
 
 fn node_error(store: &RemoteStore) -> impl Fn(TransferError) -> AttemptError {
     |error| {
-        let reason = format!("node {}: {error}", store.node());
+        let reason = Diagnostic::error(Code::OTHER, format!("node {}: {error}", store.node()));
         match error.is_transient() {
             true => AttemptError::Transient(reason),
             false => AttemptError::Permanent(reason),

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use anyhow::Context;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataSpec, ImagesSpec};
 use serde_json::Value;
 
@@ -36,7 +36,10 @@ pub(super) struct DataKeys {
 impl DataKeys {
     pub(super) fn new(images: &ImagesSpec) -> anyhow::Result<Self> {
         let data = serde_json::to_value(DataSpec::from(images.clone()));
-        let data = data.context("a data path is not valid UTF-8: rename it")?;
+        let data = data.map_err(|_| {
+            Diagnostic::error(Code::INVALID_VALUE, "a data path is not valid UTF-8")
+                .hint("rename it")
+        })?;
         let (mut lines, mut tables) = (String::new(), String::new());
         for key in KEYS.into_iter().filter(|key| !data[key].is_null()) {
             write!(lines, "\n{key} = {}", to_toml(&data[key]))?;

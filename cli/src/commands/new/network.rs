@@ -4,6 +4,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 use convoy_common::task::Task;
 use convoy_datasets::TaskStats;
@@ -113,12 +114,17 @@ impl NetworkTemplate {
             });
         }
         let [channels, height, width] = network.images;
-        anyhow::ensure!(
-            height == width,
-            "{} takes images of {height}x{width}, but image folders are loaded as square images; \
-             export the model again with a square --size",
-            file.display()
-        );
+        if height != width {
+            let headline = format!(
+                "{} takes images of {height}x{width}, but image folders are loaded as square \
+                 images",
+                file.display()
+            );
+            let error = Diagnostic::error(Code::INVALID_MODEL, headline);
+            return Err(error
+                .hint("export the model again with a square --size")
+                .into());
+        }
         let Preprocessing {
             resize,
             interpolation,

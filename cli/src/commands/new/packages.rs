@@ -1,10 +1,11 @@
 //! Suggests a `[packages]` table for the spec that `convoy new` generates, if the script's project
 //! has a file that lists its Python dependencies.
 
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::packages::find_packages_file;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::JobSpec;
-use convoy_output::eprint_line;
 
 use super::quote_path;
 
@@ -18,9 +19,10 @@ pub(super) fn propose(draft: &JobSpec) -> anyhow::Result<String> {
         return Ok(String::new());
     };
     let file = printable(&quote_path(&file)?);
-    eprint_line(format_args!(
-        "note: to have the packages in {file} installed wherever the job runs, add --set packages.file={file}, or uncomment [packages] in the spec"
-    ));
+    emit(&Diagnostic::note(format!(
+        "to have the packages in {file} installed wherever the job runs, add --set \
+         packages.file={file}, or uncomment [packages] in the spec"
+    )));
     Ok(format!(
         "\n# [packages]   # installed on each node, and used instead of the node's own \
          packages\n# file = {file}\n"

@@ -4,16 +4,17 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::ensure;
-use convoy_cli::failure::UsageError;
+use anyhow::{bail, ensure};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{edited_text, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec};
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 use serde_json::Value;
 
 use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, MAIN};
@@ -54,47 +55,11 @@ struct Template {
     chosen: ChosenKeys,
 }
 
-/// Whether the argument of `convoy new` is a script rather than a dataset. Fails if a flag does not
-/// apply to that kind of argument.
-pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
-    let path = &arguments.folder;
-    let is_script = path
-        .extension()
-        .is_some_and(|ending| ending.eq_ignore_ascii_case("py"))
-        && !path.is_dir();
-    let has_script_flags = arguments.data.is_some() || arguments.python.is_some();
-    let has_data_flags = arguments.task.is_some()
-        || arguments.ignore_index.is_some()
-        || arguments.skip_broken
-        || arguments.stream
-        || arguments.no_stream
-        || arguments.reading.is_set();
-    let problem = match is_script {
-        false if has_script_flags || !arguments.settings.is_empty() => {
-            "--data, --python and --set are for a script: pass a .py file, or remove these flags"
-        }
-        false if !arguments.script_arguments.is_empty() => {
-            "the arguments after -- are for a script: pass a .py file, or remove the arguments"
-        }
-        true if arguments.network.is_some() || arguments.all_layers => {
-            "a script builds its own model: remove --network and --all-layers"
-        }
-        true if has_data_flags && arguments.data.is_none() => {
-            "the data layout flags only apply when Convoy loads the data: add --data FOLDER, or remove these flags"
-        }
-        true | false => return Ok(is_script),
-    };
-    Err(UsageError::new(problem.to_owned()))
-}
-
 /// Checks the script, writes its spec and prints the next steps.
 pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let script = &arguments.folder;
     let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &script.with_extension(""));
-    // Validate the paths first, since the check of the script can take minutes.
-    ensure!(script.is_file(), "there is no file {}", script.display());
-    ensure!(!out.exists(), exists_error(&out));
-    convoy_cli::result_file::check("--out", &out)?;
+    check_paths(script, &out)?;
     let (mut workers, data_shards) = workers_and_shards(arguments);
     let mut template = Template {
         name,
@@ -137,10 +102,10 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     template.ranking = ranking_lines(&draft, &report.metrics, is_best_is_given);
     let text = edited_text(&template.render(&report), &settings)?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
+    // What changes the training comes first.
+    stated_batch_warning(&report, &spec).iter().for_each(emit);
+    script_check::print_findings(&report);
     ranking::print(&spec, &text, &report.metrics);
-    stated_batch_warning(&report, &spec)
-        .iter()
-        .for_each(eprint_line);
     let batch = spec.training.global_batch;
     let plan = SamplePlan::from_spec(&spec, report.train_samples)?;
     write_new(&out, &text)?;
@@ -153,6 +118,18 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ));
     print_line(next_steps(&out, &spec, Some(workers), arguments));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Comes before the check of the script, which can take minutes.
+fn check_paths(script: &Path, out: &Path) -> anyhow::Result<()> {
+    if !script.is_file() {
+        let headline = format!("there is no file {}", script.display());
+        let error = Diagnostic::error(Code::FILE_NOT_FOUND, headline);
+        bail!(error.hint("check the script's path, which starts at the current folder"));
+    }
+    ensure!(!out.exists(), exists_error(out));
+    convoy_cli::result_file::check("--out", out)?;
+    Ok(())
 }
 
 /// Each worker gets one data shard, unless `--set` chooses their number. An invalid number is
@@ -226,11 +203,11 @@ impl Template {
         if checked.is_ok() || !may_omit_main || !is_lightning() {
             return checked;
         }
-        eprint_line(
-            "warning: the script failed when run as __main__ (see above). Convoy will now try \
-             the script's LightningModule alone, with default arguments and without the \
-             Trainer's settings",
-        );
+        emit(&Diagnostic::warning(
+            Code::CHANGED_TRAINING,
+            "the script failed when run as __main__ (see above). Convoy will now try the script's \
+             LightningModule alone, with default arguments and without the Trainer's settings",
+        ).hint("if the script needs command-line arguments, pass them after --"));
         *self = fresh;
         self.choose_keys(arguments, out, &[MAIN]).or(checked) // On failure, keep the first error.
     }
@@ -263,9 +240,8 @@ impl Template {
                 needed.retain(|key, _| key == MAIN);
             }
             for (key, value) in report.needed_keys {
-                eprint_line(printable(&format!(
-                    "note: the script needs {key} = {value}"
-                )));
+                let note = format!("Convoy sets {key} = {value}, which the script needs");
+                emit(&Diagnostic::note(printable(&note)));
                 if key == DATA_SHARDS {
                     self.data_shards = value.parse()?;
                 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::size;
 use convoy_cli::spec_file::{Workload, with_files};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::is_remote;
 use convoy_data::Files;
 use convoy_inputs::Store;
@@ -19,10 +20,12 @@ use crate::arguments::NewArguments;
 pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Result<Files> {
     let disk = Files::default();
     if arguments.stream && !is_remote(data) {
-        let message = format!(
-            "--stream is for URLs, but {data:?} is a local path: remove the flag, since local files are read in place"
-        );
-        return Err(UsageError::new(message).into());
+        let error = UsageError::new(format!(
+            "--stream is for URLs, but {data:?} is a local path"
+        ));
+        return Err(error
+            .hint("remove the flag, since local files are read in place")
+            .into());
     }
     if arguments.no_stream || !is_remote(data) {
         return Ok(disk);
@@ -47,7 +50,7 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
 /// Returns a note that suggests setting `model.classes`, if the classes are numbered and only a
 /// sample of the data was read. The key is not written automatically, since the sample may lack the
 /// highest classes.
-pub(super) fn classes_note(workload: &Workload) -> Option<String> {
+pub(super) fn classes_note(workload: &Workload) -> Option<Diagnostic> {
     let numbers = workload
         .class_names
         .iter()
@@ -56,9 +59,9 @@ pub(super) fn classes_note(workload: &Workload) -> Option<String> {
     // makes the function return `None`.
     let classes = u64::from(numbers.collect::<Option<Vec<_>>>()?.into_iter().max()?) + 1;
     workload.is_sampled.then(|| {
-        format!(
-            "note: to make jobs start faster, set model.classes to {classes} or more; they can \
-             then take the sample counts from the dataset's _info.json"
-        )
+        Diagnostic::note(format!(
+            "to make jobs start faster, set model.classes to {classes} or more; they can then \
+             take the sample counts from the dataset's _info.json"
+        ))
     })
 }

@@ -4,9 +4,11 @@ use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use convoy_cli::formatting::{one_line, printable};
+use convoy_cli::failure::{diagnose, emit};
+use convoy_cli::formatting::{one_line, printable_lines};
 use convoy_cli::spec_file::Workload;
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
@@ -22,24 +24,23 @@ pub(super) fn check(
     let estimate = match request_estimate(arguments, spec, workload) {
         Ok(estimate) => estimate,
         Err(error) => {
-            eprint_line(printable(&format!(
-                "warning: cannot estimate memory use: {error:#}"
-            )));
+            let warning = diagnose(&error).with_severity(Severity::Warning);
+            let warning = warning.context("cannot estimate memory use");
+            eprint_line(printable_lines(&warning.render()));
             return Ok(Vec::new());
         }
     };
     match estimate.shortage {
         Some(shortage) if shortage.is_certain => {
-            bail!("the job does not fit in memory: {}", shortage.message)
+            let headline = format!("the job does not fit in memory: {}", shortage.message);
+            bail!(Diagnostic::error(Code::OUT_OF_MEMORY, headline))
         }
-        Some(shortage) => eprint_line(format_args!("warning: {}", shortage.message)),
+        Some(shortage) => emit(&Diagnostic::warning(Code::OUT_OF_MEMORY, shortage.message)),
         None => {}
     }
     if arguments.gpus && estimate.device_bytes.is_none() {
-        eprint_line(
-            "note: this machine has no GPU to compare the memory estimate with; pass your GPU's \
-             memory size with --device-memory GB",
-        );
+        let note = Diagnostic::note("this machine has no GPU to compare the memory estimate with");
+        emit(&note.hint("pass your GPU's memory size with --device-memory GB"));
     }
     let lines =
         estimate
@@ -72,7 +73,8 @@ fn request_estimate(
     let program = WorkerProgram::find()?;
     ensure!(
         !program.lacks_libtorch(),
-        "libtorch is not installed; run `convoy setup`"
+        Diagnostic::error(Code::MISSING_PROGRAM, "libtorch is not installed")
+            .hint("run `convoy setup`")
     );
     let mut command = program.command();
     command
