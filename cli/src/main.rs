@@ -24,13 +24,29 @@ mod spec_source;
 mod trust;
 mod version;
 
+use std::any::Any;
+use std::panic;
 use std::process::ExitCode;
 
 use convoy_cli::failure;
+use convoy_common::diagnostic::Diagnostic;
 
 use arguments::Arguments;
 
+/// The exit code of any Rust program that panics.
+const EXIT_PANIC: u8 = 101;
+
 fn main() -> ExitCode {
+    // Not a panic hook, which would also see the panics of libraries that are caught on purpose.
+    let result = panic::catch_unwind(run);
+    convoy_cli::shared_locks::delete();
+    result.unwrap_or_else(|payload| {
+        failure::emit(&Diagnostic::bug(panic_message(&*payload)));
+        ExitCode::from(EXIT_PANIC)
+    })
+}
+
+fn run() -> ExitCode {
     let mut arguments = match Arguments::from_command_line() {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -41,6 +57,11 @@ fn main() -> ExitCode {
         }
     };
     let result = commands::dispatch(&mut arguments.command);
-    convoy_cli::shared_locks::delete();
     result.unwrap_or_else(|error| failure::report(&error))
+}
+
+fn panic_message(payload: &dyn Any) -> &str {
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    let literal = payload.downcast_ref::<&str>().copied();
+    formatted.or(literal).unwrap_or("a panic without a message")
 }
