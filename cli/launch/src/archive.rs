@@ -14,13 +14,14 @@ use anyhow::{Context, ensure};
 use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::{Access, ClusterKey};
 use convoy_cleanup::names::{SPEC_FOLDER_FILE, STATE_FILE};
+use convoy_cli::failure::{diagnose, emit};
 use convoy_client::{BackupDownload, Caller, CoordinatorAddress, Endpoints, JobsClient};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES};
 use convoy_coordinator::recovery::archive_runs;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
 use convoy_files::FileError;
-use convoy_output::eprint_line;
 use tempfile::TempDir;
 
 use outputs::RunOutputs;
@@ -44,7 +45,8 @@ impl Archive {
     /// Opens all runs in `work_dir`, skipping unreadable ones with a warning.
     pub async fn open(work_dir: &Path) -> anyhow::Result<Self> {
         let readable = list(work_dir)?.into_iter().filter_map(|job| {
-            let warn = |error: &anyhow::Error| eprint_line(format_args!("warning: {error:#}"));
+            let warn =
+                |error: &anyhow::Error| emit(&diagnose(error).with_severity(Severity::Warning));
             read(work_dir, &job).inspect_err(warn).ok()
         });
         Self::start(readable.collect(), Some(work_dir)).await
@@ -52,11 +54,13 @@ impl Archive {
 
     /// Opens a single run.
     pub async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
-        ensure!(
-            contains(work_dir, job),
-            "{} has no past run {job}; use `convoy runs` to list past runs",
-            work_dir.display()
-        );
+        if !contains(work_dir, job) {
+            let headline = format!("{} has no past run {job}", work_dir.display());
+            let hint = "use `convoy runs` to list past runs";
+            return Err(Diagnostic::error(Code::UNKNOWN_JOB, headline)
+                .hint(hint)
+                .into());
+        }
         Self::start(vec![read(work_dir, job)?], Some(work_dir)).await
     }
 

@@ -11,6 +11,8 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use convoy_bucket::{CheckpointBucket, JobFolder, slices_digest};
+use convoy_cli::failure::diagnose;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::{InputKind, Pins};
 use convoy_common::redaction::masked_spec;
@@ -56,24 +58,30 @@ impl ListedJob {
             .trim_end_matches('/')
             .rsplit_once('/')
             .unwrap_or_default();
-        let hint = || {
-            format!(
-                "{address} is not a job's folder; append the job's id, as in \
-                 s3://BUCKET/FOLDER/JOB. The first job of a spec named NAME has the id NAME-1"
+        let not_a_job = || {
+            Diagnostic::error(
+                Code::UNKNOWN_JOB,
+                format!("{address} is not a job's folder"),
+            )
+            .hint(
+                "append the job's id, as in s3://BUCKET/FOLDER/JOB. The first job of a spec named \
+                 NAME has the id NAME-1",
             )
         };
         let (name, _) = last
             .rsplit_once('-')
             .filter(|_| root.contains("://"))
-            .with_context(hint)?;
+            .ok_or_else(not_a_job)?;
         let bucket = CheckpointBucket::open(root, &BTreeMap::new())?;
         let folders = bucket.list(&format!("{name}-"))?;
         let names = Vec::from_iter(folders.iter().map(|folder| &folder.name));
         let is_named =
             |index: &usize| names[*index] == last || names[*index].starts_with(&format!("{last}."));
         let [own_index] = Vec::from_iter((0..names.len()).filter(is_named))[..] else {
-            ensure!(!names.is_empty(), hint());
-            bail!("{address} does not identify a single job: choose one of {names:?}");
+            ensure!(!names.is_empty(), not_a_job());
+            let headline = format!("{address} does not identify a single job");
+            let hint = format!("choose one of {names:?}");
+            bail!(Diagnostic::error(Code::UNKNOWN_JOB, headline).hint(hint));
         };
         Ok(Self {
             bucket,
@@ -143,13 +151,15 @@ impl ListedJob {
         let mut has_successor_uploaded = false;
         for other in &remaining {
             let address = bucket.address_of(&other.name);
-            let context = || {
-                format!(
-                    "cannot check whether the job at {address} still needs checkpoints of {job}; \
-                     try again, or add --force"
-                )
+            let explain = |error| {
+                let headline = format!(
+                    "cannot check whether the job at {address} still needs checkpoints of {job}"
+                );
+                diagnose(&error)
+                    .context(headline)
+                    .hint("try again, or add --force")
             };
-            let Some(other_job) = StoredJob::read(bucket, other, all).with_context(context)? else {
+            let Some(other_job) = StoredJob::read(bucket, other, all).map_err(explain)? else {
                 continue;
             };
             // A successor inherits the best checkpoint and milestones, and uploads them last.
@@ -195,13 +205,15 @@ fn stored_jobs(
         let mut jobs = Vec::new();
         for folder in folders.iter().filter(|folder| filter(folder)) {
             let address = bucket.address_of(&folder.name);
-            let context = || {
-                format!(
-                    "a job's metadata in the bucket can't be read; if it is damaged, delete that \
-                     job with `convoy rm {address} --unfinished`"
-                )
+            let explain = |error| {
+                let hint = format!(
+                    "if it is damaged, delete that job with `convoy rm {address} --unfinished`"
+                );
+                diagnose(&error)
+                    .context("a job's metadata in the bucket can't be read")
+                    .hint(hint)
             };
-            jobs.extend(StoredJob::read(bucket, folder, &folders).with_context(context)?);
+            jobs.extend(StoredJob::read(bucket, folder, &folders).map_err(explain)?);
         }
         jobs.sort_by_key(|StoredJob { record, .. }| {
             let step = record.checkpoints.last().map(|newest| newest.key.step);
@@ -302,9 +314,18 @@ impl StoredJob {
             job.record.inputs.retain(|kind, _| *kind == InputKind::Data);
             job
         });
-        same.map(Some).with_context(|| {
-            format!("{other} can't be resumed: it was started with a different spec; undo your changes to the spec, rename the job to start over, or apply the changes with `convoy fork {other} --set KEY=VALUE`")
-        })
+        if same.is_none() {
+            let headline =
+                format!("{other} can't be resumed: it was started with a different spec");
+            let error = Diagnostic::error(Code::JOB_STATE, headline)
+                .hint("undo your changes to the spec")
+                .hint("or rename the job to start over")
+                .hint(format!(
+                    "or apply the changes with `convoy fork {other} --set KEY=VALUE`"
+                ));
+            bail!(error);
+        }
+        Ok(same)
     }
 
     /// The job that has trained furthest among those that continue the same training. `jobs` must

@@ -9,12 +9,13 @@ use std::sync::mpsc;
 use std::thread;
 
 use convoy_cli::formatting::{count, size};
+use convoy_common::diagnostic::Code;
 use convoy_process::gpu_processes::{DEFAULT_BUSY_MIB, largest_other_process};
 use convoy_process::{gpus, nccl};
 use nvml_wrapper::Nvml;
 
+pub use finding::Finding;
 pub(crate) use finding::merge;
-pub use finding::{Finding, Severity};
 
 /// Space for a few checkpoints of a ResNet-50.
 const LOW_SPACE_BYTES: u64 = 1_000_000_000;
@@ -35,7 +36,8 @@ pub fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
         findings.extend(busy.recv_timeout(driver::TIMEOUT).ok().flatten());
         findings.push(match nccl::raise_locked_memory() {
             Ok(message) => Finding::new("memlock", message),
-            Err(message) => Finding::new("memlock", message).note(nccl::LOCKED_MEMORY_HINT),
+            Err(message) => Finding::new("memlock", message)
+                .warning(Code::MACHINE_RESOURCES, nccl::LOCKED_MEMORY_HINT),
         });
     }
     findings
@@ -53,7 +55,8 @@ fn busy_gpus(nvml: &Nvml) -> Option<Finding> {
     let busy = Vec::from_iter(visible.iter().filter_map(describe));
     let hint =
         "a worker on that GPU may run out of memory: select free GPUs in CUDA_VISIBLE_DEVICES";
-    (!busy.is_empty()).then(|| Finding::new("GPUs", busy.join("; ")).note(hint))
+    (!busy.is_empty())
+        .then(|| Finding::new("GPUs", busy.join("; ")).warning(Code::MACHINE_RESOURCES, hint))
 }
 
 /// Checks that `work_dir` supports file locks. `None` if it is not writable, which callers check
@@ -70,7 +73,10 @@ pub(crate) fn locks(work_dir: &Path) -> Option<Finding> {
                 "locks",
                 format!("cannot lock files in {display_path}: {error}"),
             )
-            .problem("set --work-dir to a folder on a file system that supports flock")
+            .problem(
+                Code::FILE_ACCESS,
+                "set --work-dir to a folder on a file system that supports flock",
+            )
         }
     })
 }
@@ -82,8 +88,8 @@ pub fn free_space(folder: &Path) -> Option<Finding> {
     let hint = "free up space, for example with `convoy prune --older-than 7d --files` (for jobs \
                 of `convoy run`, add --work-dir .convoy), or use another --work-dir";
     Some(match bytes {
-        0 => finding.problem(hint),
-        1..LOW_SPACE_BYTES => finding.note(hint),
+        0 => finding.problem(Code::MACHINE_RESOURCES, hint),
+        1..LOW_SPACE_BYTES => finding.warning(Code::MACHINE_RESOURCES, hint),
         LOW_SPACE_BYTES.. => finding,
     })
 }
@@ -97,11 +103,15 @@ pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
     };
     let mut cpu = Finding::new("CPUs", format!("{cpu_text} per {slot}"));
     if on_gpus && cpus < MIN_CPUS_PER_GPU {
-        cpu = cpu.note("GPUs may wait for data: ask Slurm for --cpus-per-gpu=8, raise the container's CPU limit, or use fewer GPUs");
+        let hint = "GPUs may wait for data: ask Slurm for --cpus-per-gpu=8, raise the container's \
+                    CPU limit, or use fewer GPUs";
+        cpu = cpu.warning(Code::MACHINE_RESOURCES, hint);
     }
     let mut memory = Finding::new("memory", format!("{} of RAM per {slot}", size(bytes)));
     if on_gpus && bytes < MIN_BYTES_PER_GPU {
-        memory = memory.note("workers may run out of memory and be killed; ask Slurm for --mem-per-gpu=32G, raise the container's memory limit, or use fewer GPUs");
+        let hint = "workers may run out of memory and be killed; ask Slurm for --mem-per-gpu=32G, \
+                    raise the container's memory limit, or use fewer GPUs";
+        memory = memory.warning(Code::MACHINE_RESOURCES, hint);
     }
     [cpu, memory]
 }
@@ -119,8 +129,9 @@ mod tests {
 
     #[test]
     fn underprovisioned_gpu_gets_cpu_and_memory_hints() {
-        let hints =
-            |cpus, gib: u64, on_gpus| slot(cpus, gib << 30, on_gpus).map(|finding| finding.hint);
+        let hints = |cpus, gib: u64, on_gpus| {
+            slot(cpus, gib << 30, on_gpus).map(|finding| finding.diagnostic.hints.concat())
+        };
         let [cpus, memory] = hints(1, 4, true);
         assert!(cpus.contains("--cpus-per-gpu") && memory.contains("--mem-per-gpu"));
         assert_eq!(hints(3, 8, true), ["", ""]);

@@ -32,22 +32,21 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context;
 use convoy_cli::display::{OutputStyle, Screen};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::summary::RunSummary;
 use convoy_cli::{Interrupts, block_on, result_file, summary};
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
-use convoy_output::eprint_line;
 
 pub use data_digest::hash_local_data;
 pub use description::ShardWarning;
 pub use finished::best_step;
 pub use job_number::find_running;
 pub use options::RunOptions;
-pub use preflight::SpecFile;
+pub use preflight::{SpecFile, working_directory};
 
 use self::follow::JobFollower;
 use self::report::Reporter;
@@ -140,14 +139,16 @@ fn summary_if_finished(
 
 fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {
     let Some(workers) = options.workers else {
-        let hint = "add --workers N to train on this machine; to train on several machines, start this command with srun, or add --nnodes";
-        return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError::new(hint.to_owned()).into());
+        let error = UsageError::new("the number of workers is missing")
+            .hint("add --workers N to train on this machine")
+            .hint("to train on several machines, start this command with srun, or add --nnodes");
+        return LaunchConfig::detect(flags)?.ok_or_else(|| error.into());
     };
     if let Some(step) = SlurmStep::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
-        eprint_line(format_args!(
-            "warning: with --workers, each of the {} tasks trains a job of its own; omit --workers to train one job across all tasks",
-            step.tasks
-        ));
+        let tasks = step.tasks;
+        let headline = format!("with --workers, each of the {tasks} tasks trains a job of its own");
+        let hint = "omit --workers to train one job across all tasks";
+        emit(&Diagnostic::warning(Code::ALLOCATION, headline).hint(hint));
     }
     LaunchConfig::single_node(flags, workers)
 }
@@ -162,7 +163,7 @@ pub async fn follow_cluster_job(
     started: Instant,
     spec: Option<&JobSpec>,
 ) -> anyhow::Result<ExitCode> {
-    let folder = std::env::current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
+    let folder = working_directory()?;
     let mut screen = Screen::new(style, folder.clone(), started);
     let warnings = spec.and_then(|spec| ScriptWarnings::for_job(&jobs, &job, spec, &screen));
     let host = WorkerHost::Cluster;
@@ -176,7 +177,7 @@ pub async fn follow_cluster_job(
     let mut result = follow_with_warnings(follower.await?, warnings).await;
     if let Some(spec) = spec {
         // `false` says that the job is on a standing cluster, not one of `convoy run`.
-        result.add_script_hint(spec, false);
+        result.add_script_hints(spec, false);
     }
     if spec.is_some_and(|spec| spec.checkpoints.bucket.is_some()) {
         let host = WorkerHost::Cluster;
@@ -189,5 +190,5 @@ pub async fn follow_cluster_job(
         is_verbose: style.verbose,
         started,
     };
-    reporter.result(job, &result, &folder)
+    reporter.result(job, &result, spec, &folder)
 }

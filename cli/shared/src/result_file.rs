@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use anyhow::Context;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use serde::Serialize;
 
 /// Checks, without writing it, that `file` is writable, so as to fail before hours of training
 /// rather than after. `option` is the flag that named it.
 pub fn check(option: &str, file: &Path) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        !file.is_dir(),
-        "{option} {} is a folder: specify a file",
-        file.display()
-    );
+    if file.is_dir() {
+        let headline = format!("{option} {} is a folder", file.display());
+        anyhow::bail!(Diagnostic::error(Code::INVALID_USAGE, headline).hint("specify a file"));
+    }
     convoy_files::probe_replaceable(file).with_context(|| format!("{option} can't be written"))
 }
 

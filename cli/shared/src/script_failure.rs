@@ -1,39 +1,71 @@
 //! Tells the user how to debug and continue a job that failed because its script raised an
 //! exception or hung.
 
-use convoy_common::script_failure::{EXCEPTION_MARKER, FailedStep, HANG_MARKER};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
+use convoy_status::job_diagnostic;
 
 use crate::formatting::printable;
 
-/// Returns the hint, or `None` if the job did not fail in this way. `is_local` is true for a job of
+/// Returns no hints if the job did not fail in this way. `is_local` is true for a job of
 /// `convoy run`. Forking such a job uses the current contents of its folder, so `--code` is not
 /// needed.
 #[must_use]
-pub fn hint(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Option<String> {
-    spec.python.as_ref()?;
-    let markers = [EXCEPTION_MARKER, HANG_MARKER];
-    let has_marker = markers.iter().any(|marker| view.reason.contains(marker));
-    if view.state() != v1::JobState::Failed || !has_marker {
-        return None;
+pub fn hints(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Vec<String> {
+    if spec.python.is_none() || view.state() != v1::JobState::Failed {
+        return Vec::new();
+    }
+    hints_for(&job_diagnostic(view), view, is_local)
+}
+
+fn hints_for(failure: &Diagnostic, view: &v1::JobView, is_local: bool) -> Vec<String> {
+    if ![Code::SCRIPT_EXCEPTION, Code::WORKER_HUNG].contains(&failure.code) {
+        return Vec::new();
     }
     let job = printable(&view.job_id);
-    let mut hint = String::new();
-    if FailedStep::from_reason(&view.reason).is_some() {
-        hint = format!("`convoy replay {job} --pdb` opens a debugger at the failed step\n");
+    let mut hints = Vec::new();
+    if failure.failed_step().is_some() {
+        hints.push(format!(
+            "`convoy replay {job} --pdb` opens a debugger at the failed step"
+        ));
     }
     let (flag, resume) = if is_local {
         ("", "--resume")
     } else {
         (" --code FOLDER", "`convoy resume`")
     };
-    hint += &match view.checkpoints.last() {
+    hints.push(match view.checkpoints.last() {
         Some(newest) => format!(
-            "fix the script, then run `convoy fork {job}{flag}` to continue after step {}; {resume} would run the old code",
+            "fix the script, then run `convoy fork {job}{flag}` to continue after step {}; \
+             {resume} would run the old code",
             newest.step
         ),
-        None => "fix the script and run it again: there is no checkpoint that `convoy fork` could continue from".to_owned(),
-    };
-    Some(hint)
+        None => "fix the script and run it again: there is no checkpoint that `convoy fork` could \
+                 continue from"
+            .to_owned(),
+    });
+    hints
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::diagnostic::FailedStep;
+    use convoy_common::ids::StepIndex;
+
+    use super::*;
+
+    #[test]
+    fn only_the_scripts_own_failures_get_hints() {
+        let count = |failure: &Diagnostic| hints_for(failure, &v1::JobView::default(), true).len();
+        let step = FailedStep {
+            step: StepIndex(7),
+            shard: None,
+        };
+        let exception = Diagnostic::error(Code::SCRIPT_EXCEPTION, "KeyError");
+        assert_eq!(count(&exception), 1);
+        assert_eq!(count(&exception.in_step(step, None)), 2);
+        let bug = Diagnostic::bug("the script raised KeyError").in_step(step, None);
+        assert_eq!(count(&bug), 0);
+    }
 }

@@ -50,6 +50,7 @@ pub fn summarise(
         job,
         outcome,
         reason,
+        diagnostic: None,
         spot_notice: false,
         epochs: completed_epochs(steps, &progress).max(epochs),
         max_epochs: progress.epochs,

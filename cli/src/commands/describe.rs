@@ -1,7 +1,8 @@
 //! `convoy describe`: prints a job's status, progress, checkpoints and workers.
 
 mod in_bucket;
-mod script_notes;
+mod notes;
+mod reason;
 
 use std::fmt::Write;
 use std::io::{IsTerminal, stdout};
@@ -71,9 +72,8 @@ const WORKER_COLUMNS: [Column<Worker>; 15] = [
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let read = async |job: &LocatedJob| Ok((job.view.clone(), script_notes::read(job).await));
-    let (view, mut notes) = block_on(arguments.locator.with_source(&arguments.job, read))?;
-    notes.extend(convoy_cli::not_finite::warnings(&view.not_finite_steps));
+    let read = async |job: &LocatedJob| Ok((job.view.clone(), notes::read(job).await));
+    let (view, notes) = block_on(arguments.locator.with_source(&arguments.job, read))?;
     let early_stop = convoy_cli::early_stop::reason(&view);
     let mut job = Job::from(view);
     if let JobSource::Bucket(address) = &arguments.job {
@@ -82,7 +82,7 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
     match arguments.output {
         ListFormat::Table | ListFormat::Wide => {
             if let Some(early_stop) = early_stop {
-                job.reason = format!("{early_stop}; {}", job.reason);
+                reason::prepend(&mut job, &early_stop);
             }
             print_job(job, &notes, arguments);
         }
@@ -95,7 +95,10 @@ fn print_job(mut job: Job, notes: &[String], arguments: &DescribeArguments) {
     let is_wide = arguments.output == ListFormat::Wide;
     print_line(table(&rows(&job, now_unix_ms())));
     // Print the notes outside the table, which would wrap their file names and commands.
-    notes.iter().for_each(print_line);
+    reason::hint_lines(&job)
+        .iter()
+        .chain(notes)
+        .for_each(print_line);
     if let Some(stall) = job.stall.as_ref().filter(|stall| !stall.stacks.is_empty()) {
         print_line(printable_lines(&stall.stacks));
     }
@@ -123,11 +126,8 @@ fn summarise_workers(job: &mut Job) -> Option<String> {
 
 /// The (label, value) rows of the job's summary table.
 fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
-    let mut rows = vec![
-        ("job", job.job.clone()),
-        ("state", job.state.to_string()),
-        ("reason", printable_lines(&job.reason)),
-    ];
+    let mut rows = vec![("job", job.job.clone()), ("state", job.state.to_string())];
+    rows.extend(reason::rows(job));
     rows.push(match job.kind() {
         JobKind::Training => ("generation", job.generation.to_string()),
         JobKind::Command(command) => (
@@ -444,8 +444,8 @@ mod tests {
             ..Default::default()
         });
         let rows = rows(&job, 0);
-        let reason = "worker 0 ended\n  the \u{fffd}last line".to_owned();
-        assert_eq!(rows[2], ("reason", reason));
+        assert_eq!(rows[2], ("reason", "worker 0 ended".to_owned()));
+        assert_eq!(rows[3], ("details", "  the \u{fffd}last line".to_owned()));
         assert!(rows.contains(&("warning", "the disk is full".to_owned())));
         assert!(rows.contains(&("excluded", "node n3: other bits".to_owned())));
     }

@@ -10,8 +10,9 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 
 use convoy_cli::formatting::{count, one_line};
+use convoy_common::diagnostic::{Code, Severity};
 use convoy_launch::allocation::{LaunchConfig, LaunchFlags};
-use convoy_launch::checks::{Finding, Severity};
+use convoy_launch::checks::Finding;
 use convoy_output::print_line;
 
 use crate::arguments::DoctorArguments;
@@ -39,16 +40,16 @@ impl DoctorReport {
     }
 
     fn note(&self, subject: &str, message: &str, hint: &str) {
-        self.emit(Finding::new(subject, message).note(hint));
+        self.emit(Finding::new(subject, message).warning(Code::OTHER, hint));
     }
 
     fn problem(&mut self, subject: &str, message: &str, hint: &str) {
-        self.extend([Finding::new(subject, message).problem(hint)]);
+        self.extend([Finding::new(subject, message).problem(Code::OTHER, hint)]);
     }
 
     fn extend(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings {
-            self.problems += u64::from(finding.severity == Severity::Problem);
+            self.problems += u64::from(finding.is_problem());
             self.emit(finding);
         }
     }
@@ -57,13 +58,15 @@ impl DoctorReport {
         if let Some(collected) = &self.collected {
             return collected.borrow_mut().push(finding);
         }
-        let verdict = match finding.severity {
-            Severity::Ok => return self.print("ok", &finding.subject, &finding.message),
-            Severity::Note => "note",
-            Severity::Problem => "PROBLEM",
+        let verdict = match finding.diagnostic.severity {
+            Severity::Note => "ok",
+            Severity::Warning => "note",
+            Severity::Error | Severity::Bug => "PROBLEM",
         };
-        self.print(verdict, &finding.subject, &finding.message);
-        self.print("", "", &format!("-> {}", finding.hint));
+        self.print(verdict, &finding.subject, &finding.diagnostic.summary());
+        for hint in &finding.diagnostic.hints {
+            self.print("", "", &format!("-> {hint}"));
+        }
     }
 
     /// Prints the number of problems; the exit code is 1 if there are any.

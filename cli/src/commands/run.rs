@@ -8,13 +8,14 @@ use std::sync::mpsc::{self, RecvTimeoutError::Timeout};
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::result_file;
 use convoy_cli::spec_file::Workload;
 use convoy_common::bucket::is_bucket;
+use convoy_common::diagnostic::Severity;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_launch::run::{RunOptions, SpecFile};
-use convoy_output::eprint_line;
 
 use super::track::background::Exporter;
 use crate::arguments::RunArguments;
@@ -60,7 +61,7 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
                 if let Some(Err(error)) =
                     users_file.map(|file| result_file::write_text(&file, &text))
                 {
-                    eprint_line(format_args!("warning: {error:#}"));
+                    emit(&diagnose(&error).with_severity(Severity::Warning));
                 }
             }
         });

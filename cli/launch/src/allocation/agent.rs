@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_files::FileError;
 use convoy_process::{Child, ExitDescription, Signal, SignalError, Spawner};
 use tempfile::TempDir;
@@ -62,7 +63,7 @@ impl LocalAgent {
     }
 
     /// The run's failure message after the agent exited early.
-    pub(crate) fn exit_reason(&self, description: &ExitDescription) -> String {
+    pub(crate) fn exit_reason(&self, description: &ExitDescription) -> Diagnostic {
         format_exit_reason(self.pid(), description, &self.log, &last_lines(&self.log))
     }
 
@@ -95,15 +96,12 @@ fn format_exit_reason(
     description: &ExitDescription,
     log: &Path,
     last_lines: &[String],
-) -> String {
-    let mut reason = format!(
-        "the agent (pid {pid}) exited unexpectedly: {description}; its log is {}",
-        log.display()
-    );
-    for line in last_lines {
-        reason.push_str("\n  ");
-        reason.push_str(line);
-    }
+) -> Diagnostic {
+    let headline = format!("the agent (pid {pid}) exited unexpectedly: {description}");
+    let mut reason = Diagnostic::error(Code::NODE_LOST, headline);
+    let place = reason.place_mut();
+    place.log = Some(log.display().to_string());
+    place.trace = (!last_lines.is_empty()).then(|| last_lines.join("\n"));
     reason
 }
 
@@ -125,8 +123,8 @@ mod tests {
             &["line 1".to_owned()],
         );
         assert_eq!(
-            reason,
-            "the agent (pid 42) exited unexpectedly: killed by signal 9 (SIGKILL); its log is /logs/agent.log\n  line 1"
+            reason.to_string(),
+            "the agent (pid 42) exited unexpectedly: killed by signal 9 (SIGKILL); its log is /logs/agent.log\nline 1"
         );
     }
 }

@@ -7,13 +7,14 @@ use std::net::IpAddr;
 
 use convoy_access::tls::{KeyedStream, KeyedTls};
 use convoy_access::{Access, ClusterKey, NotOwner, Role, check_owner};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Increment the digit when the message format changes.
-const MAGIC: &[u8; 8] = b"convoyR3";
+const MAGIC: &[u8; 8] = b"convoyR4";
 
 /// The message size limit. It is enough for all GPU identifiers of a node, or for a long error.
 const MAX_MESSAGE_BYTES: u32 = 64 << 10;
@@ -22,20 +23,28 @@ const MAX_MESSAGE_BYTES: u32 = 64 << 10;
 pub(super) enum ChannelError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error(
-        "another program, or a different version of Convoy, is using the rendezvous port; choose \
-         another port in --rdzv-endpoint"
-    )]
+    #[error("another program, or a different version of Convoy, is using the rendezvous port")]
     ProtocolMismatch,
-    #[error("the cluster keys don't match: pass the same --cluster-key file on all nodes")]
+    #[error("the cluster keys don't match")]
     WrongKey,
-    #[error(
-        "another user's run (uid {0}) is using the rendezvous port; choose another port in \
-         --rdzv-endpoint"
-    )]
+    #[error("another user's run (uid {0}) is using the rendezvous port")]
     OtherUser(u32),
-    #[error("received a malformed message ({0}): install the same version of Convoy on all nodes")]
+    #[error("received a malformed message ({0})")]
     Malformed(#[from] serde_json::Error),
+}
+
+impl ChannelError {
+    pub(super) fn diagnostic(&self) -> Diagnostic {
+        let hint = match self {
+            Self::Io(_) => None,
+            Self::ProtocolMismatch | Self::OtherUser(_) => {
+                Some("choose another port in --rdzv-endpoint")
+            }
+            Self::WrongKey => Some("pass the same --cluster-key file on all nodes"),
+            Self::Malformed(_) => Some("install the same version of Convoy on all nodes"),
+        };
+        Diagnostic::error(Code::ALLOCATION, self).hints(hint)
+    }
 }
 
 pub(super) struct Channel(KeyedStream);

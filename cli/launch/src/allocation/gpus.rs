@@ -1,6 +1,7 @@
 //! Finds the GPUs that this node of a run may use, through NVML and `CUDA_VISIBLE_DEVICES`.
 
-use anyhow::{Context, ensure};
+use anyhow::{bail, ensure};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::limits::MAX_SLOTS;
 use nvml_wrapper::Nvml;
 
@@ -31,8 +32,13 @@ pub(super) fn accessible() -> Option<Vec<String>> {
 
 /// The first `count` visible GPUs, or all of them.
 pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
-    let nvml = Nvml::init().with_context(|| {
-        format!("the NVIDIA driver can't be used: run `convoy doctor` for details; to train on CPUs, omit --gpus and unset {VISIBLE_GPUS}")
+    let nvml = Nvml::init().map_err(|error| {
+        Diagnostic::error(Code::NO_GPU, "the NVIDIA driver can't be used")
+            .cause(error)
+            .hint("run `convoy doctor` for details")
+            .hint(format!(
+                "to train on CPUs, omit --gpus and unset {VISIBLE_GPUS}"
+            ))
     })?;
     let entries =
         convoy_process::gpus::visible(&nvml, std::env::var(VISIBLE_GPUS).ok().as_deref())?;
@@ -47,13 +53,18 @@ pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let gpus = Vec::from_iter(gpus.take(count.unwrap_or(MAX_SLOTS) as usize));
     ensure!(
         !gpus.is_empty(),
-        "this process sees no GPU: check {VISIBLE_GPUS}, or request GPUs, for example with `srun --gpus-per-node N`"
+        Diagnostic::error(Code::NO_GPU, "this process sees no GPU").hint(format!(
+            "check {VISIBLE_GPUS}, or request GPUs, for example with `srun --gpus-per-node N`"
+        ))
     );
     let needed = count.unwrap_or_default() as usize;
-    ensure!(
-        needed <= gpus.len(),
-        "{needed} GPUs are needed, but this process sees {}: lower --workers and --spares, or --nproc-per-node if you set it",
-        gpus.len()
-    );
+    if needed > gpus.len() {
+        let headline = format!(
+            "{needed} GPUs are needed, but this process sees {}",
+            gpus.len()
+        );
+        let hint = "lower --workers and --spares, or --nproc-per-node if you set it";
+        bail!(Diagnostic::error(Code::NO_GPU, headline).hint(hint));
+    }
     Ok(gpus)
 }

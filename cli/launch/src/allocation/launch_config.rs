@@ -7,7 +7,8 @@ use std::sync::LazyLock;
 
 use convoy_access::{Access, probe_owner_lookup};
 use convoy_cli::arguments::{NodeRange, RendezvousFlags};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
+use convoy_common::diagnostic::{Code, Diagnostic};
 
 use super::gpus;
 use super::slurm::{SlurmStep, StepFiles};
@@ -16,11 +17,14 @@ use super::slurm::{SlurmStep, StepFiles};
 /// its owner would refuse its own connections, so that restriction is dropped with one warning.
 static CAN_RECOGNISE_OWNER: LazyLock<bool> = LazyLock::new(|| {
     let probe = probe_owner_lookup().inspect_err(|error| {
-        convoy_output::eprint_line(format_args!(
-            "warning: all users of this machine can control this run; use --cluster-key FILE to \
-             restrict access. Convoy normally accepts only your own processes, but here it can't \
-             tell which user is connecting: {error}"
-        ));
+        let headline = "all users of this machine can control this run";
+        let warning = Diagnostic::warning(Code::NETWORK_SETUP, headline)
+            .cause(format!(
+                "Convoy normally accepts only your own processes, but here it can't tell which \
+                 user is connecting: {error}"
+            ))
+            .hint("use --cluster-key FILE to restrict access");
+        emit(&warning);
     });
     probe.is_ok()
 });
@@ -71,10 +75,9 @@ impl LaunchConfig {
         let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
             return match flags.rendezvous.is_given() {
-                true => Err(UsageError::new(
-                    "multi-node options need --nnodes: add --nnodes, with the number of nodes that run this command".to_owned(),
-                )
-                .into()),
+                true => Err(UsageError::new("multi-node options need --nnodes")
+                    .hint("add --nnodes, with the number of nodes that run this command")
+                    .into()),
                 false => Ok(None),
             };
         };
@@ -84,17 +87,14 @@ impl LaunchConfig {
             (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
                 let hint = "add --rdzv-endpoint HOST, with the same HOST on every node";
-                return Err(UsageError::new(format!(
-                    "{nodes} nodes need a rendezvous address: {hint}"
-                ))
-                .into());
+                let error = UsageError::new(format!("{nodes} nodes need a rendezvous address"));
+                return Err(error.hint(hint).into());
             }
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
-            convoy_output::eprint_line(
-                "warning: an `srun --pty` shell is a single task, so only this node is used; to \
-                 use all nodes, run `srun convoy ...` under salloc",
-            );
+            let headline = "an `srun --pty` shell is a single task, so only this node is used";
+            let hint = "to use all nodes, run `srun convoy ...` under salloc";
+            emit(&Diagnostic::warning(Code::ALLOCATION, headline).hint(hint));
         }
         let key_file = match (&rendezvous_point, flags.cluster_key) {
             (_, Some(file)) => Some(absolute(file)?),
@@ -190,9 +190,9 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
                 .map(|interface| format!("{} ({})", interface.name, interface.ip())),
         );
         UsageError::new(format!(
-            "--local-addr {text} is neither an IP address nor an interface that has one; available interfaces: {}",
-            available.join(", ")
+            "--local-addr {text} is neither an IP address nor an interface that has one"
         ))
+        .hint(format!("available interfaces: {}", available.join(", ")))
         .into()
     })
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use convoy_common::diagnostic::Code;
 use convoy_process::nccl;
 
 use super::launch_config::LaunchConfig;
@@ -67,7 +68,7 @@ fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Opti
     }
     let message = "tasks on the same node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
     let hint = "replace --gpus-per-task with --ntasks-per-node=1 --gpus-per-node=N, or add --gpu-bind=none or (since Slurm 23.11) --gres-flags=allow-task-sharing";
-    Some(Finding::new("binding", message).problem(hint))
+    Some(Finding::new("binding", message).problem(Code::ALLOCATION, hint))
 }
 
 /// Reports the interface that gradients will use, and suggests InfiniBand if it is up but unused.
@@ -89,9 +90,10 @@ fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
         .values()
         .find(|name| name.starts_with("ib"))
     {
-        Some(infiniband) if !is_chosen && !name.starts_with("ib") => finding.note(&format!(
-            "InfiniBand is available; add --local-addr {infiniband} to use it"
-        )),
+        Some(infiniband) if !is_chosen && !name.starts_with("ib") => finding.warning(
+            Code::NETWORK_SETUP,
+            &format!("InfiniBand is available; add --local-addr {infiniband} to use it"),
+        ),
         _ => finding,
     }
 }

@@ -6,6 +6,7 @@
 //! keep announcing the cluster to it, so that a restarted host rejoins instead of starting the job
 //! a second time.
 
+mod agreement;
 mod guest;
 mod host;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_cli::host::host_name;
 use convoy_cli::{Interrupt, Interrupts, failure};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
@@ -39,8 +41,6 @@ const FIRST_NOTICE_DELAY: Duration = Duration::from_secs(5);
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
 /// Covers connecting and the first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// [`Hello::problem`] is truncated to this length.
-const MAX_PROBLEM_CHARS: usize = 4_000;
 /// The name of the only node of a local run.
 const LOCAL_NODE: &str = "local";
 
@@ -56,7 +56,7 @@ pub struct JoinProposal {
     pub(crate) code_hash: Option<convoy_inputs::Digest>,
     pub(crate) history: RunHistory,
     /// Why this node can't participate. It still connects, so that the others don't wait for it.
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Diagnostic>,
     /// `elastic.min_workers` of the job.
     pub(crate) min_slots: u32,
     /// `training.gpus_per_worker` of the job.
@@ -75,7 +75,7 @@ impl JoinProposal {
             return Err(error);
         }
         Ok(Self {
-            problem: Some(format!("{error:#}")),
+            problem: Some(failure::diagnose(&error)),
             ..Self::default()
         })
     }
@@ -165,10 +165,9 @@ enum HostResponse {
     /// The cluster runs already; the node joins it late.
     Running(Roster),
     /// This node is rejected, for the given reason.
-    Refused(String),
+    Refused(Diagnostic),
     /// The start is aborted for all nodes.
-    #[serde(rename = "CalledOff")]
-    Aborted(String),
+    Aborted(Diagnostic),
 }
 
 enum RendezvousRole {
@@ -208,7 +207,10 @@ pub async fn collect_findings(
     let (mut hello, _) = build_hello(launch, JoinProposal::default(), 0)?;
     hello.findings = findings;
     if let Some(problem) = hello.problem.take() {
-        let finding = Finding::new("GPUs", problem).problem("check `nvidia-smi` in this task");
+        let finding = Finding {
+            subject: "GPUs".to_owned(),
+            diagnostic: problem.hint("check `nvidia-smi` in this task"),
+        };
         hello.findings.push(finding);
     }
     let meeting = host_or_connect(launch, &mut hello);
@@ -313,7 +315,11 @@ fn reserve_port(port: u16) -> anyhow::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     let bound = socket.bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
-    bound.with_context(|| format!("port {port} can't be used: choose another in --listen"))?;
+    bound.map_err(|error| {
+        Diagnostic::error(Code::NETWORK_SETUP, format!("port {port} can't be used"))
+            .cause(error)
+            .hint("choose another in --listen")
+    })?;
     Ok(socket)
 }
 
@@ -329,14 +335,14 @@ fn build_hello(
         Some(Ok(visible)) => gpus = visible,
         Some(Err(error)) if launch.slurm.is_none() => return Err(error),
         // Under Slurm, send the error to the host, which aborts all tasks and prints it once.
-        Some(Err(error)) => problem = problem.or(Some(format!("{error:#}"))),
+        Some(Err(error)) => problem = problem.or(Some(failure::diagnose(&error))),
     }
     let hello = Hello {
         work_hash: proposal.work_hash,
         data_hash: proposal.data_hash,
         code_hash: proposal.code_hash,
         history: proposal.history,
-        problem: problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
+        problem: problem.map(Diagnostic::truncated),
         min_slots: proposal.min_slots,
         slots_per_worker: proposal.slots_per_worker,
         task: launch.slurm.as_ref().map(|step| step.task),

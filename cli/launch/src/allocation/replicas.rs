@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_coordinator::LOCK_FILE;
 
 use super::roster::{LOCAL_LAUNCH, ResumeCandidate};
@@ -97,11 +98,10 @@ impl ReplicaFolders {
         let file = options.read(true).append(true).create(true).open(&path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         let locked = file.try_lock_shared();
-        locked.with_context(|| {
-            format!(
-                "cannot lock {}: is another `convoy run` already training this job?",
-                path.display()
-            )
+        locked.map_err(|error| {
+            Diagnostic::error(Code::JOB_STATE, format!("cannot lock {}", path.display()))
+                .cause(error)
+                .hint("is another `convoy run` already training this job?")
         })?;
         self.lock = Some(file);
         Ok(())

@@ -6,12 +6,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{InvalidId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::authority::LaunchAuthority;
 use super::resources::TaskResources;
 use crate::checks::Finding;
+
+pub(super) const COPY_HINT: &str =
+    "copy them again, for example with `rsync -a --checksum --delete`";
 
 /// The number of coordinators. With fewer than three hosts there is just one, because two
 /// coordinators would tolerate no failure either.
@@ -32,7 +36,7 @@ pub(super) struct Hello {
     pub(super) code_hash: Option<convoy_inputs::Digest>,
     #[serde(rename = "past")]
     pub(super) history: RunHistory,
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<Diagnostic>,
     pub(super) min_slots: u32,
     #[serde(default)]
     pub(super) slots_per_worker: u32,
@@ -58,15 +62,27 @@ pub(super) struct Hello {
 
 impl Hello {
     /// Why `other` can't work with this node, if it can't.
-    pub(super) fn mismatch(&self, other: &Self) -> Option<String> {
+    pub(super) fn mismatch(&self, other: &Self) -> Option<Diagnostic> {
         let (own_host, other_host) = (&self.host, &other.host);
         if other.work_hash != self.work_hash {
-            return Some(format!(
-                "{other_host} has a different spec or command than {own_host}: use the same on \
-                 all nodes. If these are separate jobs, give each its own port in --rdzv-endpoint"
-            ));
+            let headline = format!("{other_host} has a different spec or command than {own_host}");
+            let error = Diagnostic::error(Code::ALLOCATION, headline)
+                .hint("use the same on all nodes")
+                .hint("if these are separate jobs, give each its own port in --rdzv-endpoint");
+            return Some(error);
         }
-        (other.data_hash != self.data_hash).then(|| format!("{other_host} has different data or starting weights than {own_host}: copy them again, for example with `rsync -a --checksum --delete`"))
+        (other.data_hash != self.data_hash).then(|| {
+            let headline =
+                format!("{other_host} has different data or starting weights than {own_host}");
+            Diagnostic::error(Code::DATA_MISMATCH, headline).hint(COPY_HINT)
+        })
+    }
+
+    /// The node's problem, with the name of its host.
+    pub(super) fn problem_on_host(&self) -> Option<Diagnostic> {
+        let mut problem = self.problem.clone()?;
+        problem.headline = format!("on {}: {}", self.host, problem.headline);
+        Some(problem)
     }
 }
 

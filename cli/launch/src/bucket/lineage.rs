@@ -4,10 +4,12 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, ensure};
+use anyhow::{bail, ensure};
 use convoy_bucket::CheckpointBucket;
+use convoy_cli::failure::emit;
 use convoy_client::JobsClient;
 use convoy_common::bucket::DATA_ANNOTATION;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::scheduling::JobRequest;
@@ -47,20 +49,17 @@ impl Lineage {
         });
         let mut record = Vec::new();
         if let Some(job) = &earlier {
-            let newest = job.record.checkpoints.last().with_context(|| {
-                format!("{} has lost all its checkpoints: restore them, or start over without --resume-or-start", job.address)
+            let address = &job.address;
+            let newest = job.record.checkpoints.last().ok_or_else(|| {
+                let headline = format!("{address} has lost all its checkpoints");
+                Diagnostic::error(Code::STATE_LOST, headline)
+                    .hint("restore them, or start over without --resume-or-start")
             })?;
             if let Some(before) = &job.record.data_digest {
                 // If this machine doesn't have the data, the earlier digest is carried over
                 // unchecked.
                 let now = data_digest.get_or_insert_with(|| before.clone());
-                ensure!(
-                    *now == *before,
-                    "{0} can't be resumed: it was started with different data. Restore the data, \
-                     or rename the job to start over. If the number of samples is unchanged, you \
-                     can also continue on the new data with `convoy fork {0}`",
-                    job.address
-                );
+                ensure!(*now == *before, different_data(address));
             }
             let (id, step) = (&job.record.id, newest.key.step);
             let bucket = CheckpointBucket::for_spec(spec)?;
@@ -73,21 +72,22 @@ impl Lineage {
                 &job.folder,
                 &bucket.list(&format!("{}-", spec.name))?,
             );
-            ensure!(
-                marked
-                    .checkpoints
-                    .iter()
-                    .any(|entry| entry.key.step == step),
-                "{} is still running, and has just deleted its checkpoint at step {step}: stop that job, or try again",
-                job.address
-            );
+            if !marked
+                .checkpoints
+                .iter()
+                .any(|entry| entry.key.step == step)
+            {
+                let headline = format!(
+                    "{address} is still running, and has just deleted its checkpoint at step {step}"
+                );
+                let hint = "stop that job, or try again";
+                bail!(Diagnostic::error(Code::JOB_STATE, headline).hint(hint));
+            }
             eprint_line(format_args!(
                 "continuing job {id} after step {step}, from {}",
                 job.address
             ));
-            newer_objects_warning(job, spec)
-                .iter()
-                .for_each(eprint_line);
+            newer_objects_warning(job, spec).iter().for_each(emit);
             record = encode_record(&marked)?;
         } else if let (Some(address), None) = (&spec.checkpoints.bucket, &spec.fork) {
             eprint_line(format_args!(
@@ -117,26 +117,37 @@ impl Lineage {
     }
 }
 
+fn different_data(address: &str) -> Diagnostic {
+    let headline = format!("{address} can't be resumed: it was started with different data");
+    Diagnostic::error(Code::DATA_MISMATCH, headline)
+        .hint("restore the data, or rename the job to start over")
+        .hint(format!(
+            "if the number of samples is unchanged, you can also continue on the new data with \
+             `convoy fork {address}`"
+        ))
+}
+
 /// Warns about streamed dataset objects that were written after `job` started, since they may
 /// prevent continuing it. If the job's list of objects was not saved, only a hash of their versions
 /// is known, so the new job's error could not name them.
-fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
+fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<Diagnostic> {
     let began = UNIX_EPOCH.checked_add(Duration::from_millis(job.record.began_unix_ms?))?;
     let data = DataSource::new(spec, Path::new("/"))?;
     // Ignore a listing error: the nodes may have other credentials than this machine.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "New files are ignored, but an overwritten file makes the job fail."
+        "New files are ignored, but an overwritten file makes the job fail"
     } else {
-        "They may cause the job to fail."
+        "They may cause the job to fail"
     };
     (!objects.is_empty()).then(|| {
-        format!(
-            "warning: dataset objects were written after the job started: {}. {effect} If it \
-             fails, `convoy fork {}` continues with the current data. If the number of samples \
-             has changed, start a new job with model.init instead",
-            short_list(&objects),
-            job.address
-        )
+        let (objects, address) = (short_list(&objects), &job.address);
+        let headline =
+            format!("dataset objects were written after the job started: {objects}. {effect}");
+        Diagnostic::warning(Code::DATA_MISMATCH, headline)
+            .hint(format!(
+                "if it fails, `convoy fork {address}` continues with the current data"
+            ))
+            .hint("if the number of samples has changed, start a new job with model.init instead")
     })
 }

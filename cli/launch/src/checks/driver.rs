@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use convoy_common::diagnostic::Code;
 use convoy_setup::libtorch::{self, VERSION};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
@@ -24,7 +25,7 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let message = format!("{driver} (supports CUDA up to {major}.{minor}), with torch {torch}");
     let finding = Finding::new("driver", message);
     let build = match (major, minor) {
-        (..12, _) => return Ok(finding.problem(INSTALL_HINT)),
+        (..12, _) => return Ok(finding.problem(Code::NO_GPU, INSTALL_HINT)),
         (12, ..8) => "cu126",
         (12, _) => "cu128",
         _ => "cu130",
@@ -38,10 +39,12 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
         }
         None => !torch.ends_with("+cpu"),
     };
+    let hint = format!(
+        "install the build that matches this driver: `pip install torch=={VERSION}+{build} \
+         --index-url https://download.pytorch.org/whl/{build}`"
+    );
     Ok(match is_compatible {
         true => finding,
-        false => finding.problem(&format!(
-            "install the build that matches this driver: `pip install torch=={VERSION}+{build} --index-url https://download.pytorch.org/whl/{build}`"
-        )),
+        false => finding.problem(Code::NO_GPU, &hint),
     })
 }

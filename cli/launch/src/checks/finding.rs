@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use serde::{Deserialize, Serialize};
 
 /// Messages are cut to this length, because all of a node's findings must fit into the one message
@@ -10,48 +12,50 @@ use serde::{Deserialize, Serialize};
 const MAX_CHARS: usize = 4_000;
 const MAX_NAMED_HOSTS: usize = 4;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Severity {
-    Ok,
-    /// Training works, but with missing features or reduced performance.
-    Note,
-    Problem,
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Finding {
-    pub severity: Severity,
+    /// What was checked, in a word.
     pub subject: String,
-    #[serde(rename = "found")]
-    pub message: String,
-    /// The fix; empty if all is well.
-    pub hint: String,
+    /// A note if all is well. A warning if training works, but with missing features or reduced
+    /// performance.
+    pub diagnostic: Diagnostic,
 }
 
 impl Finding {
+    /// A finding that all is well.
     pub fn new(subject: &str, message: impl AsRef<str>) -> Self {
+        let headline = String::from_iter(one_line(message.as_ref()).chars().take(MAX_CHARS));
         Self {
-            severity: Severity::Ok,
             subject: subject.to_owned(),
-            message: one_line(message.as_ref()).chars().take(MAX_CHARS).collect(),
-            hint: String::new(),
+            diagnostic: Diagnostic::note(headline),
         }
     }
 
-    pub fn note(mut self, hint: &str) -> Self {
-        (self.severity, self.hint) = (Severity::Note, hint.to_owned());
+    pub fn warning(self, code: Code, hint: &str) -> Self {
+        self.with_verdict(Severity::Warning, code, hint)
+    }
+
+    pub fn problem(self, code: Code, hint: &str) -> Self {
+        self.with_verdict(Severity::Error, code, hint)
+    }
+
+    fn with_verdict(mut self, severity: Severity, code: Code, hint: &str) -> Self {
+        self.diagnostic = Diagnostic::new(severity, code, self.diagnostic.headline).hint(hint);
         self
     }
 
-    pub fn problem(mut self, hint: &str) -> Self {
-        (self.severity, self.hint) = (Severity::Problem, hint.to_owned());
-        self
+    pub fn is_ok(&self) -> bool {
+        self.diagnostic.severity == Severity::Note
     }
 
-    /// Prints a warning unless all is well.
+    pub fn is_problem(&self) -> bool {
+        self.diagnostic.severity >= Severity::Error
+    }
+
+    /// Prints a warning unless all is well. A run starts even after a problem.
     pub(crate) fn warn(&self) {
-        if self.severity != Severity::Ok {
-            convoy_output::eprint_line(format_args!("warning: {}; {}", self.message, self.hint));
+        if !self.is_ok() {
+            emit(&self.diagnostic.clone().with_severity(Severity::Warning));
         }
     }
 }
@@ -61,9 +65,9 @@ impl Finding {
 pub(crate) fn merge(mut findings: Vec<(&str, Finding)>) -> Vec<Finding> {
     let key = |entry: &Finding| {
         (
-            entry.severity,
+            entry.diagnostic.severity,
             entry.subject.to_lowercase(),
-            entry.hint.clone(),
+            entry.diagnostic.hints.clone(),
         )
     };
     findings.sort_by_cached_key(|(_, finding)| key(finding));
@@ -71,10 +75,10 @@ pub(crate) fn merge(mut findings: Vec<(&str, Finding)>) -> Vec<Finding> {
         let mut first = group[0].1.clone();
         let identical = group
             .iter()
-            .filter(|(_, entry)| entry.message == first.message);
+            .filter(|(_, entry)| entry.diagnostic.headline == first.diagnostic.headline);
         let identical = BTreeSet::from_iter(identical.map(|(host, _)| *host));
         let others = &BTreeSet::from_iter(group.iter().map(|(host, _)| *host)) - &identical;
-        first.message += &match others.is_empty() {
+        first.diagnostic.headline += &match others.is_empty() {
             true => format!(" [{}]", format_hosts(&identical)),
             false => format!(
                 " [{}; details differ on {}]",
@@ -103,10 +107,14 @@ mod tests {
     #[test]
     fn equal_findings_are_merged_and_a_problem_gets_its_own_line() {
         let space = |message| Finding::new("space", message);
-        let mut findings = vec![("h", space("0 GB").problem("make room"))];
+        let mut findings = vec![("h", space("0 GB").problem(Code::OTHER, "make room"))];
         findings.extend(["a", "a", "b", "c", "d", "e", "f"].map(|host| (host, space("9 GB"))));
         findings.push(("g", space("8 GB")));
-        let lines = Vec::from_iter(merge(findings).into_iter().map(|finding| finding.message));
+        let lines = Vec::from_iter(
+            merge(findings)
+                .into_iter()
+                .map(|finding| finding.diagnostic.headline),
+        );
         assert_eq!(
             lines,
             [

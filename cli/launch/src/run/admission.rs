@@ -4,8 +4,10 @@
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use convoy_cli::Interrupts;
+use convoy_cli::failure::emit;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_inputs::CodeFiles;
 use convoy_process::{cpus_per_slot, memory_limit_bytes};
@@ -17,7 +19,7 @@ use super::preflight::{self, PreparedRun, RunSetup, SpecFile};
 use super::submission::workers_on;
 use super::{data_digest, origin};
 use crate::allocation::{self, Admission, JoinProposal, LaunchConfig, RendezvousOutcome};
-use crate::checks::{self, Finding, Severity};
+use crate::checks::{self, Finding};
 
 /// The log file in the work folder that the coordinators of all local runs share.
 const COORDINATOR_LOG: &str = "coordinator.log";
@@ -132,7 +134,7 @@ pub(super) async fn by_rendezvous(
 fn listen_for_interrupts(options: &RunOptions) -> anyhow::Result<Interrupts> {
     let interrupts = Interrupts::listen()?;
     if let Some(cloud) = options.spot {
-        let on_warning = |warning| convoy_output::eprint_line(format_args!("warning: {warning}"));
+        let on_warning = |warning| emit(&Diagnostic::warning(Code::OTHER, warning));
         convoy_stores::spot::watch(cloud, on_warning, interrupts.spot_notice_handler())
             .context("cannot watch for the cloud's spot interruption notice")?;
     }
@@ -168,8 +170,8 @@ fn propose(
 
 /// A coordinator needs file locks, so check for them before spending time on the data.
 fn require_locks(options: &RunOptions) -> anyhow::Result<()> {
-    match checks::locks(&options.work_dir).filter(|locks| locks.severity == Severity::Problem) {
-        Some(Finding { message, hint, .. }) => anyhow::bail!("{message}; {hint}"),
+    match checks::locks(&options.work_dir).filter(Finding::is_problem) {
+        Some(finding) => Err(finding.diagnostic.into()),
         None => Ok(()),
     }
 }
@@ -198,5 +200,7 @@ fn nothing_to_resume(requested_job: Option<&JobId>, setup: &RunSetup) -> anyhow:
         }
         None => format!("all runs of {name:?} in {folder} have already ended, or none exists"),
     };
-    anyhow!("there is nothing to resume: {reason}; omit --resume to start over")
+    let headline = format!("there is nothing to resume: {reason}");
+    let error = Diagnostic::error(Code::JOB_STATE, headline);
+    error.hint("omit --resume to start over").into()
 }

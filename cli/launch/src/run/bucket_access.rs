@@ -1,8 +1,9 @@
 //! Checks the bucket for a run's checkpoints before the run starts.
 
 use convoy_bucket::CheckpointBucket;
+use convoy_cli::failure::emit;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
-use convoy_output::eprint_line;
 
 use super::job_number::newest_unfinished;
 use super::options::RunOptions;
@@ -25,7 +26,7 @@ pub(super) fn check(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<u64>
     }
     let bucket = CheckpointBucket::for_spec(spec)?;
     if let Some(warning) = bucket.probe()? {
-        eprint_line(format_args!("warning: {warning}"));
+        emit(&Diagnostic::warning(Code::REMOTE_STORE, warning));
     }
     let folders = bucket.list(&format!("{}-", spec.name))?;
     let numbers = folders

@@ -2,6 +2,7 @@
 
 use convoy_cli::formatting::{count, relative_to, size};
 use convoy_cli::spec_file::Workload;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::CodeFiles;
 
@@ -125,13 +126,16 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
     // The number of workers that would leave slots for all spares.
     let fitting = roster.slots.saturating_sub(spares).max(1);
     if prepared.spares < spares {
-        lines.push(format!(
-            "warning: only {} of {} can start, because the workers need the other slots; add {}, \
-             or write a spec for fewer workers with `convoy new --workers {fitting}`",
+        let headline = format!(
+            "only {} of {} can start, because the workers need the other slots",
             prepared.spares,
             count(spares.into(), "spare"),
-            count((spares - prepared.spares).into(), slot),
+        );
+        let missing = count((spares - prepared.spares).into(), slot);
+        let warning = Diagnostic::warning(Code::TOO_FEW_SLOTS, headline).hint(format!(
+            "add {missing}, or write a spec for fewer workers with `convoy new --workers {fitting}`"
         ));
+        lines.push(warning.render());
     }
     if used < roster.slots {
         let (workers, bounds) = (prepared.workers, setup.spec.worker_bounds());
@@ -139,9 +143,11 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
             true => "elastic.max_workers",
             false => "training.data_shards",
         };
-        lines.push(format!(
-            "warning: only {used} of {slots} will be used, because {key} = {workers}; to use all of them, write a spec with `convoy new --workers {fitting}`"
-        ));
+        let headline = format!("only {used} of {slots} will be used, because {key} = {workers}");
+        let hint =
+            format!("to use all of them, write a spec with `convoy new --workers {fitting}`");
+        let warning = Diagnostic::warning(Code::WORKER_COUNT, headline).hint(hint);
+        lines.push(warning.render());
     }
     let key = node.launch.key_file.as_deref();
     let key_flag = key.map(|file| format!(" --cluster-key {}", relative_to(&setup.folder, file)));

@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use convoy_cleanup::names::FINISHED_FILE;
 use convoy_cli::spec_file;
 use convoy_cli::summary::RunSummary;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_files::FileError;
@@ -74,10 +75,11 @@ pub(super) fn newest_summary(
         }
     }
     match other_spec_job {
-        Some(job) => bail!(
-            "job {job} already finished with a different spec: undo the changes, or omit --resume-or-start to \
-             start a new job"
-        ),
+        Some(job) => {
+            let headline = format!("job {job} already finished with a different spec");
+            let hint = "undo the changes, or omit --resume-or-start to start a new job";
+            bail!(Diagnostic::error(Code::JOB_STATE, headline).hint(hint))
+        }
         None => Ok(None),
     }
 }
@@ -121,10 +123,12 @@ fn record_path(work_dir: &Path, job: &JobId) -> PathBuf {
 fn read_record(file: &Path) -> anyhow::Result<Option<FinishedRun>> {
     match fs::read(file) {
         Ok(bytes) => {
-            let finished = serde_json::from_slice(&bytes);
-            finished
-                .map(Some)
-                .with_context(|| format!("{} is damaged: remove it", file.display()))
+            let finished = serde_json::from_slice(&bytes).map_err(|error| {
+                Diagnostic::error(Code::FILE_ACCESS, format!("{} is damaged", file.display()))
+                    .cause(error)
+                    .hint("remove it")
+            })?;
+            Ok(Some(finished))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(FileError::new("read", file, error).into()),

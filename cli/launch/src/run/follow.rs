@@ -6,15 +6,18 @@ use std::time::Duration;
 
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
+use convoy_cli::failure::diagnose;
 use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::{JobWatch, JobsClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
+use convoy_status::job_diagnostic;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::run_result::{RunResult, outcome, resume_hint};
+use super::run_result::{RunResult, interrupted, outcome, resume_hint};
 use super::stopping::{PendingStop, all_workers_exited, is_signal, next_interrupt, stop_timeout};
 use super::worker_host::{StopScope, WorkerHost};
 
@@ -24,12 +27,13 @@ const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a node of a multi-node run checks the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+const NO_RESPONSE: &str = "the coordinator stopped responding";
 const STOPPED_BY_OTHERS: &str = "stopped by another node, or by `convoy pause`";
 
 /// Everything that can happen while a job runs.
 enum Event {
     View(Box<v1::JobView>),
-    WatchEnded(String),
+    WatchEnded(Diagnostic),
     Interrupted(Interrupt),
     StopTimedOut,
     Poll,
@@ -109,7 +113,7 @@ impl<'a> JobFollower<'a> {
                     self.screen.show(&view);
                     self.view = *view;
                     if let Some(outcome) = outcome(&self.view) {
-                        let reason = self.view.reason.clone();
+                        let reason = job_diagnostic(&self.view);
                         let audit = match outcome {
                             Outcome::Finished => audit_job(&self.jobs, &self.job).await.ok(),
                             Outcome::Failed | Outcome::Cancelled | Outcome::Interrupted => None,
@@ -159,17 +163,15 @@ impl<'a> JobFollower<'a> {
 
     /// Returns the outcome and reason if a multi-node job has paused, or if the job waits for nodes
     /// that won't come.
-    fn check_paused_or_stuck(&mut self) -> Option<(Outcome, String)> {
+    fn check_paused_or_stuck(&mut self) -> Option<(Outcome, Diagnostic)> {
         let is_paused = self.view.state() == v1::JobState::Paused && all_workers_exited(&self.view);
         // Another node of the allocation may have paused the job.
         if self.host.rendezvous_node().is_some() && is_paused {
             let own_reason = self.stop.map(|stop| stop.interrupt.reason().to_owned());
             let reason = own_reason.or_else(|| self.host.spot_notice(&self.view));
             let reason = reason.as_deref().unwrap_or(STOPPED_BY_OTHERS);
-            return Some((
-                Outcome::Interrupted,
-                format!("{reason}; {}", resume_hint(&self.view)),
-            ));
+            let reason = interrupted(reason).hint(resume_hint(&self.view));
+            return Some((Outcome::Interrupted, reason));
         }
         if !self.host.waits_for_nodes(&self.view) {
             self.waiting_since = None;
@@ -224,8 +226,8 @@ impl<'a> JobFollower<'a> {
             biased;
             view = self.watch.next() => match view {
                 Ok(Some(view)) => Event::View(Box::new(view)),
-                Ok(None) => Event::WatchEnded("the coordinator stopped responding".to_owned()),
-                Err(error) => Event::WatchEnded(error.to_string()),
+                Ok(None) => Event::WatchEnded(Diagnostic::error(Code::NO_CLUSTER, NO_RESPONSE)),
+                Err(error) => Event::WatchEnded(diagnose(&error.into())),
             },
             interrupt = next_interrupt(self.interrupts, is_saving) => Event::Interrupted(interrupt),
             exit = self.host.exited() => Event::AgentExited(exit),
@@ -292,23 +294,23 @@ impl<'a> JobFollower<'a> {
                 if stop.outcome == Outcome::Interrupted {
                     return self.finish_stop(stop);
                 }
-                format!("{reason}; the workers were killed before the shutdown completed")
+                interrupted(format!(
+                    "{reason}; the workers were killed before the shutdown completed"
+                ))
             }
-            None => format!(
-                "{reason}, without waiting for the job to end: `convoy describe {}` shows its state",
-                self.job
-            ),
+            None => interrupted(format!("{reason}, without waiting for the job to end"))
+                .hint(format!("`convoy describe {}` shows its state", self.job)),
         };
         self.into_result(stop.outcome, reason)
     }
 
     /// Builds the result once the workers have stopped.
     fn finish_stop(self, stop: PendingStop) -> RunResult {
-        let mut reason = stop.interrupt.reason().to_owned();
+        let mut reason = interrupted(stop.interrupt.reason());
         if stop.scope == StopScope::Node {
-            reason += "; this node has left, and the others continue";
+            reason.headline += "; this node has left, and the others continue";
         } else if stop.outcome == Outcome::Interrupted {
-            reason += &format!("; {}", resume_hint(&self.view));
+            reason = reason.hint(resume_hint(&self.view));
         }
         RunResult {
             is_node_only: stop.scope == StopScope::Node,
@@ -323,27 +325,23 @@ impl<'a> JobFollower<'a> {
             self.view = view;
         }
         if let Some(outcome) = outcome(&self.view) {
-            let reason = self.view.reason.clone();
+            let reason = job_diagnostic(&self.view);
             return self.into_result(outcome, reason);
         }
-        let agent = self.host.agent();
-        let reason = agent.map_or_else(|| exit.to_string(), |agent| agent.exit_reason(exit));
+        let reason = match self.host.agent() {
+            Some(agent) => agent.exit_reason(exit),
+            None => Diagnostic::error(Code::NODE_LOST, exit),
+        };
         self.give_up(reason)
     }
 
-    fn on_watch_ended(self, mut reason: String) -> RunResult {
-        match self.host {
-            WorkerHost::Node(ref node) if node.is_local() => {}
-            WorkerHost::Node(_) => {
-                reason += "; if a majority of the coordinators was lost, continue with --resume"
-            }
-            WorkerHost::Cluster => reason += "; the job may still be running",
-        }
-        self.give_up(reason)
+    fn on_watch_ended(self, reason: Diagnostic) -> RunResult {
+        let hint = self.host.lost_coordinator_hint(&self.job);
+        self.give_up(reason.hints(hint))
     }
 
     /// Ends the run after losing the agent or the coordinator, without a final job state.
-    fn give_up(self, reason: String) -> RunResult {
+    fn give_up(self, reason: Diagnostic) -> RunResult {
         match self.stop {
             Some(stop) => self.finish_stop(stop),
             None => RunResult {
@@ -353,7 +351,7 @@ impl<'a> JobFollower<'a> {
         }
     }
 
-    fn into_result(self, outcome: Outcome, reason: String) -> RunResult {
+    fn into_result(self, outcome: Outcome, diagnostic: Diagnostic) -> RunResult {
         let interrupt = self.stop.map(|stop| stop.interrupt);
         let has_notice =
             interrupt == Some(Interrupt::SpotNotice) || self.host.spot_notice(&self.view).is_some();
@@ -361,7 +359,8 @@ impl<'a> JobFollower<'a> {
             is_spot_notice: has_notice && outcome != Outcome::Finished,
             view: self.view,
             outcome,
-            reason,
+            diagnostic,
+            script_hints: Vec::new(),
             audit: None,
             interrupt,
             is_node_only: false,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_cleanup::names::COORDINATOR_FOLDER;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 
@@ -87,13 +88,16 @@ pub(crate) fn reserve(
     let roots = distinct_roots([checkpoint_root, work_dir])?;
     let mut newest = max_number(name, checkpoint_root, work_dir)?.max(floor);
     loop {
-        let number = newest.checked_add(1).with_context(|| {
-            format!(
+        let number = newest.checked_add(1).ok_or_else(|| {
+            let headline = format!(
                 "cannot assign a job number, because {name}-{newest} already has the largest \
-                 possible number; remove that job's folder in {} or {}",
+                 possible number"
+            );
+            Diagnostic::error(Code::LIMIT_REACHED, headline).hint(format!(
+                "remove that job's folder in {} or {}",
                 checkpoint_root.display(),
                 work_dir.display()
-            )
+            ))
         })?;
         let job = JobId::try_from(format!("{name}-{number}"))
             .context("cannot derive a valid job id from the job's name")?;

@@ -8,10 +8,11 @@ use std::time::Duration;
 use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::browser::open_in_browser;
 use convoy_cli::display::{OutputStyle, Screen};
+use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupts, spec_file};
 use convoy_client::JobsClient;
-use convoy_output::eprint_line;
+use convoy_common::diagnostic::Severity;
 use convoy_process::force_exit_after;
 
 use super::admission::AdmittedRun;
@@ -96,7 +97,10 @@ pub(super) async fn run(
         Ok(result) if is_slurm_task && screen.is_silent() && !result.is_node_only => {
             reporter.silent_result(job, &result)
         }
-        Ok(result) => reporter.result(job, &result, &prepared.setup.folder),
+        Ok(result) => {
+            let setup = &prepared.setup;
+            reporter.result(job, &result, Some(&setup.spec), &setup.folder)
+        }
         Err(error) => Err(reporter.failure(Some(job), error)),
     }
 }
@@ -198,7 +202,7 @@ async fn follow(
     let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);
     let mut result = follow_with_warnings(follower, warnings).await;
     // `true` says that the job belongs to `convoy run`, not to a standing cluster.
-    result.add_script_hint(&prepared.setup.spec, true);
+    result.add_script_hints(&prepared.setup.spec, true);
     if prepared.setup.spec.checkpoints.bucket.is_some() {
         let jobs = node.jobs();
         let host = WorkerHost::Node(node);
@@ -235,9 +239,8 @@ fn ends_on_all_nodes(node: &AllocationNode, result: Option<&RunResult>) -> bool 
 async fn archive_job(prepared: &PreparedRun<'_>, node: &AllocationNode) {
     let (job, setup) = (prepared.job(), &prepared.setup);
     if let Err(error) = archive::save(&node.jobs(), job, &setup.work_dir, &setup.spec_dir).await {
-        eprint_line(format_args!(
-            "warning: `convoy runs` won't show {job}: {error:#}"
-        ));
+        let warning = diagnose(&error).context(format!("`convoy runs` won't show {job}"));
+        emit(&warning.with_severity(Severity::Warning));
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job_number::{self, JobReservation, coordinator_data_dir, replica_folders};
 use super::options::RunOptions;
-use super::preflight::{RunSetup, spec_mismatch_message};
+use super::preflight::{RunSetup, spec_mismatch};
 use crate::allocation::{LaunchConfig, RunHistory};
 
 /// The spec and Slurm job that a run was launched with. Stored beside the coordinators' logs, so
@@ -65,7 +65,7 @@ pub(super) fn previous_runs(
         };
         ensure!(
             read(work_dir, run.job()).is_none_or(is_same),
-            spec_mismatch_message(run.job())
+            spec_mismatch(run.job())
         );
     }
     Ok(RunHistory {

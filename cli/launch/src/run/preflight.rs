@@ -10,6 +10,7 @@ use convoy_cli::failure::UsageError;
 use convoy_cli::packages::resolve_for_agent;
 use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::spec::{JobSpec, check_message_size, is_remote};
@@ -164,7 +165,7 @@ pub(super) fn inspect(
         workload,
         weights_summary,
         network,
-        folder: current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?,
+        folder: working_directory()?,
         work_dir,
     })
 }
@@ -186,10 +187,10 @@ fn choose_python(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<Option<
     if spec.packages_file().is_none() {
         return Ok(Some(find_python(options.python.as_deref())?));
     }
-    let conflict = "--python conflicts with packages.file in the spec: remove one of them";
+    let conflict = UsageError::new("--python conflicts with packages.file in the spec");
     anyhow::ensure!(
         options.python.is_none(),
-        UsageError::new(conflict.to_owned())
+        conflict.hint("remove one of them")
     );
     Ok(None)
 }
@@ -199,10 +200,11 @@ fn check_local_slots(options: &RunOptions, spec: &JobSpec) -> Result<(), UsageEr
         .workers
         .map_or(0, |workers| local_slots(spec, workers));
     if slots > MAX_SLOTS {
-        return Err(UsageError::new(format!(
+        let error = UsageError::new(format!(
             "workers and spares need {slots} slots, but Convoy supports at most {MAX_SLOTS} per \
-             machine; lower --workers or --spares, or use several nodes"
-        )));
+             machine"
+        ));
+        return Err(error.hint("lower --workers or --spares, or use several nodes"));
     }
     Ok(())
 }
@@ -234,8 +236,21 @@ fn is_requeued() -> bool {
     SlurmStep::from_env().is_some_and(|step| step.restarts > 0)
 }
 
-pub(super) fn spec_mismatch_message(job: &JobId) -> String {
-    format!(
-        "job {job} can't be resumed: it was started with a different spec; undo the changes, select the matching run with --resume=JOB, or apply the changes with `convoy fork {job} --set KEY=VALUE`"
-    )
+pub(super) fn spec_mismatch(job: &JobId) -> Diagnostic {
+    let headline = format!("job {job} can't be resumed: it was started with a different spec");
+    Diagnostic::error(Code::JOB_STATE, headline)
+        .hint("undo the changes")
+        .hint("or select the matching run with --resume=JOB")
+        .hint(format!(
+            "or apply the changes with `convoy fork {job} --set KEY=VALUE`"
+        ))
+}
+
+pub fn working_directory() -> Result<PathBuf, Diagnostic> {
+    current_dir().map_err(|error| {
+        let headline = "your shell's working directory no longer exists";
+        Diagnostic::error(Code::FILE_NOT_FOUND, headline)
+            .cause(error)
+            .hint("`cd` to an existing directory and try again")
+    })
 }

@@ -1,22 +1,23 @@
 //! Reports the result of `convoy run`: writes the `--summary` file, prints the final table and
 //! chooses the exit code.
 
-use std::env::current_dir;
 use std::num::NonZeroU8;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context;
 use convoy_cli::Interrupt;
 use convoy_cli::display::{summary_rows, table};
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{early_stop, failure, not_finite, result_file, summary};
+use convoy_common::diagnostic::Severity;
 use convoy_common::ids::JobId;
+use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 use super::options::RunOptions;
+use super::preflight::working_directory;
 use super::run_result::RunResult;
 
 #[derive(Clone, Copy)]
@@ -44,22 +45,29 @@ impl<'a> Reporter<'a> {
         self
     }
 
-    /// Writes and prints a job's result, showing paths relative to `folder`.
+    /// Writes and prints a job's result, showing paths relative to `folder`. `spec` is `None` if
+    /// this build can't read it.
     pub(super) fn result(
         self,
         job: JobId,
         result: &RunResult,
+        spec: Option<&JobSpec>,
         folder: &Path,
     ) -> anyhow::Result<ExitCode> {
-        let summary = self.summary(job, result);
+        let warnings = not_finite::final_warnings(&job, &result.view, spec);
+        let mut summary = self.summary(job, result);
         let written = self.write(&summary);
+        let has_failed = result.outcome == Outcome::Failed;
+        if has_failed {
+            // The error below the table has the hints.
+            summary.reason = result.diagnostic.summary();
+        }
         let mut rows = self.rows(&summary, folder);
         rows.extend(early_stop::reason(&result.view).map(|reason| ("note", reason)));
         print_line(table(&rows));
-        let warnings = not_finite::final_warnings(&result.view);
-        warnings.iter().for_each(eprint_line);
-        if result.outcome == Outcome::Failed {
-            eprint_line(format_args!("error: {}", result.reason));
+        warnings.iter().for_each(failure::emit);
+        if has_failed {
+            failure::emit(&result.with_all_hints().with_severity(Severity::Error));
         }
         written.map(|()| exit_code(result, self.spot_exit_code).into())
     }
@@ -72,7 +80,7 @@ impl<'a> Reporter<'a> {
 
     /// Reports the stored summary of a run that had already finished.
     pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
-        let folder = current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
+        let folder = working_directory()?;
         let job = finished.job.as_ref().map_or("the job", JobId::as_str);
         eprint_line(format_args!("{job} has already finished: nothing to do"));
         print_line(table(&self.rows(finished, &folder)));
@@ -84,17 +92,23 @@ impl<'a> Reporter<'a> {
     pub(super) fn failure(self, job: Option<JobId>, error: anyhow::Error) -> anyhow::Error {
         let (message, view) = (failure::error_line(&error), v1::JobView::default());
         let elapsed = self.started.elapsed();
-        let summary = summary::summarise(job, Outcome::Failed, message, &view, elapsed);
+        let summary = RunSummary {
+            diagnostic: Some(failure::diagnose(&error).into()),
+            ..summary::summarise(job, Outcome::Failed, message, &view, elapsed)
+        };
         if let Err(error) = self.write(&summary) {
-            eprint_line(format_args!("error: {}", failure::error_text(&error)));
+            failure::emit(&failure::diagnose(&error));
         }
         error
     }
 
     pub(super) fn summary(self, job: JobId, result: &RunResult) -> RunSummary {
-        let message = result.reason.lines().next().unwrap_or_default().to_owned();
+        let text = result.diagnostic.to_string();
+        let message = text.lines().next().unwrap_or_default().to_owned();
         let elapsed = self.started.elapsed();
+        let is_finished = result.outcome == Outcome::Finished;
         RunSummary {
+            diagnostic: (!is_finished).then(|| result.with_all_hints().into()),
             audit: result.audit.clone(),
             spot_notice: result.is_spot_notice,
             ..summary::summarise(Some(job), result.outcome, message, &result.view, elapsed)
@@ -134,13 +148,9 @@ mod tests {
 
     fn run_result(outcome: Outcome, interrupt: Option<Interrupt>) -> RunResult {
         RunResult {
-            view: v1::JobView::default(),
             outcome,
-            reason: String::new(),
-            audit: None,
             interrupt,
-            is_spot_notice: false,
-            is_node_only: false,
+            ..RunResult::before_start(Interrupt::Keyboard)
         }
     }
 

@@ -1,7 +1,10 @@
 //! The result of following a job in `convoy run` or `convoy submit --wait`.
 
+use std::fmt::Display;
+
 use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, script_failure};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 
@@ -9,8 +12,10 @@ pub(crate) struct RunResult {
     /// The last known state of the job.
     pub(crate) view: v1::JobView,
     pub(crate) outcome: Outcome,
-    /// A one-line message, optionally followed by the last lines of a log.
-    pub(crate) reason: String,
+    /// Why the run ended.
+    pub(crate) diagnostic: Diagnostic,
+    /// How to debug and continue a failed script. They are no part of the summary's `reason`.
+    pub(crate) script_hints: Vec<String>,
     /// The one-sentence audit verdict of a finished job.
     pub(crate) audit: Option<String>,
     /// The interrupt that stopped the run, if any.
@@ -27,7 +32,8 @@ impl RunResult {
         Self {
             view: v1::JobView::default(),
             outcome: Outcome::Interrupted,
-            reason: interrupt.reason().to_owned(),
+            diagnostic: interrupted(interrupt.reason()),
+            script_hints: Vec::new(),
             audit: None,
             interrupt: Some(interrupt),
             is_spot_notice: false,
@@ -35,11 +41,13 @@ impl RunResult {
         }
     }
 
-    /// If the job's script has failed, appends a hint on how to continue to the reason.
-    pub(super) fn add_script_hint(&mut self, spec: &JobSpec, is_local: bool) {
-        if let Some(hint) = script_failure::hint(&self.view, spec, is_local) {
-            self.reason = format!("{}\n{hint}", self.reason);
-        }
+    /// If the job's script has failed, adds hints on how to continue.
+    pub(super) fn add_script_hints(&mut self, spec: &JobSpec, is_local: bool) {
+        self.script_hints = script_failure::hints(&self.view, spec, is_local);
+    }
+
+    pub(super) fn with_all_hints(&self) -> Diagnostic {
+        self.diagnostic.clone().hints(&self.script_hints)
     }
 
     /// Whether the job can't be resumed. A job that failed after training started still can.
@@ -55,6 +63,11 @@ impl RunResult {
             Outcome::Interrupted => false,
         }
     }
+}
+
+/// The diagnostic of a run that was asked to stop.
+pub(super) fn interrupted(reason: impl Display) -> Diagnostic {
+    Diagnostic::new(Severity::Note, Code::INTERRUPTED, reason)
 }
 
 /// Describes where `--resume` would continue the job.

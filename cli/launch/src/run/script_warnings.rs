@@ -9,6 +9,7 @@ use convoy_cli::Interrupt;
 use convoy_cli::display::{LinePrinter, Screen};
 use convoy_cli::formatting::printable;
 use convoy_client::{JobsClient, LogFrom};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
@@ -140,8 +141,8 @@ impl ScriptWarnings {
     fn show(&mut self, text: &str) {
         for (_, warning) in text.lines().filter_map(|line| line.split_once(MARKER)) {
             if self.shown.len() < MAX_WARNINGS && self.shown.insert(warning.to_owned()) {
-                self.printer
-                    .print_line(&format!("warning: {}", printable(warning)));
+                let warning = Diagnostic::warning(Code::OTHER, printable(warning));
+                self.printer.print_line(&warning.render());
             }
         }
     }

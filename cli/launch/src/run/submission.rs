@@ -4,10 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use convoy_cli::display::Screen;
 use convoy_cli::spec_file::{self, PinnedNetwork};
 use convoy_client::{ClientError, JobsClient, upload_network};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, WorkerBounds};
@@ -16,7 +17,7 @@ use convoy_proto::v1;
 use tokio::time::{sleep, timeout};
 
 use super::job_number;
-use super::preflight::{PreparedRun, spec_mismatch_message};
+use super::preflight::{PreparedRun, spec_mismatch};
 use crate::allocation::{Admission, AllocationNode};
 
 /// Time for the founder to assemble the cluster and upload the network to the coordinators.
@@ -31,8 +32,15 @@ const SUBMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LAUNCH_ANNOTATION: &str = "launch";
 
 #[derive(Debug, thiserror::Error)]
-#[error("job {0} can't be resumed: it stopped before training began; omit --resume to start over")]
-pub(super) struct NeverStartedError(JobId);
+#[error("{0}")]
+pub(super) struct NeverStartedError(#[source] Diagnostic);
+
+impl NeverStartedError {
+    fn new(job: &JobId) -> Self {
+        let headline = format!("job {job} can't be resumed: it stopped before training began");
+        Self(Diagnostic::error(Code::JOB_STATE, headline).hint("omit --resume to start over"))
+    }
+}
 
 /// The number of workers to run on `slots`: one per slot, within the spec's limits. Slots are set
 /// aside for `spares` only if that costs no speed; otherwise the job would always be as slow as it
@@ -85,13 +93,16 @@ pub(super) async fn submit_local(
     }
     let (original_workers, original_spares) = check_same_spec(prepared, jobs, screen).await?;
     // A job with spares is resized below, so it may get more workers than it started with.
-    ensure!(
-        max <= original_workers || original_spares > 0,
-        "job {job} can't be resumed with {max} workers: it was started with {original_workers}; use --workers {original_workers} or fewer"
-    );
+    if max > original_workers && original_spares == 0 {
+        let headline = format!(
+            "job {job} can't be resumed with {max} workers: it was started with {original_workers}"
+        );
+        let hint = format!("use --workers {original_workers} or fewer");
+        bail!(Diagnostic::error(Code::WORKER_COUNT, headline).hint(hint));
+    }
     // Generations are numbered from 1, so 0 means that none was formed.
     let has_trained = jobs.describe(job).await?.generation > 0;
-    ensure!(has_trained, NeverStartedError(job.clone()));
+    ensure!(has_trained, NeverStartedError::new(job));
     crate::archive::remove(&prepared.setup.work_dir, job);
     // An interrupted run left its node drained.
     jobs.drain_node(&Admission::local_node()?, None).await?;
@@ -194,18 +205,21 @@ async fn check_same_spec(
     let submitted = submitted.with_context(|| format!("job {job} can't be resumed"))?;
     ensure!(
         spec_file::is_same_spec(&submitted.spec_json, &setup.spec, &setup.spec_dir),
-        spec_mismatch_message(job)
+        spec_mismatch(job)
     );
     let original = JobSpec::from_json(&submitted.spec_json)?.elastic.spares;
     let spares = setup.spec.elastic.spares;
-    ensure!(
-        spares <= original,
-        "job {job} can't be resumed with more spares than the {original} it was started with: use --spares {original}, or run `convoy fork {job} --spares {spares}`"
-    );
+    if spares > original {
+        let headline = format!(
+            "job {job} can't be resumed with more spares than the {original} it was started with"
+        );
+        let hint = format!("use --spares {original}, or run `convoy fork {job} --spares {spares}`");
+        bail!(Diagnostic::error(Code::WORKER_COUNT, headline).hint(hint));
+    }
     if spares < original {
-        screen.print_line(&format!(
-            "note: job {job} was started with --spares {original}; pass that flag again to reserve slots for spares"
-        ));
+        let note = Diagnostic::note(format!("job {job} was started with --spares {original}"));
+        let note = note.hint("pass that flag again to reserve slots for spares");
+        screen.print_line(&note.render());
     }
     Ok((submitted.workers, original))
 }
@@ -237,17 +251,23 @@ pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyh
             node.name()
         ));
     }
-    let failure = || format!("job {job} did not start; see the first node's output for details");
+    let failure = || {
+        Diagnostic::error(Code::ALLOCATION, format!("job {job} did not start"))
+            .hint("see the first node's output for details")
+    };
     loop {
         match jobs.describe(job).await {
             Ok(view) if view.annotations.get(LAUNCH_ANNOTATION) == Some(&launch) => return Ok(()),
             // The founder has not submitted or annotated the job yet.
             Ok(_) | Err(ClientError::Rejected { .. }) => {}
-            Err(error) => return Err(error).with_context(failure),
+            Err(error) => bail!(failure().cause(error)),
         }
         let waited = started.elapsed();
         let is_abandoned = waited >= FOUNDER_ATTACH_TIMEOUT
-            && node.has_founder_left().await.with_context(failure)?;
+            && node
+                .has_founder_left()
+                .await
+                .map_err(|error| failure().cause(error))?;
         ensure!(!is_abandoned && waited < SUBMIT_TIMEOUT, failure());
         sleep(SUBMIT_POLL_INTERVAL).await;
     }

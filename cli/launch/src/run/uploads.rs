@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
+use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::one_line;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
-use convoy_common::bucket::{
-    UPLOAD_DELAY_WARNING, UPLOAD_WARNING, UPLOADED_ANNOTATION, is_bucket, uploaded_note,
-};
+use convoy_common::bucket::{UPLOADED_ANNOTATION, is_bucket, uploaded_note};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
-use convoy_output::eprint_line;
+use convoy_common::released_text::{is_upload_delay, is_upload_failure};
 
 use super::bucket_access::starts_from_bucket;
 use super::data_digest::hash_local_data;
@@ -83,7 +83,8 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
         let earlier = earlier.transpose()?.flatten();
         ensure!(
             resume.is_none() || earlier.as_ref().is_some_and(|job| !job.record.is_finished),
-            "there is nothing to resume in the bucket; omit --resume to start over"
+            Diagnostic::error(Code::JOB_STATE, "there is nothing to resume in the bucket")
+                .hint("omit --resume to start over")
         );
         Lineage::new(&spec, earlier, data)
     };
@@ -131,11 +132,14 @@ pub(super) async fn wait(
         }
         WorkerHost::Cluster => "the cluster will keep retrying the upload",
     };
-    let message = format!("the {subject} of job {job} is not in the bucket: {error:#}; {cure}");
+    let headline = format!("the {subject} of job {job} is not in the bucket");
+    let failure = Diagnostic::error(Code::REMOTE_STORE, headline)
+        .cause(error_line(&error))
+        .hint(cure);
     if is_finished || result.interrupt == Some(Interrupt::Planned) {
-        (result.outcome, result.reason, result.interrupt) = (Outcome::Failed, message, None);
+        (result.outcome, result.diagnostic, result.interrupt) = (Outcome::Failed, failure, None);
     } else {
-        eprint_line(format_args!("warning: {message}"));
+        emit(&failure.with_severity(Severity::Warning));
     }
 }
 
@@ -163,20 +167,20 @@ async fn poll(
             screen.print_line(&one_line(noted));
             return Ok(());
         }
-        let warning = |start: &str| {
-            let found = view.warnings.iter().find(|text| text.starts_with(start));
+        let warning = |is_wanted: fn(&str) -> bool| {
+            let found = view.warnings.iter().find(|text| is_wanted(text));
             found.map(|text| one_line(text))
         };
         // A delay starts no timeout, because giving up would discard the parts that are uploaded.
-        let delay = warning(UPLOAD_DELAY_WARNING);
+        let delay = warning(is_upload_delay);
         if let Some(delay) = delay.as_ref().filter(|_| !was_delayed) {
-            screen.print_line(&format!("warning: {delay}"));
+            screen.print_line(&Diagnostic::warning(Code::REMOTE_STORE, delay).render());
         }
         was_delayed = delay.is_some();
-        match (warning(UPLOAD_WARNING), failing_since) {
+        match (warning(is_upload_failure), failing_since) {
             (None, _) => failing_since = None,
             (Some(warning), None) => {
-                screen.print_line(&format!("warning: {warning}"));
+                screen.print_line(&Diagnostic::warning(Code::REMOTE_STORE, warning).render());
                 failing_since = Some(Instant::now());
             }
             (Some(warning), Some(since)) => ensure!(since.elapsed() < FAILING_TIMEOUT, warning),

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use convoy_cli::Interrupt;
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
-use convoy_common::script::CHANGED_CODE;
+use convoy_common::released_text;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
+use convoy_status::job_diagnostic;
 
 use super::spot_notice;
 use crate::allocation::{AllocationNode, LocalAgent};
@@ -112,22 +114,45 @@ impl WorkerHost<'_> {
     }
 
     /// Returns why the job can't continue, if no suitable node can be expected after `waited`.
-    pub(super) fn stuck_reason(&self, view: &v1::JobView, waited: Duration) -> Option<String> {
-        let (job, reason) = (&view.job_id, &view.reason);
-        match self {
-            Self::Node(node) if node.is_local() => view.barred_nodes.first().map(|barred| {
-                if barred.reason.contains(CHANGED_CODE) {
-                    return barred.reason.clone();
+    pub(super) fn stuck_reason(&self, view: &v1::JobView, waited: Duration) -> Option<Diagnostic> {
+        let (problem, hint) = match self {
+            Self::Node(node) if node.is_local() => {
+                let excluded = &view.barred_nodes.first()?.reason;
+                if released_text::is_changed_code(excluded) {
+                    return Some(Diagnostic::error(Code::CHANGED_CODE, excluded));
                 }
-                format!("job {job} can't continue on this machine: {reason}; use --resume on a machine with the same kind of hardware as before")
-            }),
-            Self::Node(node) => {
-                let timeout = node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
-                (waited >= timeout).then(|| {
-                    format!("job {job} has been unable to train for {} s: {reason}; use --resume to continue on other nodes", timeout.as_secs())
-                })
+                let hint = "use --resume on a machine with the same kind of hardware as before";
+                ("can't continue on this machine".to_owned(), hint)
             }
-            Self::Cluster => None,
+            Self::Node(node) => {
+                let timeout = match node.launch.slurm {
+                    Some(_) => SLURM_NODE_TIMEOUT,
+                    None => RENDEZVOUS_NODE_TIMEOUT,
+                };
+                if waited < timeout {
+                    return None;
+                }
+                let problem = format!("has been unable to train for {} s", timeout.as_secs());
+                (problem, "use --resume to continue on other nodes")
+            }
+            Self::Cluster => return None,
+        };
+        // The hints of the wait itself no longer apply, because the run ends.
+        let wait = job_diagnostic(view);
+        let error = Diagnostic::error(wait.code.clone(), format!("job {} {problem}", view.job_id));
+        Some(error.cause(wait.summary()).hint(hint))
+    }
+
+    /// What the user can do after the connection to the coordinators was lost.
+    pub(super) fn lost_coordinator_hint(&self, job: &JobId) -> Option<String> {
+        match self {
+            Self::Node(node) if node.is_local() => None,
+            Self::Node(_) => {
+                Some("if a majority of the coordinators was lost, continue with --resume".into())
+            }
+            Self::Cluster => Some(format!(
+                "the job may still be running: `convoy describe {job}` shows its state"
+            )),
         }
     }
 }

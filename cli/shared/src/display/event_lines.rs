@@ -7,14 +7,18 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::MANIFEST_FILE;
-use convoy_common::ids::StepIndex;
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
+use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::ledger::comparability_note;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
-use convoy_status::{Capacity, Evaluation};
+use convoy_status::{Capacity, Evaluation, job_diagnostic};
 
 use super::list::MAX_ROWS;
-use crate::formatting::{MAX_LISTED, count, id_ranges, one_line, printable, relative_to};
+use super::progress::startup_status;
+use crate::formatting::{
+    MAX_LISTED, count, id_ranges, one_line, printable, printable_lines, relative_to,
+};
 
 /// Tracks which events have already been reported.
 #[derive(Debug, Default)]
@@ -39,6 +43,8 @@ pub(crate) struct EventLines {
     warnings: Vec<String>,
     cannot_save: bool,
     is_stalled: bool,
+    /// The kinds of wait whose hints were shown.
+    explained_waits: BTreeSet<Code>,
     /// The warnings already shown about steps with NaN or infinite values.
     not_finite: BTreeSet<String>,
     /// The last reported warning that the workers' connections keep breaking.
@@ -66,13 +72,35 @@ impl EventLines {
         lines.extend(self.hardware(view));
         lines.extend(self.repeated_breaks(view));
         lines.extend(self.generation(view));
-        let not_finite = crate::not_finite::warnings(&view.not_finite_steps).into_iter();
-        lines.extend(not_finite.filter(|line| self.not_finite.insert(line.clone())));
+        lines.extend(self.not_finite(view));
         lines.extend(self.evaluations(view));
         lines.extend(self.checkpoints(view));
         lines.extend(self.warnings(view));
         lines.extend(self.stall(view));
+        lines.extend(self.wait(view));
         lines
+    }
+
+    fn not_finite(&mut self, view: &v1::JobView) -> Vec<String> {
+        let Ok(job) = JobId::try_from(view.job_id.clone()) else {
+            return Vec::new();
+        };
+        let warnings = crate::not_finite::diagnostics(&job, &view.not_finite_steps);
+        let mut lines = Vec::from_iter(warnings.iter().map(Diagnostic::render));
+        lines.retain(|line| self.not_finite.insert(line.clone()));
+        lines
+    }
+
+    /// Shows the hints for a wait that may not end by itself, once for each kind of wait.
+    fn wait(&mut self, view: &v1::JobView) -> Option<String> {
+        let is_expected = self.is_stopping || startup_status(view).is_some();
+        if view.state() != v1::JobState::Waiting || is_expected {
+            return None;
+        }
+        let wait = job_diagnostic(view);
+        let has_advice = wait.severity == Severity::Warning && !wait.hints.is_empty();
+        let is_new = has_advice && self.explained_waits.insert(wait.code.clone());
+        is_new.then(|| printable_lines(&wait.render()))
     }
 
     /// Summarises an earlier run in one line. Evaluations and checkpoints that a job has before it
@@ -99,7 +127,7 @@ impl EventLines {
         let new = view.warnings.iter();
         let new = new.filter(|warning| !previous.contains(warning));
         let mut lines: Vec<String> = new
-            .map(|warning| format!("warning: {}", one_line(warning)))
+            .map(|warning| Diagnostic::warning(Code::OTHER, one_line(warning)).render())
             .collect();
         // Older coordinators omit `cannot_save`, but they warn only when checkpoints can't be
         // saved.
@@ -117,7 +145,8 @@ impl EventLines {
         let Some(stall) = view.stall.as_ref().filter(|_| !was_stalled) else {
             return Vec::new();
         };
-        let mut lines = vec![format!("warning: the job is {}", one_line(&stall.reason))];
+        let headline = format!("the job is {}", one_line(&stall.reason));
+        let mut lines = vec![Diagnostic::warning(Code::STALLED, headline).render()];
         let stacks = stall.stacks.lines();
         lines.extend(stacks.map(|line| format!("  {}", printable(line))));
         lines
@@ -129,7 +158,7 @@ impl EventLines {
         }
         self.repeated_breaks.clone_from(&view.repeated_breaks);
         let breaks = self.repeated_breaks.as_ref()?;
-        Some(format!("warning: {}", one_line(breaks)))
+        Some(Diagnostic::warning(Code::GROUP_BROKEN, one_line(breaks)).render())
     }
 
     fn hardware(&mut self, view: &v1::JobView) -> Option<String> {
@@ -138,10 +167,8 @@ impl EventLines {
         }
         self.comparable_until = view.comparable_until_step;
         let step = self.comparable_until?;
-        Some(format!(
-            "note: the job's {}",
-            comparability_note(StepIndex(step))
-        ))
+        let note = comparability_note(StepIndex(step));
+        Some(Diagnostic::note(format!("the job's {note}")).render())
     }
 
     fn generation(&mut self, view: &v1::JobView) -> Option<String> {
@@ -289,10 +316,15 @@ fn worker_lines(
 }
 
 fn evaluation_line(evaluation: &v1::Evaluation) -> String {
-    let evaluation = Evaluation::from(evaluation.clone());
-    match evaluation.results.is_empty() {
-        true => format!("epoch finished after step {}", evaluation.step),
-        false => format!("evaluation after step {}: {evaluation}", evaluation.step),
+    let step = evaluation.step;
+    // The ledger counts epochs from 0.
+    let epoch = evaluation.epoch.map(|ended| ended.epoch.saturating_add(1));
+    let results = Evaluation::from(evaluation.clone());
+    match (epoch, results.results.is_empty()) {
+        (Some(epoch), true) => format!("epoch {epoch} finished after step {step}"),
+        (None, true) => format!("epoch finished after step {step}"),
+        (Some(epoch), false) => format!("evaluation after step {step} (epoch {epoch}): {results}"),
+        (None, false) => format!("evaluation after step {step}: {results}"),
     }
 }
 

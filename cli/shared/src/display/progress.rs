@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use convoy_common::diagnostic::Severity;
 use convoy_common::logged_values::LEARNING_RATE;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
-use convoy_status::{LoggedValue, UnsavedWork};
+use convoy_status::{LoggedValue, UnsavedWork, job_diagnostic};
 
+use crate::goodput::goodput;
 use crate::summary::completed_epochs;
 use crate::{formatting, unsaved};
 
@@ -35,6 +37,11 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     if view.stall.is_some() {
         return Some(reason());
     }
+    let diagnostic = job_diagnostic(view);
+    if view.state() == v1::JobState::Waiting && diagnostic.severity == Severity::Warning {
+        // Its hints are printed once, on lines of their own.
+        return Some(formatting::one_line(&diagnostic.summary()));
+    }
     let wait = view.data_wait.clone().unwrap_or_default();
     // The progress line is built in layers, each of which calls the `line` before it: the function
     // below, then the wait for data, then the unsaved work.
@@ -58,7 +65,7 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         | v1::JobState::Waiting
         | v1::JobState::Forming
         | v1::JobState::Paused => Some(reason()),
-        v1::JobState::Training => Some(match (&view.progress, view.capacity) {
+        v1::JobState::Training => Some(match (&with_job_times(view), view.capacity) {
             (None, _) => reason(),
             (Some(progress), Some(capacity)) if capacity.speed < 1.0 => {
                 let speed = formatting::whole_percent(capacity.speed);
@@ -71,6 +78,17 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         | v1::JobState::Failed
         | v1::JobState::Cancelled => None,
     }
+}
+
+/// The view's progress with the times of the whole job. A worker's own times start again at a
+/// resume, so one evaluation soon after it would seem to take nearly all of the time.
+fn with_job_times(view: &v1::JobView) -> Option<v1::Progress> {
+    let mut progress = view.progress.clone()?;
+    if let Some(times) = goodput(view) {
+        progress.step_seconds = times.steps_seconds;
+        progress.other_seconds = times.evaluation_seconds + times.checkpoints_seconds;
+    }
+    Some(progress)
 }
 
 /// A short replacement for [`status`] while workers start, which every job waits for. `None` in
@@ -99,8 +117,9 @@ pub(crate) fn waits_for_inputs(view: &v1::JobView) -> bool {
 /// `epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3%  5,120 samples/s  1 min 12 s left`
 fn line(progress: &v1::Progress) -> String {
     let StepCount { steps, total } = step_count(progress);
-    // At the end of the last epoch there is no next one.
-    let epoch = (completed_epochs(steps, progress) + 1).min(progress.epochs);
+    // The line describes the newest step, so at the end of an epoch it names that epoch.
+    let before_step = completed_epochs(steps.saturating_sub(1), progress);
+    let epoch = (before_step.min(completed_epochs(steps, progress)) + 1).min(progress.epochs);
     let mut parts = vec![
         format!("epoch {epoch}/{}", progress.epochs),
         format!("step {steps}/{total}"),
@@ -310,6 +329,50 @@ mod tests {
             };
             assert_eq!(time_left(&continued), Some(Duration::from_secs(50)));
         }
+    }
+
+    #[test]
+    fn time_left_after_a_resume_is_estimated_from_the_whole_job() {
+        let status_with = |since_resume: v1::Progress| {
+            let view = v1::JobView {
+                state: v1::JobState::Training.into(),
+                progress: Some(since_resume),
+                goodput: Some(v1::Goodput {
+                    steps_seconds: 200.0,
+                    evaluation_seconds: 20.0,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            status(&view).unwrap()
+        };
+        let restored = v1::Progress {
+            samples: 20_000,
+            steps: 2_500,
+            step_seconds: 0.0,
+            other_seconds: 0.0,
+            ..progress(2_000)
+        };
+        let evaluated_after_one_step = v1::Progress {
+            step_seconds: 0.1,
+            other_seconds: 5.0,
+            time: Some(v1::TimeAccount {
+                pace_steps_us: 100_000,
+                pace_samples: 10,
+                ..Default::default()
+            }),
+            ..restored.clone()
+        };
+        let expected = format!("{} left", formatting::duration(Duration::from_secs(55)));
+        for text in [restored, evaluated_after_one_step].map(status_with) {
+            assert!(text.ends_with(&expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn last_step_of_an_epoch_belongs_to_that_epoch() {
+        assert!(line(&progress(469)).starts_with("epoch 1/5"));
+        assert!(line(&progress(470)).starts_with("epoch 2/5"));
     }
 
     #[test]

@@ -188,6 +188,7 @@ mod tests {
             job: Some(JobId::try_from("fashion-1".to_owned()).unwrap()),
             outcome: Outcome::Failed,
             reason: "worker 1 ended: killed by signal 9 (SIGKILL)".to_owned(),
+            diagnostic: None,
             spot_notice: false,
             epochs: 1,
             max_epochs: 3,

@@ -22,6 +22,9 @@ pub struct RunSummary {
     pub outcome: Outcome,
     /// Explains the outcome in one sentence.
     pub reason: String,
+    /// Why the run did not finish, with a code, and with its causes and hints apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnostic: Option<convoy_status::Diagnostic>,
     /// Whether a spot notice, on any of its nodes, stopped the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spot_notice: bool,
@@ -116,6 +119,7 @@ mod tests {
             job: Some(JobId::try_from("fashion-1".to_owned()).unwrap()),
             outcome: Outcome::Cancelled,
             reason: "interrupted from the keyboard".to_owned(),
+            diagnostic: None,
             spot_notice: false,
             epochs: 3,
             max_epochs: 5,

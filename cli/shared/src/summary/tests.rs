@@ -72,6 +72,7 @@ fn finished_run_is_summarised_from_its_last_view() {
         job: Some(job()),
         outcome: Outcome::Finished,
         reason: "all done".to_owned(),
+        diagnostic: None,
         spot_notice: false,
         epochs: 2,
         max_epochs: 2,

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use convoy_common::diagnostic::Code;
 use convoy_launch::allocation::{self, LaunchConfig};
 use convoy_launch::checks::{self, Finding, spawn};
 use convoy_stores::{Environment, HubClient, StoreError};
@@ -38,7 +39,8 @@ pub(super) fn check(
         }
         report.collected.unwrap_or_default().into_inner()
     });
-    let on_hub_timeout = |_| Finding::new("Hub", "not responding").note(HUB_HINT);
+    let on_hub_timeout =
+        |_| Finding::new("Hub", "not responding").warning(Code::REMOTE_STORE, HUB_HINT);
     let mut findings = vec![
         hub.recv_timeout(remaining(HUB_TIMEOUT))
             .unwrap_or_else(on_hub_timeout),
@@ -48,13 +50,18 @@ pub(super) fn check(
         Err(_) => launch.gpus = false,
         // Without Slurm to grant GPUs, check them if there is a driver.
         Ok(has_driver) if launch.slurm.is_none() => launch.gpus = has_driver,
-        Ok(true) if !launch.gpus => findings
-            .push(Finding::new("GPUs", "none allocated by Slurm").note("add --gpus-per-node=N")),
+        Ok(true) if !launch.gpus => findings.push(
+            Finding::new("GPUs", "none allocated by Slurm")
+                .warning(Code::NO_GPU, "add --gpus-per-node=N"),
+        ),
         Ok(_) => {}
     }
     findings.extend(checks::node(work_dir, launch.gpus));
     if let Err(error) = convoy_files::probe_writable(work_dir) {
-        findings.push(Finding::new("disk", error.to_string()).problem("choose another --work-dir"));
+        findings.push(
+            Finding::new("disk", error.to_string())
+                .problem(Code::FILE_ACCESS, "choose another --work-dir"),
+        );
     }
     let hint = "loading libtorch from a network disk can take minutes the first time; try again, or run `convoy doctor --gpus`, which waits longer";
     let on_libraries_timeout = |_| {
@@ -63,7 +70,7 @@ pub(super) fn check(
                 "libtorch",
                 "libtorch and the GPUs could not be checked in time",
             )
-            .problem(hint),
+            .problem(Code::OTHER, hint),
         ]
     };
     let libraries = libraries.recv_timeout(remaining(LIBRARIES_TIMEOUT));
@@ -81,6 +88,6 @@ fn check_hub() -> Finding {
     let client = HubClient::new(environment);
     match client.describe(&format!("{}/{HUB_FILE}", client.endpoint()), true) {
         Ok(_) | Err(StoreError::Missing { .. }) => Finding::new("Hub", "can be reached"),
-        Err(error) => Finding::new("Hub", error.to_string()).note(HUB_HINT),
+        Err(error) => Finding::new("Hub", error.to_string()).warning(Code::REMOTE_STORE, HUB_HINT),
     }
 }

@@ -5,18 +5,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use convoy_bucket::keeps_input;
 use convoy_cli::display::TransferBar;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{printable, short_list};
 use convoy_cli::settings::{parse_spec, spec_text};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::JobSpec;
 use convoy_data::DataSource;
 use convoy_inputs::Store;
 use convoy_launch::bucket::{ListedJob, StoredJob, is_same_job};
-use convoy_launch::run::{RunOptions, SpecFile};
+use convoy_launch::run::{RunOptions, SpecFile, working_directory};
 
 use crate::spec_source::SpecSource;
 use crate::trust::{Author, TrustFlag};
@@ -30,21 +31,21 @@ pub(super) fn read(
 ) -> anyhow::Result<SpecFile> {
     // `Some(Some(_))` is `--resume=JOB`.
     if !options.may_resume() || matches!(options.resume, Some(Some(_))) {
-        bail!(UsageError::new(format!(
-            "{address} is a job in a bucket: add --resume, without a job id, to continue it"
-        )));
+        let error = UsageError::new(format!("{address} is a job in a bucket"));
+        bail!(error.hint("add --resume, without a job id, to continue it"));
     }
     let listed = ListedJob::resolve(address)?;
     let stored = listed.read_furthest()?;
-    let folder = std::env::current_dir().context("your shell's working directory no longer exists; `cd` to an existing directory and try again")?;
+    let folder = working_directory()?;
     let spec = spec_with_settings(&stored, source, &folder)?;
     if stored.record.is_finished {
         // With `--resume-or-start` a finished job is not an error, and needs no further checks.
-        ensure!(
-            options.resume_or_start,
-            "there is nothing to resume: {0} has finished; download its model with `convoy fetch {0}`",
-            stored.address
-        );
+        if !options.resume_or_start {
+            let address = &stored.address;
+            let headline = format!("there is nothing to resume: {address} has finished");
+            let hint = format!("download its model with `convoy fetch {address}`");
+            bail!(Diagnostic::error(Code::JOB_STATE, headline).hint(hint));
+        }
     } else {
         check_inputs(&stored, &spec, &folder)?;
         let author = Author::from_bucket(address).with_flag(trust);
@@ -73,12 +74,16 @@ fn inherited_code_warning(
         && !stored.record.is_finished
         && !own.pins().contains_key(&InputKind::Network);
     is_inherited.then(|| {
-        format!(
-            "warning: {address} stopped before uploading its {}, so the copy from the job that \
-             it continued is used. If you made changes between those two jobs, stop this run and \
-             use `convoy run SPEC --resume`",
+        let headline = format!(
+            "{address} stopped before uploading its {}, so the copy from the job that it \
+             continued is used",
             InputKind::Network.noun(spec)
-        )
+        );
+        let hint = "if you made changes between those two jobs, stop this run and use \
+                    `convoy run SPEC --resume`";
+        Diagnostic::warning(Code::CHANGED_CODE, headline)
+            .hint(hint)
+            .render()
     })
 }
 
@@ -102,21 +107,22 @@ fn spec_with_settings(
         recorded.env.insert(name, value.unwrap_or_default());
     }
     let address = &stored.address;
-    ensure!(
-        unknown.is_empty(),
-        printable(&format!(
-            "the values of [env] variables are not stored in the bucket, and {address} needs {}; \
-             set each one in your environment, or with --set env.NAME=VALUE",
+    if !unknown.is_empty() {
+        let headline = printable(&format!(
+            "the values of [env] variables are not stored in the bucket, and {address} needs {}",
             short_list(&unknown)
-        ))
-    );
+        ));
+        let hint = "set each one in your environment, or with --set env.NAME=VALUE";
+        bail!(Diagnostic::error(Code::INVALID_VALUE, headline).hint(hint));
+    }
     let name = format!("the spec in {address}");
     let spec = parse_spec(spec_text(&recorded)?.as_bytes(), &name, &settings)?;
-    ensure!(
-        is_same_job(&stored.record.spec_json, &spec, folder),
-        "{address} can't be resumed with these changes to its spec; omit them, or start a new \
-         job with `convoy fork {address} --set KEY=VALUE`"
-    );
+    if !is_same_job(&stored.record.spec_json, &spec, folder) {
+        let headline = format!("{address} can't be resumed with these changes to its spec");
+        let hint =
+            format!("omit them, or start a new job with `convoy fork {address} --set KEY=VALUE`");
+        bail!(Diagnostic::error(Code::JOB_STATE, headline).hint(hint));
+    }
     Ok(spec)
 }
 
@@ -126,22 +132,23 @@ fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Re
         // The bucket must have each input that the job keeps there, except the data: streamed data
         // is listed again if its file list is missing.
         let is_needed = keeps_input(spec, kind) && kind != InputKind::Data;
-        ensure!(
-            !is_needed || stored.record.inputs.contains_key(&kind),
-            "{address} lacks the job's {}. Either the job ran on an older release of Convoy, or \
-             its machines were lost before the upload. To resume from your local files, run \
-             `convoy run SPEC --resume`",
-            kind.noun(spec)
-        );
+        if is_needed && !stored.record.inputs.contains_key(&kind) {
+            let headline = format!("{address} lacks the job's {}", kind.noun(spec));
+            let cause = "either the job ran on an older release of Convoy, or its machines were \
+                         lost before the upload";
+            let error = Diagnostic::error(Code::INCOMPLETE_FILES, headline).cause(cause);
+            bail!(error.hint("to resume from your local files, run `convoy run SPEC --resume`"));
+        }
     }
     let data = DataSource::new(spec, folder);
     if let Some(path) = data.as_ref().and_then(DataSource::missing_path) {
-        bail!(printable(&format!(
+        let headline = printable(&format!(
             "{address} trains on files that are not stored in the bucket, and {} does not exist \
-             on this machine; put the data at that path, or run this command in the folder of \
-             the job's spec",
+             on this machine",
             path.display()
-        )));
+        ));
+        let hint = "put the data at that path, or run this command in the folder of the job's spec";
+        bail!(Diagnostic::error(Code::FILE_NOT_FOUND, headline).hint(hint));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 use anyhow::{Context, bail};
 use convoy_cli::coordinators::add_coordinator;
 use convoy_client::{CoordinatorsClient, NodesClient};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_coordinator::{CoordinatorSettings, StartMode, recovery};
 use convoy_proto::v1;
@@ -64,11 +65,13 @@ impl AllocationNode {
             let log = self.agent.log().to_owned();
             if Instant::now() >= deadline {
                 let (seconds, logs) = (START_TIMEOUT.as_secs(), log.with_file_name("*.log"));
-                bail!(
-                    "the cluster did not start within {seconds} s: only {alive} of {expected} agents and {voters} of {} coordinators were ready; see {}",
-                    members.len(),
-                    logs.display()
+                let headline = format!(
+                    "the cluster did not start within {seconds} s: only {alive} of {expected} \
+                     agents and {voters} of {} coordinators were ready",
+                    members.len()
                 );
+                let hint = format!("see {}", logs.display());
+                bail!(Diagnostic::error(Code::ALLOCATION, headline).hint(hint));
             }
             tokio::select! {
                 () = sleep(POLL_PERIOD) => {}

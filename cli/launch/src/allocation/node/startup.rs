@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use convoy_access::Access;
 use convoy_cleanup::names::AGENT_LOG;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_common::spec::CheckpointSpec;
 use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
@@ -158,7 +158,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     };
     let founder = coordinators
         .first()
-        .with_context(|| Diagnostic::bug("the run has no coordinator"))?;
+        .ok_or_else(|| Diagnostic::bug("the run has no coordinator"))?;
     let awaited = match admission.is_late {
         true => endpoints(coordinators)?,
         false => endpoints(&coordinators[..1])?,
@@ -166,11 +166,10 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     // This only waits for an answer. The returned caller knows all coordinators.
     Caller::connect(&awaited, START_TIMEOUT)
         .await
-        .with_context(|| {
-            format!(
-                "the cluster did not start; see the output on node {} for details",
-                founder.0
-            )
+        .map_err(|error| {
+            Diagnostic::error(Code::ALLOCATION, "the cluster did not start")
+                .cause(error)
+                .hint(format!("see the output on node {} for details", founder.0))
         })?;
     Ok(Caller::new(endpoints(coordinators)?))
 }

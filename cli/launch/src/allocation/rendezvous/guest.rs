@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use convoy_access::{Access, Role};
-use convoy_common::diagnostic::Diagnostic;
+use convoy_cli::failure::diagnose;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,19 +24,21 @@ const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 pub(super) async fn try_join(
     launch: &LaunchConfig,
     hello: &mut Hello,
-) -> anyhow::Result<Result<HostResponse, String>> {
+) -> anyhow::Result<Result<HostResponse, Diagnostic>> {
     // `reason` is returned if no endpoint answers. Its first value applies if there are no
     // endpoints to try.
+    let error = |headline| Diagnostic::error(Code::ALLOCATION, headline);
     let (endpoints, mut reason) = match &launch.rendezvous_point {
-        RendezvousPoint::Endpoint(endpoint) => (vec![endpoint.clone()], String::new()),
-        RendezvousPoint::Slurm(files) => (
-            files.read_endpoints(),
-            format!(
-                "Slurm task 0 has not written its address to {}; if the nodes don't share that \
-                 folder, set --work-dir to a shared one, or use --rdzv-endpoint and --cluster-key",
-                files.endpoints.display()
-            ),
-        ),
+        RendezvousPoint::Endpoint(endpoint) => (vec![endpoint.clone()], error(String::new())),
+        RendezvousPoint::Slurm(files) => {
+            let file = files.endpoints.display();
+            let hint = "if the nodes don't share that folder, set --work-dir to a shared one, or \
+                        use --rdzv-endpoint and --cluster-key";
+            let reason = error(format!(
+                "Slurm task 0 has not written its address to {file}"
+            ));
+            (files.read_endpoints(), reason.hint(hint))
+        }
         RendezvousPoint::SingleNode => {
             bail!(Diagnostic::bug(
                 "a single-node run tried to join a rendezvous"
@@ -60,10 +63,13 @@ pub(super) async fn try_join(
         // the same id.
         let is_retryable = matches!(error.downcast_ref(), Some(ChannelError::Io(_)))
             || matches!(launch.rendezvous_point, RendezvousPoint::Slurm(_));
+        let failure = error
+            .downcast_ref()
+            .map_or_else(|| diagnose(&error), ChannelError::diagnostic);
         if !is_retryable {
-            return Err(error).with_context(|| format!("cannot join the rendezvous at {endpoint}"));
+            bail!(failure.context(format!("cannot join the rendezvous at {endpoint}")));
         }
-        reason = format!("{endpoint} can't be reached: {error}");
+        reason = failure.context(format!("{endpoint} can't be reached"));
     }
     Ok(Err(reason))
 }
@@ -105,15 +111,14 @@ impl WaitTimer {
         &mut self,
         launch: &LaunchConfig,
         hello: &Hello,
-        reason: &str,
+        reason: &Diagnostic,
     ) -> anyhow::Result<()> {
         let waited = self.started.elapsed();
         if waited >= JOIN_TIMEOUT {
             let seconds = waited.as_secs();
-            return Err(match &hello.problem {
-                Some(problem) => anyhow!("on {}: {problem}", hello.host),
-                None => anyhow!("could not join the other nodes within {seconds} s: {reason}"),
-            });
+            let headline = format!("could not join the other nodes within {seconds} s");
+            let timed_out = || reason.clone().context(headline);
+            bail!(hello.problem_on_host().unwrap_or_else(timed_out));
         }
         // Only the last Slurm task prints, to avoid duplicate lines.
         let should_print = launch

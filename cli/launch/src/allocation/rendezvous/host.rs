@@ -5,10 +5,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use convoy_access::{Access, Role};
+use convoy_cli::failure::diagnose;
 use convoy_cli::host::{default_address, host_name};
 use convoy_client::random_u64;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -16,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::agreement::{check_hellos, check_roster};
 use super::{
     FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD,
 };
@@ -24,7 +27,7 @@ use crate::allocation::channel::{Channel, ChannelError};
 use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::placement;
 use crate::allocation::roster::{Hello, Roster, assign_nodes};
-use crate::checks::{Finding, Severity};
+use crate::checks::Finding;
 
 /// Once the minimum node count is reached, how long to wait for more after the latest arrival.
 const MORE_NODES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,9 +101,9 @@ async fn listen_at(launch: &LaunchConfig, endpoint: &str) -> anyhow::Result<Opti
             // Another node on this machine is the host.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => break,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                bail!(
-                    "cannot listen on {address}: {error}; choose a port above 1023 in --rdzv-endpoint"
-                )
+                let headline = format!("cannot listen on {address}: {error}");
+                let hint = "choose a port above 1023 in --rdzv-endpoint";
+                bail!(Diagnostic::error(Code::NETWORK_SETUP, headline).hint(hint))
             }
             // The address belongs to another machine.
             Err(_) => {}
@@ -132,7 +135,7 @@ pub(super) async fn gather(
     let mut responses = match decision {
         Ok(responses) => responses,
         Err(error) => {
-            let reason = format!("{error:#}");
+            let reason = diagnose(&error).truncated();
             let aborts = guests
                 .into_iter()
                 .map(|guest| guest.respond(HostResponse::Aborted(reason.clone())));
@@ -172,17 +175,19 @@ pub(super) async fn collect_findings(
     launch.clean_up();
     let hellos = sorted_hellos(&own_hello, &mut guests);
     let dismiss = |guest: Guest| {
-        guest.respond(HostResponse::Aborted(
-            "the node at the rendezvous address is running `convoy doctor`, not a training run"
-                .to_owned(),
-        ))
+        let headline =
+            "the node at the rendezvous address is running `convoy doctor`, not a training run";
+        guest.respond(HostResponse::Aborted(Diagnostic::error(
+            Code::ALLOCATION,
+            headline,
+        )))
     };
     join_all(guests.into_iter().map(dismiss)).await;
     let mut findings = placement::assess(launch, &hellos, &mut assign_nodes(&hellos)?);
     let message = format!("{} of {} have reported", hellos.len(), launch.nodes);
     let hint = "set --work-dir to a folder that all nodes share, and --local-addr to an interface that connects the nodes; see srun's output for failed tasks";
     findings.push(match hellos.len() < launch.nodes.min as usize {
-        true => Finding::new("tasks", message).problem(hint),
+        true => Finding::new("tasks", message).problem(Code::ALLOCATION, hint),
         false => Finding::new("tasks", message),
     });
     Ok(findings)
@@ -230,9 +235,10 @@ async fn wait_for_guests(
         }
         if now >= deadline {
             let seconds = JOIN_TIMEOUT.as_secs();
-            bail!(
-                "{nodes} of {min} nodes joined the rendezvous within {seconds} s: run the same command on every node, and check that they can reach this one"
-            );
+            let headline =
+                format!("{nodes} of {min} nodes joined the rendezvous within {seconds} s");
+            let hint = "run the same command on every node, and check that they can reach this one";
+            bail!(Diagnostic::error(Code::ALLOCATION, headline).hint(hint));
         }
         if now >= next_notice {
             next_notice = now + NOTICE_PERIOD;
@@ -268,50 +274,14 @@ fn plan_start(
     reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
 ) -> anyhow::Result<Vec<HostResponse>> {
     let hellos = sorted_hellos(own_hello, guests);
-    if let Some((hello, problem)) = hellos
-        .iter()
-        .find_map(|hello| Some((hello, hello.problem.as_ref()?)))
-    {
-        return Err(
-            match hellos.iter().all(|other| other.problem == hello.problem) {
-                true => anyhow!("{problem}"),
-                false => anyhow!("on {}: {problem}", hello.host),
-            },
-        );
-    }
-    if let Some(reason) = hellos.iter().find_map(|hello| own_hello.mismatch(hello)) {
-        bail!(reason);
-    }
+    check_hellos(own_hello, &hellos)?;
     let (mut roster, mut assignments) = Roster::new(&hellos, random_u64(), reserve_job_number)?;
     roster.authority = (launch.uses_tls().then(LaunchAuthority::generate)).transpose()?;
-    let other_code = hellos
-        .iter()
-        .find(|hello| hello.code_hash != own_hello.code_hash);
-    if let Some(other) = other_code.filter(|_| !roster.is_resume()) {
-        bail!(
-            "the Python or YAML files in the script's folder differ between the nodes {} and {}; \
-             copy them again, for example with `rsync -a --checksum --delete`",
-            other.host,
-            own_hello.host
-        );
-    }
-    if roster.slots == 0 && own_hello.slots_per_worker > 1 {
-        bail!(
-            "no node has the {} slots (GPUs) that one worker needs; give each task more GPUs, or lower training.gpus_per_worker",
-            own_hello.slots_per_worker
-        );
-    }
-    if roster.slots < own_hello.min_slots && hellos.len() >= launch.nodes.max as usize {
-        bail!(
-            "the nodes have slots for only {} of the job's workers, but elastic.min_workers = {}: add GPUs or tasks, or lower that setting",
-            roster.slots,
-            own_hello.min_slots
-        );
-    }
+    check_roster(launch, own_hello, &hellos, &roster)?;
     // Always print which network is used; print other findings only if they are warnings.
     for finding in placement::assess(launch, &hellos, &mut assignments) {
-        match finding.subject == placement::NETWORK && finding.severity == Severity::Ok {
-            true => eprint_line(&finding.message),
+        match finding.subject == placement::NETWORK && finding.is_ok() {
+            true => eprint_line(&finding.diagnostic.headline),
             false => finding.warn(),
         }
     }
@@ -382,7 +352,7 @@ async fn handshake(stream: TcpStream, access: Access) -> Result<Guest, ChannelEr
         Ok(hello) => Ok(Guest { hello, channel }),
         Err(error) => {
             channel
-                .send(&HostResponse::Refused(error.to_string()))
+                .send(&HostResponse::Refused(error.diagnostic()))
                 .await?;
             Err(error)
         }

@@ -248,3 +248,42 @@ fn rollback_is_explained_even_while_the_run_stops() {
     job.rollback_reason = Some("all workers were lost".to_owned());
     assert_eq!(events.update(&job), ["all workers were lost"]);
 }
+
+#[test]
+fn end_of_an_epoch_is_named_with_and_without_validation() {
+    let mut evaluation = v1::Evaluation {
+        step: 48,
+        epoch: Some(v1::LedgerEpoch {
+            epoch: 2,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    assert_eq!(
+        evaluation_line(&evaluation),
+        "epoch 3 finished after step 48"
+    );
+    evaluation.samples = 10;
+    let line = evaluation_line(&evaluation);
+    assert!(
+        line.starts_with("evaluation after step 48 (epoch 3): "),
+        "{line}"
+    );
+}
+
+#[test]
+fn hints_of_a_wait_are_shown_once_if_it_is_a_warning() {
+    let waiting = |diagnostic: Diagnostic| v1::JobView {
+        diagnostic: Some(Box::new(convoy_wire::diagnostic::diagnostic(&diagnostic))),
+        ..view(v1::JobState::Waiting)
+    };
+    let mut events = verbose_events();
+    let queued = Diagnostic::note("other jobs come first").hint("raise its priority");
+    assert!(events.update(&waiting(queued)).is_empty());
+    let no_nodes = Diagnostic::warning(Code::NO_NODES, "no nodes").hint("add one");
+    assert_eq!(
+        events.update(&waiting(no_nodes.clone())),
+        [no_nodes.render()]
+    );
+    assert!(events.update(&waiting(no_nodes)).is_empty());
+}
