@@ -12,8 +12,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use convoy_cleanup::names::LOGS_FOLDER;
-use convoy_cli::failure::{EXIT_FAILURE, ignore_broken_pipe};
+use convoy_cli::failure::{EXIT_FAILURE, emit, ignore_broken_pipe};
 use convoy_client::{ClientError, JobsClient, LogFrom};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::job_kind::JobKind;
 use convoy_output::eprint_line;
@@ -354,7 +355,7 @@ impl WorkerLog {
     fn fail(&mut self, reason: String) {
         let is_reported = matches!(&self.state, ReadState::Failed(previous) if *previous == reason);
         if !is_reported {
-            eprint_line(format_args!("error: {reason}"));
+            emit(&Diagnostic::error(Code::OTHER, &reason));
         }
         self.state = ReadState::Failed(reason);
     }

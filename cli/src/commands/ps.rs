@@ -5,10 +5,12 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
-use convoy_cli::formatting::{count, fraction, one_line, percent, rate, whole_percent};
+use convoy_cli::failure::diagnose;
+use convoy_cli::formatting::{fraction, one_line, percent, rate, whole_percent};
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_cli::{queue, unsaved};
 use convoy_client::{ClientError, JobsClient};
+use convoy_common::diagnostic::Code;
 use convoy_common::scheduling::Priority;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
@@ -98,18 +100,17 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
 /// A user without a cluster is probably looking for the jobs of `convoy run`.
 fn suggest_runs(error: ClientError) -> anyhow::Error {
     if matches!(&error, ClientError::Unreachable(details) if details.none_listening) {
-        let hint = "no cluster found; to list the jobs of `convoy run`, use `convoy runs`";
-        return anyhow::Error::from(error).context(hint);
+        let hint = "to list the jobs of `convoy run`, use `convoy runs`";
+        let failure = diagnose(&error.into()).context("no cluster found");
+        return failure.hint(hint).into();
     }
     error.into()
 }
 
-/// Whether the reason only repeats the columns STATE, WORKERS and STEP. The coordinator appends
-/// anything else after a semicolon.
+/// Whether the reason only repeats the columns STATE, WORKERS and STEP. That is unknown if an older
+/// coordinator sent no code.
 fn has_routine_reason(job: &JobSummary) -> bool {
-    let workers = count(job.workers_wanted.into(), "worker");
-    let routine = format!("training with {workers}: step ");
-    job.warnings.is_empty() && job.reason.starts_with(&routine) && !job.reason.contains(';')
+    job.warnings.is_empty() && job.reason_code.as_deref() == Some(Code::RUNNING.as_str())
 }
 
 fn clear_routine_reasons(jobs: &mut [JobSummary]) {
@@ -250,7 +251,12 @@ mod tests {
     #[test]
     fn reason_is_cleared_only_if_it_repeats_other_columns() {
         let mut jobs = vec![JobSummary::from(training_job()); 3];
-        jobs[1].reason.push_str("; replacing worker 1");
+        for (job, code) in jobs
+            .iter_mut()
+            .zip([Code::RUNNING, Code::DEGRADED, Code::RUNNING])
+        {
+            job.reason_code = Some(code.to_string());
+        }
         jobs[2].warnings.push("the disk is full".to_owned());
         clear_routine_reasons(&mut jobs);
         let cleared = Vec::from_iter(jobs.iter().map(|job| job.reason.is_empty()));

@@ -9,13 +9,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use convoy_cli::failure::{EXIT_FAILURE, UsageError};
+use convoy_cli::failure::{EXIT_FAILURE, UsageError, emit, error_line};
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_cli::result_file;
-use convoy_common::script_failure::FailedStep;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_replay::protocol::StateComparison;
+use convoy_status::job_diagnostic;
 use serde::Serialize;
 
 use super::block_on;
@@ -108,7 +109,7 @@ async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
 /// which the job failed.
 async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     let shards = script_spec(job, "--pdb").await?.data_shards();
-    let failed = FailedStep::from_reason(&job.view.reason);
+    let failed = job_diagnostic(&job.view).failed_step();
     // Use the job's failure only if the user named no step, or the step that failed.
     let failed = failed.filter(|failed| arguments.step.is_none_or(|step| step == failed.step.0));
     let failed_shard = failed.and_then(|failed| Some(failed.shard?.0));
@@ -245,7 +246,7 @@ fn check_step(
 ) -> anyhow::Result<()> {
     let ledger = &history.ledger;
     // A failed job may not have recorded its last steps, so also use the step at which it failed.
-    let failed = FailedStep::from_reason(&job.view.reason);
+    let failed = job_diagnostic(&job.view).failed_step();
     let before_failure = failed.map_or(0, |failed| failed.step.0.saturating_sub(1));
     let reached = ledger.reached.0.max(losses.last_step()).max(before_failure);
     let planned = history.audit.total_steps;
@@ -266,10 +267,9 @@ fn check_step(
 async fn read_checkpoint(job: &LocatedJob, step: u64) -> Option<Checkpoint> {
     let read = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
     let warn = |error| {
-        let (step, reason) = (grouped(step), one_line(&format!("{error:#}")));
-        eprint_line(format_args!(
-            "warning: ignoring the checkpoint after step {step}: {reason}"
-        ));
+        let headline = format!("ignoring the checkpoint after step {}", grouped(step));
+        let reason = one_line(&error_line(&error));
+        emit(&Diagnostic::warning(Code::INVALID_CHECKPOINT, headline).cause(reason));
     };
     read.map_err(warn).ok()
 }

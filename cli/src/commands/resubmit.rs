@@ -7,6 +7,7 @@ use anyhow::bail;
 use convoy_cli::formatting::printable;
 use convoy_client::{AccountsClient, JobsClient};
 use convoy_common::accounts::Role;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, is_remote};
@@ -81,10 +82,11 @@ pub(super) async fn check_permission(
         .identify()
         .await?;
     if identity.role == Some(Role::Admin) && identity.user != owner {
-        bail!(
-            "job {original} belongs to {}, and would run with your admin rights: ask the owner to resubmit it, or review its spec and add --as-admin",
-            printable(&owner)
-        );
+        let owner = printable(&owner);
+        let headline =
+            format!("job {original} belongs to {owner}, and would run with your admin rights");
+        let hint = "ask the owner to resubmit it, or review its spec and add --as-admin";
+        bail!(Diagnostic::error(Code::ACCESS_DENIED, headline).hint(hint));
     }
     Ok(())
 }
@@ -100,10 +102,12 @@ fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> 
     } else {
         return Ok(());
     };
-    bail!(
-        "you can't resubmit job {original}, because only its owner and admins may see {masked}. \
-         Ask the owner or an admin, or run `convoy submit` with a spec that has your own values"
-    )
+    let headline = format!(
+        "you can't resubmit job {original}, because only its owner and admins may see {masked}"
+    );
+    let hint =
+        "ask the owner or an admin, or run `convoy submit` with a spec that has your own values";
+    bail!(Diagnostic::error(Code::ACCESS_DENIED, headline).hint(hint))
 }
 
 /// Fails if no live node has one of the original job's uploads. Passes if a node has not reported
@@ -126,11 +130,11 @@ pub(super) async fn check_uploads(
             .iter()
             .any(|input| input.id == id && input.nodes.is_empty())
         {
-            bail!(
-                "no live node has the uploaded {} of job {original} any more; run `convoy \
-                 submit` with the job's spec to upload the files again",
-                kind.noun(spec)
-            );
+            let noun = kind.noun(spec);
+            let headline =
+                format!("no live node has the uploaded {noun} of job {original} any more");
+            let hint = "run `convoy submit` with the job's spec to upload the files again";
+            bail!(Diagnostic::error(Code::INCOMPLETE_FILES, headline).hint(hint));
         }
     }
     Ok(())

@@ -13,10 +13,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::count;
 use convoy_cli::settings::Setting;
 use convoy_client::JobsClient;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::DataFiles;
 use convoy_output::eprint_line;
 use futures::{StreamExt, stream};
@@ -43,22 +44,19 @@ struct Sweep<'a> {
 
 pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     if arguments.coordinators.is_named() && !arguments.submit {
-        return Err(UsageError::new(
-            "a cluster was specified without --submit: add --submit to train the trials on it"
-                .to_owned(),
-        )
-        .into());
+        let error = UsageError::new("a cluster was specified without --submit");
+        return Err(error.hint("add --submit to train the trials on it").into());
     }
     let variants = search_space::trials(&arguments.over, arguments.trials, arguments.seed)?;
     if arguments
         .trials
         .is_some_and(|requested| variants.len() < requested as usize)
     {
-        eprint_line(format_args!(
-            "warning: the search space has only {}, fewer than --trials. A range with integer \
-             bounds yields only integers: write 0.0..1.0 to include fractions",
-            count(variants.len() as u64, "trial")
-        ));
+        let trials = count(variants.len() as u64, "trial");
+        let headline = format!("the search space has only {trials}, fewer than --trials");
+        let hint = "a range with integer bounds yields only integers: write 0.0..1.0 to include \
+                    fractions";
+        emit(&Diagnostic::warning(Code::INVALID_USAGE, headline).hint(hint));
     }
     block_on(async {
         let sweep = Sweep::new(arguments).await?;
@@ -105,18 +103,18 @@ impl<'a> Sweep<'a> {
             None => {}
             Some(DataFiles::Images(images)) if images.validation_split().is_some() => {}
             Some(DataFiles::Images(_)) => {
-                eprint_line(format_args!(
-                    "note: the spec has no validation split to rank the trials by, so all trials use \
+                emit(&Diagnostic::note(format!(
+                    "the spec has no validation split to rank the trials by, so all trials use \
                      {VALIDATION_SETTING}"
-                ));
+                )));
                 sweep
                     .shared_settings
                     .push(VALIDATION_SETTING.parse().map_err(anyhow::Error::msg)?);
             }
             Some(DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. }) => {
-                eprint_line(
-                    "warning: this data.format has no validation split, so trials are ranked on the test split and the best result will be too optimistic",
-                )
+                let headline = "this data.format has no validation split, so trials are ranked on \
+                                the test split and the best result will be too optimistic";
+                emit(&Diagnostic::warning(Code::DATA_QUALITY, headline));
             }
         }
         if arguments.submit {

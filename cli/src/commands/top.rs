@@ -36,8 +36,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// Runs until the user quits or a signal arrives.
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
-        let message = "`convoy top` needs a terminal; in scripts, use `convoy ps`, `convoy nodes` or `convoy events -f`";
-        return Err(UsageError::new(message.to_owned()).into());
+        let error = UsageError::new("`convoy top` needs a terminal");
+        let hint = "in scripts, use `convoy ps`, `convoy nodes` or `convoy events -f`";
+        return Err(error.hint(hint).into());
     }
     let caller = arguments.coordinators.caller()?;
     let job = arguments.job.as_ref().map(ToString::to_string);

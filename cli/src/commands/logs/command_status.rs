@@ -1,7 +1,9 @@
 //! Status lines for following the logs of a command job (a job that runs an arbitrary program).
 //! They explain why there is no output yet, and report warnings such as restarts.
 
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::one_line;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 
@@ -19,7 +21,7 @@ impl CommandStatus {
             .iter()
             .filter(|warning| !self.warnings.contains(warning))
         {
-            eprint_line(format_args!("warning: {}", one_line(warning)));
+            emit(&Diagnostic::warning(Code::OTHER, one_line(warning)));
         }
         self.warnings.clone_from(&view.warnings);
         let is_idle = matches!(view.state(), v1::JobState::Waiting | v1::JobState::Paused);

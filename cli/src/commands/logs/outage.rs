@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use convoy_cli::failure::emit;
 use convoy_client::ClientError;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::units::duration;
 use convoy_output::eprint_line;
 use tokio::time::Instant;
@@ -32,9 +34,8 @@ impl Outage {
             Self::Since(_) => {}
             Self::None | Self::EndedAt(_) => {
                 let limit = duration(MAX_OUTAGE);
-                eprint_line(format_args!(
-                    "warning: no coordinator responds; will keep trying for {limit}"
-                ));
+                let headline = format!("no coordinator responds; will keep trying for {limit}");
+                emit(&Diagnostic::warning(Code::NO_CLUSTER, headline));
                 *self = Self::Since(Instant::now());
             }
         }

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::one_line;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::metrics::NO_LOSS;
-use convoy_output::eprint_line;
 use convoy_replay::losses::StepLosses;
 
 use crate::job_history::JobHistory;
@@ -72,10 +73,9 @@ impl RecordedLosses {
             }
         };
         if let Err(error) = for_each_record(job, keep_newest).await {
-            let reason = one_line(&format!("{error:#}"));
-            eprint_line(format_args!(
-                "warning: some recorded losses are unavailable: {reason}"
-            ));
+            let headline = "some recorded losses are unavailable";
+            let reason = one_line(&error_line(&error));
+            emit(&Diagnostic::warning(Code::INCOMPLETE_FILES, headline).cause(reason));
         }
         // The job's ledger numbers steps from 0, whereas this module numbers them from 1.
         let skipped = history.ledger.skipped_steps.iter().map(|step| step.0 + 1);

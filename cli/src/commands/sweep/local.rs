@@ -9,6 +9,7 @@ use convoy_cli::settings::Setting;
 use convoy_cli::spec_file;
 use convoy_cli::starting_weights;
 use convoy_cli::summary::{Outcome, RunSummary};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_launch::archive;
@@ -42,19 +43,28 @@ pub(super) fn prepare(
 /// Checks the trial's script, if it has one. The sweep checks only one trial, because the check is
 /// slow and once is enough to find misspelt parameters.
 pub(super) fn check_script(arguments: &SweepArguments, trial: &Trial) -> anyhow::Result<()> {
-    if trial.spec.python.is_none() {
+    let Some(python) = &trial.spec.python else {
         return Ok(());
-    }
+    };
     let mut spec = trial.spec.clone();
     spec.resolve_paths(&arguments.spec.folder()?);
     let report = script_check::check(&spec, arguments.python.as_deref(), arguments.gpus)?;
     let warning = arguments.spec.ranking_warning(&report.metrics);
     warning.iter().for_each(convoy_output::eprint_line);
-    anyhow::ensure!(
-        report.validation_samples > 0,
-        "the script has no validation set to rank the trials by: define validation_dataset()"
-    );
-    Ok(())
+    if report.validation_samples > 0 {
+        return Ok(());
+    }
+    let hint = match python.main {
+        true => {
+            "give the Trainer validation data: an eval_dataset for Hugging Face, or a validation \
+             loader and a validation_step() for Lightning"
+        }
+        false => "define validation_dataset()",
+    };
+    let headline = "the script has no validation set to rank the trials by";
+    Err(Diagnostic::error(Code::SCRIPT_CONTRACT, headline)
+        .hint(hint)
+        .into())
 }
 
 /// Trains the trial until its round ends or `stop` is set.
@@ -71,9 +81,9 @@ pub(super) async fn advance(
         return Ok(());
     }
     if let Some(job) = convoy_launch::run::find_running(&trial.spec.name, &arguments.work_dir)? {
-        anyhow::bail!(
-            "the trial {job} is already running: wait for it to finish, and run the sweep again"
-        );
+        let headline = format!("the trial {job} is already running");
+        let hint = "wait for it to finish, and run the sweep again";
+        anyhow::bail!(Diagnostic::error(Code::JOB_STATE, headline).hint(hint));
     }
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let summary_file = folder.path().join("summary.json");
