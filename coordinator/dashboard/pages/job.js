@@ -14,6 +14,7 @@ import { checkpointsPanel } from './job/checkpoints.js';
 import { classesPanel } from './job/classes.js';
 import { ledgerPanel } from './job/ledger.js';
 import { makeLogs } from './job/logs.js';
+import { reasonBlock } from './job/reason.js';
 import { shardsPanel } from './job/shards.js';
 import { followJob } from './job/source.js';
 import { goodputPanel, recoveryPanel } from './job/time.js';
@@ -94,7 +95,7 @@ export function jobPage({ id, section, signal, refresh }) {
       const hasTrained = !job.command && (!isOver(job) || job.generation > 0);
       return [
         heading(job, { cancel: ask(cancelDialog), pause: ask(pauseDialog), resume }),
-        h('p', { class: job.state === 'failed' ? 'problem reason' : 'lead reason' }, job.reason),
+        reasonBlock(job),
         job.stall?.stacks && h('pre', { class: 'log stacks', tabindex: 0 }, job.stall.stacks),
         notResumed && problem(notResumed),
         job.warnings.map((warning) => h('p', { key: warning, class: 'notice' }, warning)),
