@@ -3,6 +3,7 @@
 import atexit
 import functools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,9 +13,23 @@ from contextlib import contextmanager
 from importlib import metadata
 from typing import IO
 
+# How `convoy` ends the first line of an error that has a code.
+_CODE = re.compile(r"\A(.*) \[([a-z-]+)\]$", re.MULTILINE)
+
 
 class ConvoyError(Exception):
-    """The `convoy` command failed. The message is the command's own error message."""
+    """The `convoy` command failed. The message is the command's own error message.
+
+    `code` names the kind of error, such as "unknown-job". It is None if the error has no code.
+    """
+
+    code: str | None = None
+
+    def __init__(self, *args: object) -> None:
+        if args and isinstance(args[0], str) and (match := _CODE.match(args[0])):
+            self.code = match[2]
+            args = (match[1] + args[0][match.end() :], *args[1:])
+        super().__init__(*args)
 
 
 @functools.cache

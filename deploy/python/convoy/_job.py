@@ -109,7 +109,10 @@ class Job:
         # A run can fail after its job has finished, as when the final model does not reach its
         # bucket.
         if cause or status["state"] != "finished":
-            raise JobFailed(f"job {self.id} did not finish: {cause or status['reason']}")
+            failure = JobFailed(f"job {self.id} did not finish: {cause or status['reason']}")
+            if not cause and (diagnostic := status.get("diagnostic")):
+                failure.code = None if diagnostic["code"] == "other" else diagnostic["code"]
+            raise failure
         # Warn about skipped steps, unless this is a local run, whose process has already printed
         # them.
         for step in [] if self._process else status["not_finite_steps"][:1]:

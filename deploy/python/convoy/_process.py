@@ -6,13 +6,22 @@ import sys
 import tempfile
 import threading
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from ._command import ConvoyError, exit_text, spawn
 
 POLL_INTERVAL_S = 0.02
+
+
+def warning_lines(log: str) -> Iterator[str]:
+    """Yields each warning in `log`, with the indented lines that continue it."""
+    is_warning = False
+    for line in log.splitlines():
+        is_warning = line.startswith("warning: ") or (is_warning and line.startswith("  "))
+        if is_warning:
+            yield line + "\n"
 
 
 class RunProcess:
@@ -56,7 +65,5 @@ class RunProcess:
         progress, _, error = ("\n" + log.decode(errors="replace")).partition("\nerror: ")
         if not self._has_warned:
             self._has_warned = True
-            sys.stderr.writelines(
-                line + "\n" for line in progress.splitlines() if line.startswith("warning: ")
-            )
+            sys.stderr.writelines(warning_lines(progress))
         return exit_text(code) if code < 0 else error.strip()

@@ -79,7 +79,15 @@ class CommandStatus(TypedDict):
     exit_code: int | None
 
 
+class Diagnostic(TypedDict):
+    code: str
+    headline: str
+    causes: list[str]
+    hints: list[str]
+
+
 class Status(JobSummary):
+    diagnostic: Diagnostic | None
     command: CommandStatus | None
     workers_training: int
     progress: Progress | None
