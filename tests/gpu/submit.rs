@@ -49,6 +49,10 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
         site.json("nodes").to_string().contains("Stand-in GPU")
     });
     let output = submit(&site, built_in, 16);
-    let expected = "too few to keep a GPU busy; for up to 2 workers, set `global_batch = 32`";
-    assert!(output.contains(expected), "{output}");
+    for phrase in [
+        "too few to keep a GPU busy [batch-size]",
+        "hint: for up to 2 workers, set `global_batch = 32`",
+    ] {
+        assert!(output.contains(phrase), "{output}");
+    }
 }

@@ -64,8 +64,9 @@ def cluster():
     with raises(convoy.ConvoyError, "(?s)learning_rat.*learning_rate"):
         convoy.submit("tiny.toml", workers=1, set={"optimizer.learning_rat": 0.1})
     job = convoy.submit("tiny.toml", workers=(1, 2), set=ENDLESS)
-    with raises(convoy.ConvoyError, "^there is no job tiny-9; did you mean tiny-1"):
+    with raises(convoy.ConvoyError, "^there is no job tiny-9\n  hint: .* tiny-1") as unknown:
         convoy.job("tiny-9")
+    assert unknown.exception.code == "unknown-job"
     events = job.events()
     seen = until(events, "evaluated")
     assert seen[0]["kind"] == "job-submitted"

@@ -88,7 +88,7 @@ def loss(model, batch, progress):
     };
     job.assert_faults_change_nothing("--set python.ranks=true");
     let new = "new train.py --out new.toml --set training.global_batch=16";
-    job.expect(new, 0, &["needs python.ranks = true"]);
+    job.expect(new, 0, &["sets python.ranks = true"]);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn long_commands_work_on_the_state_of_ranks() {
     let Some(job) = ScriptJob::linear("") else {
         return;
     };
-    let phrase = "the script needs python.form = \"step\"";
+    let phrase = "sets python.form = \"step\"";
     job.expect("new train.py --out new.toml", 0, &[phrase]);
     let reference = job.train("--workers 2 --set checkpoints.keep_last=4");
     job.expect("verify train-1 --all", 0, &["is verified: steps 1 to 20"]);

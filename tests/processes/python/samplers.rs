@@ -33,7 +33,7 @@ def loss(model, batch, progress):
     let Some(job) = ScriptJob::tiny(code) else {
         return;
     };
-    let phrases = ["needs python.sampler = true", "global batch of 6"];
+    let phrases = ["sets python.sampler = true", "global batch of 6"];
     job.expect("new train.py --out new.toml --workers 2", 0, &phrases);
     job.expect("run new.toml --workers 1", 0, &["exactly once"]);
 }

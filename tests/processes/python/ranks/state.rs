@@ -65,7 +65,7 @@ def evaluate(state, batch, progress, sets_gain=False):
     if let Some(job) = ScriptJob::linear(code) {
         let phrases = [
             "results of the evaluation differ",
-            "The affected metrics are loss.",
+            "metrics are loss [unsaved-state]",
             "model.gain",
         ];
         job.expect("run train.toml --workers 1", 1, &phrases);
