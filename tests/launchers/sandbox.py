@@ -5,6 +5,7 @@ the commands of the manual.
 import json
 import os
 import random
+import re
 import struct
 import subprocess
 import sys
@@ -150,6 +151,11 @@ def write_job(path, epochs):
         )
     (path / "job.toml").write_text(SPEC.format(epochs=epochs))
     return path
+
+
+def last_epoch(output):
+    """The highest epoch in the progress lines, which may skip some epochs. 0 without such lines."""
+    return max(map(int, re.findall(r"epoch (\d+)/", output)), default=0)
 
 
 def weights(summary):

@@ -421,7 +421,7 @@ class Kubernetes(unittest.TestCase):
         def output(index):
             return log_of(f"--tail=-1 {pod(index)}")
 
-        eventually("the job trains", lambda: "epoch 2/" in output(0))
+        eventually("the job trains", lambda: sandbox.last_epoch(output(0)) >= 2)
         run(f"kubectl delete pod {pod(0)}")
         eventually(
             "the second pod prints", lambda: "is now showing the job's progress" in output(1)

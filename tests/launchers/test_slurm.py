@@ -35,6 +35,13 @@ def wait_for(log, pattern, times=1):
     return eventually(f"{log.name} has {pattern!r} {times} times", look, log.read_text)
 
 
+def wait_for_epoch(log, epoch):
+    def look():
+        return log.exists() and sandbox.last_epoch(log.read_text()) >= epoch
+
+    eventually(f"the job reaches epoch {epoch}", look, log.read_text)
+
+
 def wait_for_step_after(log, saved):
     def look():
         return any(
@@ -75,7 +82,7 @@ class Slurm(unittest.TestCase):
         write_job(self.path, EPOCHS)
         log = self.path / "output"
         srun = start(documented("srun -N3 --no-kill") + SUMMARY, log, cwd=self.path)
-        wait_for(log, "epoch 3/")
+        wait_for_epoch(log, 3)
         slurm_cluster.kill_node("n1")
         wait_for(log, "node n2 is now showing the job's progress")
         self.assertEqual(srun.wait(sandbox.TIMEOUT_S), 0, log.read_text())
@@ -123,7 +130,7 @@ class Slurm(unittest.TestCase):
 
     def test_requeued_job_continues_on_fewer_nodes_and_ends_with_the_weights_of_one_machine(self):
         job, log = self.submit(EPOCHS, documented("sbatch "))
-        wait_for(log, "epoch 2/")
+        wait_for_epoch(log, 2)
         # As a preemption does.
         run(f"scontrol requeue {job}")
         wait_for_step_after(log, int(wait_for(log, SAVED)))
@@ -202,7 +209,7 @@ class Slurm(unittest.TestCase):
         self.addCleanup(run, f"scancel {job}")
         logs = [self.path / f"slurm-{job}_{task}.out" for task in (0, 1)]
         for log in logs:
-            wait_for(log, "epoch 2/")
+            wait_for_epoch(log, 2)
         # The last task has the id of the array.
         run(f"scancel --signal=TERM {job}_1")
         wait_for(logs[1], "resuming from")
@@ -241,8 +248,8 @@ class Slurm(unittest.TestCase):
                 for flags in ("", "--local-addr ib0")
             )
         self.assertIn(
-            "warning: gradients use eth0 [n1, n2, n3]; InfiniBand is available; add "
-            "--local-addr ib0",
+            "warning: gradients use eth0 [n1, n2, n3] [network-setup]\n"
+            "  hint: InfiniBand is available; add --local-addr ib0",
             default,
         )
         self.assertIn("gradients use ib0 [n1, n2, n3]\n", chosen)

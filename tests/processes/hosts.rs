@@ -259,7 +259,10 @@ fn logs_work_for_running_and_exited_workers_and_report_an_unreachable_node() {
     assert_eq!(text, "error: job tiny-1 has no worker 4: it has worker 0\n");
     let (code, text) = cluster.convoy(&["describe", "tny-1"]);
     assert_eq!(code, Some(1));
-    assert_eq!(text, "error: there is no job tny-1; did you mean tiny-1?\n");
+    assert_eq!(
+        text,
+        "error: there is no job tny-1 [unknown-job]\n  hint: did you mean tiny-1?\n"
+    );
 
     cluster.run_ok(&["cancel", &job]);
     cluster.wait_for_state(&job, "cancelled");

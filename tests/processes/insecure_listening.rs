@@ -49,10 +49,10 @@ fn command_with_config(program: &str, folder: &Path, text: &str) -> Command {
 fn config_error(program: &str, value: &str) -> String {
     let underlined = "^".repeat(value.len() + 2);
     format!(
-        "{program}: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without authentication\n\
-         2 | listen = \"{value}\"\n\x20 |          {underlined}\n\x20 = set the host up with `convoy cluster init` or \
-         `convoy join`, or set cluster_key = \"FILE\" (the same file on every \
-         node). To allow access without a key, set insecure = true\n"
+        "{program}: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without authentication; \
+         set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \"FILE\" \
+         (the same file on every node); to allow access without a key, set insecure = true\n\
+         2 | listen = \"{value}\"\n\x20 |          {underlined}\n"
     )
 }
 
@@ -102,7 +102,7 @@ fn worker_rejects_an_external_address_without_authentication() {
     let stderr = expect_failure(worker, 1);
     assert_eq!(
         stderr,
-        format!("error: cannot start the worker: {FLAG_ERROR}\n")
+        format!("error: cannot start the worker\n  because: {FLAG_ERROR}\n")
     );
 }
 

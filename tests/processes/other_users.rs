@@ -60,7 +60,7 @@ fn submitted_code_has_no_secret_and_a_note_names_what_was_left_out() {
     let stored = Vec::from_iter(files.filter_map(|name| fs::read_to_string(node.join(name)).ok()));
     assert!(stored.iter().any(|text| text == "the network"));
     assert_eq!(stored.iter().find(|text| text.contains(MARKER)), None);
-    let note = r#"may contain secrets: ".env.local", "draft.toml", "job.cfg"."#;
+    let note = "may contain secrets: \".env.local\", \"draft.toml\", \"job.cfg\"\n";
     assert!(
         String::from_utf8_lossy(&output.stderr).contains(note),
         "{output:?}"
@@ -183,7 +183,8 @@ fn unlisted_operator_of_another_user_runs_only_with_trust() {
         let arguments = format!("{arguments} --work-dir work");
         expect_exit(&bucket, &bench, &arguments, code, phrase);
     };
-    let refusal = "operator aten::as_strided would be used with your permissions; add --trust";
+    let refusal = "operator aten::as_strided would be used with your permissions \
+                   [access-denied]\n  hint: add --trust";
     let fork = "--set training.epochs=2 --set name=fork";
     expect("run tiny.toml --workers 1", 0, "finished");
     expect("export tiny-1 --out own.safetensors", 0, "own.safetensors");

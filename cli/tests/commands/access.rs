@@ -50,7 +50,7 @@ fn configured_default_cluster_is_used_unless_another_is_named() {
         &["ps", "--cluster", "hree"],
         2,
         &format!(
-            "error: there is no cluster \"hree\" in {}; did you mean here?",
+            "error: there is no cluster \"hree\" in {} [no-cluster]\n  hint: did you mean here?",
             dir.path().join("convoy/config.toml").display()
         ),
     );

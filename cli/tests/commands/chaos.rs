@@ -40,7 +40,8 @@ fn unknown_scenario_error_lists_the_built_in_ones() {
     let dir = TestDir::new();
     let output = dir.convoy(&["chaos", "tests/scenarios/none.toml"]);
     assert_eq!(output.code, Some(2), "{}", output.stderr);
-    let (_, names) = output.stderr.trim_end().split_once("one of ").unwrap();
+    let (_, names) = output.stderr.split_once("one of ").unwrap();
+    let names = names.trim_end().trim_end_matches(" [invalid-usage]");
     let sources = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/scenarios"));
     assert_eq!(names.split(", ").count(), sources.unwrap().count());
     for name in names.split(", ") {

@@ -112,7 +112,7 @@ fn model_is_exported_with_a_report() {
             "model.safetensors",
         ],
         1,
-        "error: model.safetensors already exists: choose another file or pass --force",
+        "error: model.safetensors already exists [file-exists]\n  hint: choose another file or pass --force",
     );
     let forced = dir.convoy(&[
         "checkpoint",
@@ -191,6 +191,6 @@ fn folder_without_a_checkpoint_is_rejected() {
     TestDir::new().assert_fails(
         &["checkpoint", "show", "data"],
         1,
-        "error: no checkpoint found at data: expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with step-... folders)",
+        "error: no checkpoint found at data: expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with step-... folders) [invalid-checkpoint]",
     );
 }

@@ -73,11 +73,11 @@ impl TestCluster {
     #[track_caller]
     pub(crate) fn submit(&self, workers: &str) -> String {
         let output = self.convoy(&["submit", "job.toml", "--workers", workers]);
-        // Expect one line about the data's location, ignoring the warning that the job can't fit.
+        // Expect one message about the data's location, besides the warning that the job can't fit.
         let lines = output
             .stderr
             .lines()
-            .filter(|line| !line.contains("can't fit"));
+            .filter(|line| !line.starts_with(' ') && !line.contains("can't fit"));
         assert_eq!((output.code, lines.count()), (Some(0), 1), "{output:?}");
         assert!(output.stderr.contains("the nodes"), "{output:?}");
         output.stdout.strip_suffix('\n').unwrap().to_owned()

@@ -62,7 +62,8 @@ fn gpu_spec_has_one_shard_per_worker_and_default_spec_gets_a_warning() {
 fn new_writes_a_spec_and_never_overwrites_one() {
     let dir = with_images();
     let output = dir.convoy(&["new", "photos"]);
-    assert_eq!((output.code, output.stderr.lines().count()), (Some(0), 1));
+    let messages = output.stderr.lines().filter(|line| !line.starts_with(' '));
+    assert_eq!((output.code, messages.count()), (Some(0), 1));
     assert!(
         output
             .stderr

@@ -122,13 +122,13 @@ fn unknown_job_error_suggests_the_nearest_name() {
         assert_eq!(output.code, Some(1));
         assert_eq!(
             output.stderr,
-            "error: there is no job shape-1; did you mean shapes-1?\n"
+            "error: there is no job shape-1 [unknown-job]\n  hint: did you mean shapes-1?\n"
         );
     }
     let output = cluster.convoy(&["describe", "resnet-50"]);
     assert_eq!(
         output.stderr,
-        "error: there is no job resnet-50; `convoy ps --all` lists all jobs\n"
+        "error: there is no job resnet-50 [unknown-job]\n  hint: `convoy ps --all` lists all jobs\n"
     );
 }
 

@@ -50,7 +50,7 @@ fn uncreatable_checkpoint_folder_starts_nothing() {
         &["run", "job.toml", "--workers", "2"],
         1,
         &format!(
-            "error: checkpoints.folder can't be written to\n  because: cannot create folder {}: File exists (os error 17)",
+            "error: checkpoints.folder can't be written to [file-exists]\n  because: cannot create folder {}: File exists (os error 17)",
             blocking_file.display()
         ),
     );
@@ -70,9 +70,9 @@ fn uncreatable_work_dir_starts_nothing() {
     ]);
     assert_eq!(output.code, Some(1));
     assert!(
-        output
-            .stderr
-            .starts_with("error: --work-dir can't be written to\n  because: cannot create folder"),
+        output.stderr.starts_with(
+            "error: --work-dir can't be written to [file-exists]\n  because: cannot create folder"
+        ),
         "{}",
         output.stderr
     );
@@ -86,7 +86,7 @@ fn unwritable_summary_is_reported_before_training() {
         (output.code, output.stderr.as_str()),
         (
             Some(1),
-            "error: --summary data is a folder: specify a file\n"
+            "error: --summary data is a folder [invalid-usage]\n  hint: specify a file\n"
         )
     );
 }
@@ -132,7 +132,8 @@ fn rejected_run_overwrites_the_previous_summary() {
     assert_eq!(newer["outcome"], "failed");
     assert_eq!(
         newer["reason"],
-        "cannot read the job spec other.toml: No such file or directory (os error 2)"
+        "cannot read the job spec other.toml: No such file or directory (os error 2); \
+         check the path, or write a spec with `convoy new SCRIPT` or `convoy new FOLDER`"
     );
     assert_eq!(
         fs::read_link(dir.path().join("link.json")).unwrap(),

@@ -109,7 +109,7 @@ fn mistyped_key_is_reported_with_location_and_suggestion() {
     assert!(
         output
             .stderr
-            .contains("18 | globl_batch = 64\n   | ^^^^^^^^^^^"),
+            .contains("18 | globl_batch = 64\n     | ^^^^^^^^^^^"),
         "{}",
         output.stderr
     );
@@ -136,7 +136,9 @@ fn missing_spec_is_named() {
     TestDir::new().assert_fails(
         &["validate", "other.toml"],
         1,
-        "error: cannot read the job spec other.toml\n  because: No such file or directory (os error 2)",
+        "error: cannot read the job spec other.toml [file-not-found]\n  \
+         because: No such file or directory (os error 2)\n  \
+         hint: check the path, or write a spec with `convoy new SCRIPT` or `convoy new FOLDER`",
     );
 }
 
@@ -145,8 +147,8 @@ fn more_workers_than_shards_are_rejected_with_both_numbers() {
     TestDir::new().assert_fails(
         &["validate", "job.toml", "--workers", "3"],
         2,
-        "error: more workers than data shards: 3 workers cannot share 2 data shards, since each worker needs at least one. \
-         Use at most 2 workers, or raise training.data_shards and elastic.max_workers",
+        "error: more workers than data shards: 3 workers cannot share 2 data shards, since each worker needs at least one \
+         [worker-count]\n  hint: use at most 2 workers, or raise training.data_shards and elastic.max_workers",
     );
 }
 
@@ -219,8 +221,8 @@ fn missing_data_file_is_named_with_its_key() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: data.train_labels = {file:?}: the file does not exist; run `cargo xtask quickstart` to download the \
-             example dataset, or correct the path"
+            "error: data.train_labels = {file:?}: the file does not exist [file-not-found]\n  \
+             hint: run `cargo xtask quickstart` to download the example dataset, or correct the path"
         ),
     );
 }
@@ -247,7 +249,7 @@ fn truncated_cifar_file_is_named_with_both_lengths() {
         1,
         &format!(
             "error: {file:?} (in data.folder): truncated: expected 196672 bytes (64 records of 3073 bytes), but the \
-             file has 196572; download it again"
+             file has 196572 [invalid-data]\n  hint: download it again"
         ),
     );
 }
@@ -259,8 +261,8 @@ fn keys_of_another_data_format_are_reported_with_their_location() {
     assert_eq!(output.code, Some(2));
     for part in [
         "data.folder: this key is missing",
-        "9 | train_images = \"data/train-images-idx3-ubyte\"\n  | ^^^^^^^^^^^^",
-        "= valid keys with format = \"cifar10\": augment, folder, format, mean, std",
+        "9 | train_images = \"data/train-images-idx3-ubyte\"\n    | ^^^^^^^^^^^^",
+        "hint: valid keys with format = \"cifar10\": augment, folder, format, mean, std",
     ] {
         assert!(output.stderr.contains(part), "{}", output.stderr);
     }
@@ -276,7 +278,7 @@ fn truncated_images_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: data.test_images = {file:?}: truncated: the header declares 5776 bytes, but the file has 5676; download it again"
+            "error: data.test_images = {file:?}: truncated: the header declares 5776 bytes, but the file has 5676 [invalid-data]\n  hint: download it again"
         ),
     );
 }
@@ -289,8 +291,8 @@ fn out_of_range_labels_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: data.train_labels = {file:?}: label 9 of sample 9 is out of range: model.classes = 9 allows 0 to 8; set \
-             model.classes to the number of classes in the data, or correct the file"
+            "error: data.train_labels = {file:?}: label 9 of sample 9 is out of range: model.classes = 9 allows 0 to 8 \
+             [invalid-data]\n  hint: set model.classes to the number of classes in the data, or correct the file"
         ),
     );
 }
@@ -303,7 +305,7 @@ fn crop_padding_as_large_as_the_image_is_rejected() {
             &["validate", "job.toml"],
             1,
             "error: data.augment.crop_padding = 12 must be smaller than the height and width of the images (1 x 12 x 12), or a crop could miss \
-             the image entirely; lower it",
+             the image entirely [invalid-value]\n  hint: lower it",
         );
 }
 
@@ -314,8 +316,8 @@ fn images_too_small_for_the_network_are_rejected() {
     dir.assert_fails(
         &["validate", "job.toml"],
         1,
-        "error: small_cnn needs images of at least 4x4 pixels, but the dataset has 3x3; use a dataset with larger images or \
-         another model.name",
+        "error: small_cnn needs images of at least 4x4 pixels, but the dataset has 3x3 [invalid-model]\n  \
+         hint: use a dataset with larger images or another model.name",
     );
 }
 
@@ -369,9 +371,9 @@ fn starting_weights_of_another_network_are_rejected() {
     let output = dir.convoy(&["validate", "job.toml"]);
     assert_eq!(output.code, Some(1));
     for part in [
-        "w.safetensors does not fit model.name resnet18 with 10 classes: these are small_cnn weights",
-        "Differences: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
-        "so set model.name = \"small_cnn\" and leave model.stem unset",
+        "w.safetensors does not fit model.name resnet18 with 10 classes [invalid-model]",
+        "because: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
+        "hint: these are small_cnn weights, so set model.name = \"small_cnn\" and leave model.stem unset",
     ] {
         assert!(output.stderr.contains(part), "{}", output.stderr);
     }
@@ -387,7 +389,7 @@ fn unreadable_starting_weights_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: cannot read weights {path}: No such file or directory (os error 2)"
+            "error: model.init can't be used [file-not-found]\n  because: cannot read weights {path}: No such file or directory (os error 2)"
         ),
     );
     let bytes = weights_for_7_classes();
@@ -397,7 +399,7 @@ fn unreadable_starting_weights_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: {path} is not a usable safetensors file: file size mismatch: its header describes {full_length} \
+            "error: model.init can't be used [invalid-model]\n  because: {path} is not a usable safetensors file: file size mismatch: its header describes {full_length} \
              bytes, but the file has {truncated_length} bytes"
         ),
     );
