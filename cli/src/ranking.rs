@@ -3,12 +3,13 @@
 //! keep the worst epoch. So this module warns if the key is missing, and guesses a value from the
 //! metric's name.
 
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{Setting, has_key};
 use convoy_common::best::{RankingMetric, direction_warning, is_reserved};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::{BestIs, JobSpec};
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 
 const LOWEST_WORDS: &str =
     "cer distance err error fid loss lpips mae mse nll perplexity ppl rmse wer";
@@ -24,12 +25,11 @@ pub(crate) fn own_metric<'a>(spec: &'a JobSpec, metrics: &'a [String]) -> Option
 }
 
 /// The warning for a spec without `training.best_is`.
-pub(crate) fn warning(spec: &JobSpec, metrics: &[String]) -> Option<String> {
+pub(crate) fn warning(spec: &JobSpec, metrics: &[String]) -> Option<Diagnostic> {
     // Don't warn about a fork: it ranks epochs as its parent job did, and its spec omits keys that
     // have their default value.
     let name = own_metric(spec, metrics).filter(|_| spec.fork.is_none())?;
-    let warning = direction_warning(&spec.training, name, metrics);
-    Some(Diagnostic::warning(Code::OTHER, printable(&warning)).render())
+    Some(direction_warning(&spec.training, &printable(name), metrics))
 }
 
 /// Whether `training.best_is` is set, in the spec's `text` or in the `--set` flags in `settings`.
@@ -41,7 +41,7 @@ pub(crate) fn has_direction(text: &str, settings: &[Setting]) -> bool {
 /// spec does not say.
 pub(crate) fn print(spec: &JobSpec, text: &str, metrics: &[String]) {
     if !has_direction(text, &[]) {
-        warning(spec, metrics).iter().for_each(eprint_line);
+        warning(spec, metrics).iter().for_each(emit);
     } else if own_metric(spec, metrics).is_some()
         && let Ok(ranking) = RankingMetric::from_spec(&spec.training, metrics)
     {

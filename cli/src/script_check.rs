@@ -45,11 +45,11 @@ pub(crate) fn check_or_choose(
     check_script(spec, python, on_gpus, keys, announces)
 }
 
-/// Prints the report's warnings, and then its notes.
+/// Prints the report's warnings, with those about changed training first, and then its notes.
 pub(crate) fn print_findings(report: &ScriptReport) {
-    for warning in &report.warnings {
-        emit(&Diagnostic::warning(Code::OTHER, printable_lines(warning)));
-    }
+    let mut warnings = Vec::from_iter(&report.warnings);
+    warnings.sort_by_key(|warning| warning.code != Code::CHANGED_TRAINING);
+    warnings.into_iter().for_each(emit);
     for note in &report.notes {
         emit(&Diagnostic::note(printable_lines(note)));
     }
@@ -72,7 +72,7 @@ fn check_script(
     // `LocalPython::prepare` prints the same notes when it resolves the job's packages.
     let resolves_packages = python.is_none() && spec.packages_file().is_some();
     if announces && !resolves_packages {
-        code.notes().iter().for_each(eprint_line);
+        code.notes().iter().for_each(emit);
     }
     let (files, bytes) = code.totals();
     let python = LocalPython::prepare(spec, python, None)?;

@@ -203,12 +203,12 @@ impl ShardContext {
     }
 }
 
-/// Returns a rendered warning with suggested settings if the spec's shards are too small.
+/// Returns a warning with suggested settings if the spec's shards are too small.
 pub(crate) fn warning(
     spec: &JobSpec,
     context: ShardContext,
     target: TargetWorkers,
-) -> Option<String> {
+) -> Option<Diagnostic> {
     // Nothing is known about the layers of a script, or the size of its samples.
     if spec.python.is_some() {
         return None;
@@ -242,11 +242,7 @@ pub(crate) fn warning(
         count(shards.into(), "data shard"),
         count(size.into(), "sample"),
     );
-    Some(
-        Diagnostic::warning(Code::BATCH_SIZE, headline)
-            .hint(hint)
-            .render(),
-    )
+    Some(Diagnostic::warning(Code::BATCH_SIZE, headline).hint(hint))
 }
 
 /// Returns a note on how much a large job without spares slows down when it loses a worker, or

@@ -116,7 +116,7 @@ impl SpecSource {
     /// Warns if the spec that was read ranks epochs by a script's own metric, but does not say
     /// whether its highest or lowest value is best.
     /// `metrics` is empty if the script was not checked.
-    pub(crate) fn ranking_warning(&self, metrics: &[String]) -> Option<String> {
+    pub(crate) fn ranking_warning(&self, metrics: &[String]) -> Option<Diagnostic> {
         let spec = self
             .spec
             .get()

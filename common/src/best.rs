@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::diagnostic::{Code, Diagnostic};
 use crate::metrics::{ACCURACY, LOSS, Metric};
 use crate::spec::{BestIs, TrainingSpec};
 
@@ -33,7 +34,7 @@ pub fn is_reserved(name: &str) -> bool {
 /// The warning for a job that ranks epochs by a script's custom `metric`, but may not have said
 /// whether higher or lower is better. `names` are the script's metrics, if they are known.
 #[must_use]
-pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) -> String {
+pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) -> Diagnostic {
     let names = [names, &[metric.to_owned()]].concat();
     let default = match RankingMetric::from_spec(spec, &names) {
         Ok(ranking) if ranking.direction == BestIs::Highest => " (assuming that higher is better)",
@@ -44,10 +45,10 @@ pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) ->
         Some(_) => "",
         None => "training.best_by to the metric's name, and ",
     };
-    format!(
-        "the best epoch is chosen by the script's metric {metric}{default}; to be explicit, set \
-         {best_by}training.best_is to \"lowest\" or \"highest\""
-    )
+    let headline = format!("the best epoch is chosen by the script's metric {metric}{default}");
+    Diagnostic::warning(Code::INVALID_VALUE, headline).hint(format!(
+        "to be explicit, set {best_by}training.best_is to \"lowest\" or \"highest\""
+    ))
 }
 
 impl RankingMetric {

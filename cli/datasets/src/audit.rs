@@ -8,6 +8,7 @@ mod unused;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,7 +26,7 @@ use convoy_data::{DataError, Files, ImagesError, Split, Splits};
 
 use self::class_lists::LocalClasses;
 use crate::masks::MaskEncoding;
-use crate::pixels::warn_about_lost_data;
+use crate::pixels::lost_data_warnings;
 use crate::{box_format, stray_masks};
 
 /// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
@@ -47,7 +48,7 @@ struct Record {
     used: Mutex<HashSet<PathBuf>>,
     /// Keyed by `(singular noun, reason)`.
     counts: Mutex<BTreeMap<(String, String), Tally>>,
-    notes: Mutex<Vec<String>>,
+    warnings: Mutex<Vec<Diagnostic>>,
     /// The class lists found next to label files.
     class_lists: Mutex<Vec<LocalClasses>>,
     /// Whether the data is for a job that has not started yet. If so, some warnings become errors.
@@ -65,7 +66,7 @@ pub fn inspect(
     classes: Option<u32>,
     task: Option<&Task>,
     is_new_job: bool,
-) -> Result<(Splits, Vec<String>), DataError> {
+) -> Result<(Splits, Vec<Diagnostic>), DataError> {
     let record = Arc::new(Record {
         is_new_job,
         ..Record::default()
@@ -83,7 +84,7 @@ pub fn inspect(
 /// The messages of [`inspect`] about unused files and rows. Errors are ignored: the caller reads
 /// `split` itself and sees its errors then, and other splits may be unreadable.
 #[must_use]
-pub fn warnings(files: &Files, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
+pub fn warnings(files: &Files, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<Diagnostic> {
     // The readers report to `record` as they go, so only that side effect is needed.
     let record = Arc::<Record>::default();
     let _ = read_all_splits(&record, &files.audited(record.clone()), spec, task, split);
@@ -146,10 +147,7 @@ impl Auditor for Record {
     }
 
     fn warn(&self, message: String) {
-        let mut notes = locked(&self.notes);
-        if !notes.contains(&message) {
-            notes.push(message);
-        }
+        self.add([warning(message)]);
     }
 
     fn check(&self, files: &Files, subject: Subject<'_>) -> Result<(), ImagesError> {
@@ -158,11 +156,8 @@ impl Auditor for Record {
             Subject::Parquet(shard) => card::check(files, shard),
             Subject::YoloLabels(folder, names) => class_lists::check(self, files, folder, names)?,
             Subject::Split(request, layout, list) => self.check_split(request, layout, list),
-            Subject::Pixels(images, spec) => warn_about_lost_data(files, images, spec),
-            Subject::Masks(histogram) => {
-                let warnings = MaskEncoding { histogram }.warnings();
-                warnings.for_each(|warning| self.warn(warning));
-            }
+            Subject::Pixels(images, spec) => self.add(lost_data_warnings(files, images, spec)),
+            Subject::Masks(histogram) => self.add(MaskEncoding { histogram }.warnings()),
             Subject::Dataset(resolved) => unused::count(self, resolved),
         }
         Ok(())
@@ -170,6 +165,16 @@ impl Auditor for Record {
 }
 
 impl Record {
+    /// Records the warnings that are new.
+    fn add(&self, warnings: impl IntoIterator<Item = Diagnostic>) {
+        let mut known = locked(&self.warnings);
+        for warning in warnings {
+            if !known.contains(&warning) {
+                known.push(warning);
+            }
+        }
+    }
+
     /// Checks a split for masks among its images and for a wrong box format, and marks its files as
     /// used.
     fn check_split(&self, request: &SplitRequest<'_>, layout: DataLayout, list: &SampleList) {
@@ -177,7 +182,7 @@ impl Record {
         if matches!(layout, DataLayout::Table | DataLayout::Parquet)
             && request.spec.labels.box_format.is_none()
         {
-            box_format::check_default(request.files, list);
+            self.add(box_format::check_default(request.files, list));
         }
         (0..list.images.len()).for_each(|index| self.mark_used(&list.images.path(index)));
         for cell in &list.cells {
@@ -192,10 +197,8 @@ impl Record {
         locked(&self.used).contains(&key(path))
     }
 
-    fn messages(&self) -> Vec<String> {
-        let notes = locked(&self.notes);
-        let warning = |note| Diagnostic::warning(Code::OTHER, note);
-        let mut messages = Vec::from_iter(notes.iter().map(warning));
+    fn messages(&self) -> Vec<Diagnostic> {
+        let mut messages = locked(&self.warnings).clone();
         let counts = locked(&self.counts).clone();
         for ((noun, reason), (count, examples)) in merge_small_counts(counts) {
             let plural = if count == 1 { "" } else { "s" };
@@ -209,10 +212,14 @@ impl Record {
                 false => Severity::Warning,
             };
             let headline = format!("{count} {noun}{plural} {reason}: {examples}{more}");
-            messages.push(Diagnostic::new(severity, Code::OTHER, headline));
+            messages.push(Diagnostic::new(severity, Code::DATA_QUALITY, headline));
         }
-        messages.iter().map(Diagnostic::render).collect()
+        messages
     }
+}
+
+pub(crate) fn warning(headline: impl Display) -> Diagnostic {
+    Diagnostic::warning(Code::DATA_QUALITY, headline)
 }
 
 fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {

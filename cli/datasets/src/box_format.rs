@@ -1,12 +1,14 @@
 //! Guesses the coordinate format of boxes (xyxy, xywh or cxcywh) when the dataset does not specify
 //! it.
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::BoxFormat;
 use convoy_data::Files;
 use convoy_data::images::decode;
 use convoy_data::images::samples::SampleList;
 use convoy_data::images::samples::boxes::CoordinateUnit;
 
+use crate::audit::warning;
 use crate::sampling::spread_indexes;
 
 /// The maximum number of images that are decoded to get their sizes.
@@ -85,7 +87,7 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
 }
 
 /// Warns if boxes that were read in the default format fit their images better in another.
-pub(crate) fn check_default(files: &Files, list: &SampleList) {
+pub(crate) fn check_default(files: &Files, list: &SampleList) -> Option<Diagnostic> {
     // `cells` has `fields` entries for each image, one image after another.
     let (fields, mut boxes) = (list.cells.len() / list.images.len(), Vec::new());
     for index in spread_indexes(files.example_span(list.images.len()), MAX_IMAGES_MEASURED) {
@@ -115,11 +117,14 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
         }
     }
     let format = guess(&boxes).format;
-    if format != BoxFormat::Xywh {
-        files.audit.warn(format!(
-            "boxes are being read as (left, top, width, height), but they fit their images \
-             better if you set data.labels.box_format = {}; check the boxes with `convoy data show`",
-            serde_json::json!(format)
-        ));
-    }
+    (format != BoxFormat::Xywh).then(|| {
+        let headline = "boxes are being read as (left, top, width, height), but they fit their \
+                        images better in another format";
+        warning(headline)
+            .hint(format!(
+                "set data.labels.box_format = {}",
+                serde_json::json!(format)
+            ))
+            .hint("check the boxes with `convoy data show`")
+    })
 }

@@ -9,9 +9,12 @@ mod count;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::{Colour, MasksSpec};
 use convoy_data::images::tasks::masks::MaskHistogram;
 use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE, colour_distance, format_list};
+
+use crate::audit::warning;
 
 /// Grey values closer together than this may be class indexes, some of them out of range.
 pub(crate) const MIN_GAP: u16 = 16;
@@ -35,17 +38,20 @@ pub(crate) struct MaskEncoding<'a> {
 
 impl MaskEncoding<'_> {
     /// Warnings about masks that the default settings would silently misread.
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Diagnostic> + use<> {
         let palettes = self.histogram.palettes_disagree.then(|| {
-            format!(
+            let found = format_list(self.colours().into_iter().map(Colour::from));
+            warning(
                 "the masks have inconsistent palettes: the same colour would be read as \
-                 different classes in different files. List the colour of each class in \
-                 data.masks.palette (found: {})",
-                format_list(self.colours().into_iter().map(Colour::from))
+                 different classes in different files",
             )
+            .hint(format!(
+                "list the colour of each class in data.masks.palette (found: {found})"
+            ))
         });
         let alpha = self.is_in_alpha().then(|| {
-            "the masks' pixels differ only in transparency; set data.masks.alpha = true to read the classes from the alpha channel".to_owned()
+            warning("the masks' pixels differ only in transparency")
+                .hint("set data.masks.alpha = true to read the classes from the alpha channel")
         });
         palettes.into_iter().chain(alpha)
     }

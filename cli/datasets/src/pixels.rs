@@ -1,12 +1,14 @@
 //! Suggests `[data.pixels]` settings that preserve what 8-bit RGB would lose: bit depth, extra
 //! bands and transparency.
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
 use convoy_data::Files;
 use convoy_data::images::listing::Listing;
 use convoy_data::images::pixel_stats::PixelStats;
 use convoy_data::images::raster::Depth;
 
+use crate::audit::warning;
 use crate::sampling::spread_indexes;
 
 /// Number of files inspected whenever a command opens a dataset.
@@ -22,8 +24,13 @@ const MIN_RANGE_FRACTION: f64 = 0.05;
 /// a white one.
 const MAX_ON_WHITE: f64 = 0.8;
 
-/// Warns about image data that `spec` would discard.
-pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &PixelsSpec) {
+/// Warnings about image data that `spec` would discard.
+pub(crate) fn lost_data_warnings(
+    files: &Files,
+    images: &Listing,
+    spec: &PixelsSpec,
+) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
     let sampled = spread_indexes(files.example_span(images.len()), FILES_CHECKED);
     let stats = &PixelStats::new(sampled.filter_map(|index| images.read(files, index).ok()));
     if let Some(range) = value_range(stats).filter(|_| spec.value_range.is_none()) {
@@ -32,36 +39,36 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
             false => "are reduced to 8 bits",
         };
         let levels = describe_levels(stats);
-        files.audit.warn(format!(
-            "{levels}, which {loss}: set data.pixels.value_range = {range:?}"
-        ));
+        let hint = format!("set data.pixels.value_range = {range:?}");
+        warnings.push(warning(format!("{levels}, which {loss}")).hint(hint));
     }
     if let Some([low, high]) = spec
         .value_range
         .and_then(|range| without_outliers(stats, range))
     {
-        files.audit.warn(format!(
-            "the images have little contrast, because most pixels use only a small part of \
-             data.pixels.value_range. Set the range to [{low}, {high}], or replace the few \
-             outliers, such as hot pixels or missing data"
-        ));
+        let headline = "the images have little contrast, because most pixels use only a small \
+                        part of data.pixels.value_range";
+        warnings.push(warning(headline).hint(format!(
+            "set the range to [{low}, {high}], or replace the few outliers, such as hot pixels or \
+             missing data"
+        )));
     }
     if stats.has_more_pages {
-        files.audit.warn("some TIFF files have several pages, but only the first page is read: save all channels as bands of a single page".to_owned());
+        let headline = "some TIFF files have several pages, but only the first page is read";
+        warnings.push(warning(headline).hint("save all channels as bands of a single page"));
     }
     if spec.bands.is_empty() && has_extra_bands(stats) {
-        files.audit.warn(unused_bands_warning(
-            stats,
-            if stats.bands < 3 { 1 } else { 3 },
-        ));
+        let used = if stats.bands < 3 { 1 } else { 3 };
+        warnings.push(unused_bands_warning(stats, used));
     }
     let is_blank =
         spec.background.is_none() && spec.bands.is_empty() && is_blank_without_alpha(stats);
     if let Some(colour) = background(stats).filter(|_| is_blank) {
-        files.audit.warn(format!(
-            "images have a transparent background and look blank without their alpha channel: set data.pixels.background = {colour}"
-        ));
+        let headline =
+            "images have a transparent background and look blank without their alpha channel";
+        warnings.push(warning(headline).hint(format!("set data.pixels.background = {colour}")));
     }
+    warnings
 }
 
 /// Returns the settings for a network with `channels` channels, adding a note for each guess.
@@ -84,7 +91,7 @@ pub(crate) fn suggest_pixels(
     if has_unused_bands || ![1, 3].contains(&channels) {
         spec.bands = (1..).take(channels).collect();
         notes.push(match has_unused_bands {
-            true => unused_bands_warning(stats, channels),
+            true => unused_bands_warning(stats, channels).to_string(),
             false => {
                 format!("the model uses bands 1 to {channels} of each image (data.pixels.bands)")
             }
@@ -119,12 +126,13 @@ fn has_extra_bands(stats: &PixelStats) -> bool {
 }
 
 /// The warning for a network that gets only the first bands.
-fn unused_bands_warning(stats: &PixelStats, used: usize) -> String {
+fn unused_bands_warning(stats: &PixelStats, used: usize) -> Diagnostic {
     let (bands, usable) = (stats.bands, stats.bands.min(MAX_CHANNELS));
-    format!(
-        "images have {bands} bands, but the model uses only the first {used}: export a model with --channels {usable}, and set data.pixels.bands = {:?}",
+    let headline = format!("images have {bands} bands, but the model uses only the first {used}");
+    warning(headline).hint(format!(
+        "export a model with --channels {usable}, and set data.pixels.bands = {:?}",
         Vec::from_iter(1..=usable)
-    )
+    ))
 }
 
 /// Describes the depth and range of the files with more than 8 bits, as the start of a message.

@@ -53,6 +53,8 @@ pub struct RecognisedDataset {
     pub evidence: String,
     /// Guesses that the user should check.
     pub notes: Vec<String>,
+    /// Further guesses, about `data.pixels` and `data.masks`.
+    pub conversion_notes: Vec<String>,
     /// Whether `images.train` was found inside the user's path and is named like a training split.
     pub is_training_split: bool,
     /// The classes counted in the mask files, if the task did not give their number.
@@ -113,6 +115,7 @@ pub fn recognise(
         },
         evidence: evidence.to_owned(),
         notes: Vec::new(),
+        conversion_notes: Vec::new(),
         is_training_split: false,
         mask_count: None,
     };
@@ -237,12 +240,13 @@ fn build_result(
         masks: join_root(&train.masks),
         classes: classes.as_ref().map(|(_, list)| list),
     };
+    let mut conversion_notes = Vec::new();
     let mask_class_count = conversion::suggest(
         survey.files,
         &example_files,
         survey.task,
         &mut images,
-        &mut notes,
+        &mut conversion_notes,
     );
     let is_training_split =
         survey.named_path.is_none() && train.role.is_some_and(SplitRole::is_training);
@@ -257,6 +261,7 @@ fn build_result(
         images,
         evidence: train.evidence,
         notes,
+        conversion_notes,
         is_training_split,
         mask_count: mask_class_count,
     }

@@ -12,6 +12,7 @@ use std::fs;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
 use convoy_common::task::Task;
@@ -24,6 +25,10 @@ use crate::*;
 const RED: Rgb<u8> = Rgb([200, 40, 20]);
 
 const BLUE: Rgb<u8> = Rgb([10, 30, 220]);
+
+fn text(messages: &[Diagnostic]) -> String {
+    Vec::from_iter(messages.iter().map(Diagnostic::render)).join("\n")
+}
 
 fn solid_image(colour: Rgb<u8>) -> DynamicImage {
     image::RgbImage::from_pixel(20, 16, colour).into()

@@ -160,9 +160,10 @@ impl Submission<'_> {
         let Some(data) = &self.data else {
             return Ok(());
         };
-        if self.spec.streaming().is_some() {
-            for line in crate::streaming::announcement(self.spec) {
-                (self.uploader.print_line)(&line);
+        if let Some((line, warning)) = crate::streaming::announcement(self.spec) {
+            self.print_line(&line);
+            if let Some(warning) = warning {
+                self.uploader.emit(&warning);
             }
             return Ok(());
         }

@@ -42,8 +42,8 @@ pub struct Workload {
     pub fingerprint: convoy_data::Fingerprint,
     /// The inputs and targets that the network declares.
     pub task: Option<Task>,
-    /// Possible mistakes in the data, one line each.
-    pub notes: Vec<String>,
+    /// Possible mistakes in the data.
+    pub notes: Vec<Diagnostic>,
     /// Whether only some shards were read. Sizes are then estimates, and classes may be missing.
     pub is_sampled: bool,
     /// See [`crate::streaming::needs_lazy_index`].
@@ -184,15 +184,15 @@ pub fn recognise(
     })?)
 }
 
-/// Opens the data as [`convoy_datasets::inspect`] does, with a line for each kind of file or row
-/// that is not used.
+/// Opens the data as [`convoy_datasets::inspect`] does, with a message for each kind of file or
+/// row that is not used.
 pub fn inspect_data(
     source: &Files,
     data: &DataSpec,
     classes: Option<u32>,
     task: Option<&Task>,
     is_new: bool,
-) -> anyhow::Result<(Splits, Vec<String>)> {
+) -> anyhow::Result<(Splits, Vec<Diagnostic>)> {
     let (splits, mut notes) = with_files(source, |files| {
         convoy_datasets::inspect(files, data, classes, task, is_new)
     })?;
@@ -201,9 +201,12 @@ pub fn inspect_data(
             "only some shards were read, so the numbers of images are estimates, and classes may \
              be missing",
         );
-        notes.push(note.render());
+        notes.push(note);
     }
-    Ok((splits, notes.iter().map(|note| printable(note)).collect()))
+    for note in &mut notes {
+        note.headline = printable(&note.headline);
+    }
+    Ok((splits, notes))
 }
 
 /// Opens the splits, validates everything but the pixels (also against the network), and divides
@@ -247,7 +250,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
                 split
                     .notes()
                     .into_iter()
-                    .map(move |note| Diagnostic::note(format!("{name} split: {note}")).render())
+                    .map(move |note| Diagnostic::note(format!("{name} split: {note}")))
             })
             .chain(unused_notes)
             .collect(),

@@ -29,19 +29,17 @@ const MAX_LIST_BYTES: u64 = 1_000 * MB;
 /// "Hub Rate limits").
 const HUB_RESOLVES_PER_HOUR: u64 = 60_000;
 
-/// The lines that `run` and `submit` can print about streamed data without opening it.
+/// The line and the warning that `run` and `submit` can print about streamed data without opening
+/// it. `None` unless the data is streamed.
 #[must_use]
-pub fn announcement(spec: &JobSpec) -> Vec<String> {
-    let Some(sizes) = spec.streaming() else {
-        return Vec::new();
-    };
+pub fn announcement(spec: &JobSpec) -> Option<(String, Option<Diagnostic>)> {
+    let sizes = spec.streaming()?;
     let cache = size(sizes.cache_bytes());
     let line = format!("data: streamed, with a cache of up to {cache} on each node");
     let warning = sizes
         .shuffle_mb
         .and_then(|window| cache_warning(spec, u64::from(window) * MB));
-    let warning = warning.as_ref().map(Diagnostic::render);
-    [line].into_iter().chain(warning).collect()
+    Some((line, warning))
 }
 
 /// Returns a line about the shuffle window, and any warnings. `None` unless the data is streamed.

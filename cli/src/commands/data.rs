@@ -13,7 +13,7 @@ use convoy_common::task::Task;
 use convoy_data::stream::{ExistingIndexes, write_indexes};
 use convoy_data::{Files, Split};
 use convoy_datasets::{PackOptions, RecognitionError, pack, spec_lines};
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 use convoy_stores::Environment;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -41,7 +41,7 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     // Only the fallback for unlabelled images has a task.
     let has_labels = task.is_none();
     if has_labels {
-        unused.iter().for_each(eprint_line);
+        unused.iter().for_each(emit);
     }
     let names = splits.train.class_names().to_vec();
     let splits = Vec::from_iter(
@@ -162,7 +162,7 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
         &classifier,
         Split::Train,
     ) {
-        eprint_line(printable(&warning));
+        emit(&warning);
     }
     // Hidden if stderr is not a terminal.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());

@@ -11,7 +11,7 @@ use anyhow::Context;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::failure::emit;
-use convoy_cli::formatting::{count, grouped, percent, printable};
+use convoy_cli::formatting::{count, grouped, percent, printable, printable_lines};
 use convoy_cli::result_file;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::redaction::redacted_path;
@@ -118,6 +118,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         super::split_selection::write_split(model.path(), &arguments.data, Split::Test, &split)?;
     let mut results = PredictionResults::compute(&model, &options, &[split])?;
     let warnings = std::fs::read(&warnings_file).context("cannot read the worker's warnings")?;
+    let data_warnings = Vec::from_iter(data_warnings.iter().map(Diagnostic::render));
     results.warnings = [data_warnings, serde_json::from_slice(&warnings)?].concat();
     match overlap::count_training_samples(arguments, model.path(), &results) {
         Ok(overlap_count) => {
@@ -146,7 +147,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         false => print_by_metric(&results, arguments.output)?,
     }
     for warning in &results.warnings {
-        eprint_line(printable(warning));
+        eprint_line(printable_lines(warning));
     }
     overlap_warning(&results).iter().for_each(emit);
     Ok(code)

@@ -209,7 +209,7 @@ fn write_splits(model: &Path, data: &Path, out: &Path) -> anyhow::Result<Value> 
         warnings.extend(added);
         files[mode] = file.to_string_lossy().into();
     }
-    warnings.iter().for_each(eprint_line);
+    warnings.iter().for_each(emit);
     Ok(files)
 }
 

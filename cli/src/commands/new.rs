@@ -30,7 +30,7 @@ use convoy_common::spec::{ImagesSpec, JobSpec, is_remote};
 use convoy_data::image_files;
 use convoy_datasets::RecognisedDataset;
 use convoy_files::CreateOutcome;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 
 use self::data_keys::DataKeys;
 use self::layout::detect_layout;
@@ -125,7 +125,7 @@ fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
 }
 
 pub(super) fn print_guesses(dataset: &RecognisedDataset) {
-    for note in &dataset.notes {
+    for note in dataset.notes.iter().chain(&dataset.conversion_notes) {
         emit(&Diagnostic::note(printable(note)));
     }
 }
@@ -149,7 +149,7 @@ fn print_dataset_summary(dataset: &RecognisedDataset, workload: &Workload) {
         printable(&dataset.evidence)
     ));
     print_guesses(dataset);
-    workload.notes.iter().for_each(eprint_line);
+    workload.notes.iter().for_each(emit);
     streaming::classes_note(workload).iter().for_each(emit);
 }
 

@@ -12,7 +12,7 @@ use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::result_file;
 use convoy_cli::spec_file::Workload;
 use convoy_common::bucket::is_bucket;
-use convoy_common::diagnostic::Severity;
+use convoy_common::diagnostic::{Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_launch::run::{RunOptions, SpecFile};
@@ -92,7 +92,7 @@ fn launch(
     convoy_launch::run::run(options, read_spec, shard_warning)
 }
 
-fn shard_warning(spec: &JobSpec, data: &Workload, count: u32, on_gpus: bool) -> Option<String> {
+fn shard_warning(spec: &JobSpec, data: &Workload, count: u32, on_gpus: bool) -> Option<Diagnostic> {
     let workers = TargetWorkers { count, on_gpus };
     shards::warning(spec, ShardContext::from_workload(data), workers)
 }

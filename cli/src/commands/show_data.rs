@@ -34,7 +34,7 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     let source = spec_file::data_source(&spec)?;
     let (splits, notes) =
         spec_file::inspect_data(&source, data, spec.model.classes, task.as_ref(), false)?;
-    notes.iter().for_each(eprint_line);
+    notes.iter().for_each(emit);
     let (name, dataset) = match arguments.split {
         SplitName::Train => ("training", splits.train),
         SplitName::Test => ("test", splits.test),

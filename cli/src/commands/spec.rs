@@ -14,7 +14,7 @@ use convoy_common::job_kind::JobKind;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_launch::run::hash_local_data;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::print_line;
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
@@ -88,7 +88,7 @@ fn validate_training(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::R
         ShardContext::from_workload,
     );
     let warning = shards::warning(spec, shard_context, workers);
-    warning.iter().for_each(eprint_line);
+    warning.iter().for_each(emit);
     let memory = workload
         .as_ref()
         .map(|workload| memory::check(arguments, spec, workload));
@@ -111,7 +111,7 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
     // `window` (a line for the summary) and `warnings` come from the review of streamed data.
     let (window, warnings) = streaming::review(spec, &check_images(&source, spec)?).unzip();
     let workload = spec_file::check_data_in(&source, spec, true)?;
-    workload.notes.iter().for_each(eprint_line);
+    workload.notes.iter().for_each(emit);
     warnings.iter().flatten().for_each(emit);
     let weights = starting_weights::check(spec, &workload)?;
     hash_local_data(spec, workload.task.as_ref(), work_dir)?;
@@ -135,7 +135,7 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
     let (workload, summary) = checked.transpose()?.unzip();
     let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
     let warning = arguments.spec.ranking_warning(&report.metrics);
-    warning.iter().for_each(eprint_line);
+    warning.iter().for_each(emit);
     let plan = SamplePlan::from_spec(spec, report.train_samples)?;
     let sizes = match workload.filter(|workload| workload.is_sampled) {
         Some(estimate) => (estimate.plan, estimate.describe_splits()),

@@ -21,7 +21,7 @@ pub(super) fn write_split(
     data: &Path,
     requested: Split,
     file: &Path,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<Vec<Diagnostic>> {
     let trained = WeightsFile::open(model)?.trained_model()?;
     let task = model_task(&trained, model)?;
     let selected = select_split(data, requested, &task, &trained).or_else(|error| {
@@ -114,14 +114,8 @@ fn select_split(
     if requested == Split::Train {
         return Ok(SelectedSplit::new(dataset.images, requested));
     }
-    // Pixels and masks are converted as in training, so notes on those guesses don't apply.
-    let is_about_conversion =
-        |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
-    for note in dataset
-        .notes
-        .iter()
-        .filter(|note| !is_about_conversion(note))
-    {
+    // Pixels and masks are converted as in training, so `conversion_notes` don't apply.
+    for note in &dataset.notes {
         emit(&Diagnostic::note(note));
     }
     test_split(path, dataset)

@@ -75,7 +75,7 @@ fn submit_with(
         .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
     let warning = arguments.spec.ranking_warning(&[]);
-    warning.iter().for_each(eprint_line);
+    warning.iter().for_each(emit);
     let mut request = arguments.scheduling.request()?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
@@ -113,7 +113,7 @@ fn submit_with(
             uses_batch_statistics: upload.uses_batch_statistics,
         };
         let warning = shards::warning(&spec, shard_context, workers);
-        warning.iter().for_each(eprint_line);
+        warning.iter().for_each(emit);
         let style = arguments.output_style();
         let wait = arguments.wait.then_some(Wait { style, started });
         submit_job(
@@ -163,7 +163,7 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyh
         task.as_ref(),
         true, // is_new
     ) {
-        Ok((_, notes)) => notes.iter().for_each(eprint_line),
+        Ok((_, notes)) => notes.iter().for_each(emit),
         Err(error) if is_uploaded => return Err(error),
         Err(error) => warn_about_this_machine(&error),
     }

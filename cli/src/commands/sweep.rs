@@ -146,8 +146,9 @@ impl<'a> Sweep<'a> {
             );
             let trial = self.prepare_trial(&source, settings).await;
             let trial = trial.with_context(|| format!("the trial {label} can't be trained"))?;
-            let is_new = |note: &&String| trials.iter().all(|other| !other.notes.contains(note));
-            trial.notes.iter().filter(is_new).for_each(eprint_line);
+            let is_new =
+                |note: &&Diagnostic| trials.iter().all(|other| !other.notes.contains(note));
+            trial.notes.iter().filter(is_new).for_each(emit);
             // A trial's name ends with a hash of its spec, so equal names mean identical trials.
             if trials
                 .iter()

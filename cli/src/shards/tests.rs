@@ -21,8 +21,8 @@ fn warning_about_small_shards_suggests_settings() {
     let check = |spec: &JobSpec, count, on_gpus, expected: Option<&str>| {
         let actual = warning(spec, context(None), TargetWorkers { count, on_gpus });
         assert_eq!(actual.is_some(), expected.is_some(), "{actual:?}");
-        let (actual, expected) = (actual.unwrap_or_default(), expected.unwrap_or_default());
-        assert!(actual.ends_with(expected), "{actual}");
+        let hint = actual.map_or_else(String::new, |warning| warning.hints.concat());
+        assert!(hint.ends_with(expected.unwrap_or_default()), "{hint}");
     };
     let fewer = "set `data_shards = 2` in [training] and `max_workers = 2` in [elastic]";
     check(&spec(32, 8), 2, false, Some(fewer));
@@ -52,11 +52,11 @@ fn suggested_settings_fix_small_shards_of_a_small_dataset() {
     let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples \
                     per shard, too few to keep a GPU busy [batch-size]\n  \
                     hint: for up to 2 workers, set `global_batch = 40` in [training]";
-    assert_eq!(warn(32, count, 40).unwrap(), expected);
+    assert_eq!(warn(32, count, 40).unwrap().render(), expected);
     assert_eq!(warn(40, count, 40), None);
     let single_worker = "for up to 1 worker, set `data_shards = 1` in [training] and \
                          `max_workers = 1` in [elastic]";
-    assert!(warn(32, count, 20).unwrap().ends_with(single_worker));
+    assert_eq!(warn(32, count, 20).unwrap().hints, [single_worker]);
     assert_eq!(warn(32, 1, 20), None);
     assert_eq!(warn(32, 1, 5), None, "no line would help");
 }

@@ -7,6 +7,7 @@
 use std::fs;
 
 use convoy_checkpoint::{Dtype, SCRIPT_KEY, TensorView, write_weights};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::JobSpec;
 use convoy_process::python::{EXTENSION_FILE, PYTHON_VARIABLE};
@@ -30,7 +31,10 @@ impl Project {
         let report = ScriptReport {
             train_samples,
             parameters: serde_json::from_value(json!({"rate": 0.001, "root": null})).unwrap(),
-            warnings: vec!["a callback is not run".to_owned()],
+            warnings: vec![Diagnostic::warning(
+                Code::IGNORED_CODE,
+                "a callback is not run",
+            )],
             ..ScriptReport::default()
         };
         Self::with_report(&report)
@@ -168,7 +172,8 @@ fn new_says_that_mae_without_accuracy_ranks_lowest_in_any_case() {
 
 #[test]
 fn spec_without_a_direction_for_the_scripts_own_metric_gets_a_warning() {
-    let warning = "(assuming that higher is better); to be explicit, set training.best_is to";
+    let warning = "(assuming that higher is better) [invalid-value]\n  hint: to be explicit, set \
+                   training.best_is to";
     for name in ["quality", "neg_loss", "error_or_accuracy"] {
         let project = Project::with_metrics(&[name, "other"]);
         project.expect("new train.py", 0, warning);

@@ -162,9 +162,9 @@ impl CodeFiles {
         self.generated.insert(name.into(), content);
     }
 
-    /// Rendered messages for the user about the files with secrets.
+    /// Messages for the user about the files with secrets.
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
+    pub fn notes(&self) -> Vec<Diagnostic> {
         let quote = |name: &PathBuf| format!("{name:?}");
         let mut notes = Vec::new();
         if !self.secrets.is_empty() {
@@ -187,7 +187,7 @@ impl CodeFiles {
                 .hint("if this code was already submitted, revoke the secret");
             notes.push(warning);
         }
-        notes.iter().map(Diagnostic::render).collect()
+        notes
     }
 
     /// The number of files, and their total size.

@@ -246,6 +246,12 @@ impl ScriptEngine {
         )
     }
 
+    /// Adds the code, the headline and the hints of `warning` to the warnings about the script.
+    pub(crate) fn warn(&self, warning: Diagnostic) -> Result<(), EngineError> {
+        self.replica
+            .warn(warning.code.as_str(), &warning.headline, warning.hints)
+    }
+
     fn log_warnings(&self) -> Result<(), EngineError> {
         for warning in self.checks.new_warnings()? {
             tracing::warn!("{warning}");

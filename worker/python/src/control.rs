@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use convoy_collective::HostBuffer;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::logged_values::MAX_LOGGED_NAMES;
 use convoy_engine::EngineError;
 use convoy_step::counts::Counts;
@@ -53,12 +54,12 @@ impl ScriptEngine {
         if let Some(name) = names.first_dropped(&shards)
             && !std::mem::replace(&mut self.has_dropped_values, true)
         {
-            let warning = format!(
+            let headline = format!(
                 "the script logs more than {MAX_LOGGED_NAMES} different metrics, so {name:?} and \
-                 any further ones are not recorded; log fewer metrics, and keep changing numbers \
-                 out of their names"
+                 any further ones are not recorded"
             );
-            self.replica.warn(&warning)?;
+            let hint = "log fewer metrics, and keep changing numbers out of their names";
+            self.warn(Diagnostic::warning(Code::SCRIPT_CONTRACT, headline).hint(hint))?;
         }
         Ok(totals)
     }

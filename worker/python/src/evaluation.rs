@@ -149,8 +149,7 @@ impl ScriptEngine {
         if training.best_by.is_some() || is_reserved(&name) || ranking.direction == BestIs::Lowest {
             return Ok(());
         }
-        let warning = direction_warning(training, &name, &self.metric_names);
-        self.replica.warn(&warning)
+        self.warn(direction_warning(training, &name, &self.metric_names))
     }
 
     pub(crate) fn evaluate_split(

@@ -34,9 +34,9 @@ pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
         cures.push("training.drop_last = true".to_owned());
     }
     Some(format!(
-        "Data shards have {sizes} samples here, because each epoch spreads its {samples} samples \
+        "data shards have {sizes} samples here, because each epoch spreads its {samples} samples \
          evenly over all steps and shards. If your code needs a constant or even batch size, set \
-         {}, which gives each shard {shard_size}.",
+         {}, which gives each shard {shard_size}",
         cures.join(" and ")
     ))
 }

@@ -129,12 +129,15 @@ fn try_steps(
     }
     engine.replica.begin_evaluation(second.next().0)?;
     engine.report(second.next())?;
-    let (parameters, notes, mut warnings) = trial.report()?;
+    let (parameters, notes, warnings) = trial.report()?;
+    let warnings = warnings.iter().map(|json| serde_json::from_str(json));
+    let mut warnings = warnings.collect::<Result<Vec<Diagnostic>, _>>()?;
     if !is_finite {
-        warnings.push(
-            "the loss or its gradients were not finite (NaN or infinity) in the trial step; training skips such steps"
-                .to_owned(),
-        );
+        warnings.push(Diagnostic::warning(
+            Code::NOT_FINITE,
+            "the loss or its gradients were not finite (NaN or infinity) in the trial step; \
+             training skips such steps",
+        ));
     }
     let batch = engine
         .batches

@@ -82,14 +82,18 @@ Module.validation_step = lambda self, batch, index: self.log_dict(
     assert_names_no_function_of_convoy(error)
 
 
-def test_long_warnings_that_change_the_training_come_first_and_once(lightning, project):
+def test_long_warnings_come_once_and_say_whether_the_training_changes(lightning, project):
     code = """
 import functools
 Module.on_train_epoch_end = lambda self: None
 lightning.Trainer = functools.partial(lightning.Trainer, max_time="00:01:00:00")"""
     warnings = write_main(project, "lightning_main.py", code, "--lr=0.1").validate()["warnings"]
-    assert len(set(warnings)) == len(warnings)
-    text = "\n".join(warnings)
-    assert "Timer" not in text
-    for change in ("on_train_epoch_end", "max_time"):
-        assert text.index(change) < text.index("Convoy takes over from the Trainer")
+    codes = {warning["headline"]: warning["code"] for warning in warnings}
+    assert len(codes) == len(warnings)
+    assert "Timer" not in "".join(codes)
+    for subject, expected in [
+        ("on_train_epoch_end", "changed-training"),
+        ("max_time", "changed-training"),
+        ("Convoy takes over from the Trainer", "ignored-code"),
+    ]:
+        assert {codes[headline] for headline in codes if subject in headline} == {expected}

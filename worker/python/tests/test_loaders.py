@@ -28,11 +28,12 @@ import pytest
 import torch
 from convoy_worker.data import contents, mutations, open_files, sample_check
 from convoy_worker.data.datasets import Datasets
-from convoy_worker.data.fork_hazards import fork_warnings
+from convoy_worker.data.fork_hazards import warn_of_fork_hazards
 from convoy_worker.data.loading import Loader, Request
 from convoy_worker.process import pins
 from convoy_worker.process.errors import NodeError, ScriptError
 from convoy_worker.process.memfd import memfd_create
+from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.attributes import Attributes
 from convoy_worker.script.seeding import Seeder
 from PIL import Image
@@ -97,7 +98,7 @@ def load(
         Datasets(script, seeder),
         [],
         sample_check.Rules(is_bitwise, keeps_comparing),
-        warnings.append,
+        lambda code, headline, *hints: warnings.append(headline),
     )
     loader = Loader(check.load, loaders)
     requests = itertools.product(range(3), range(SAMPLES - 3 * BATCH, SAMPLES, BATCH))
@@ -394,7 +395,9 @@ def test_read_errors_in_comparisons_end_no_job():
 
 def test_pools_and_subprocesses_that_loaders_would_share_are_named():
     def warnings(data):
-        return list(fork_warnings(Attributes({"dataset": Samples(data, None)})))
+        log = WarningLog()
+        warn_of_fork_hazards(Attributes({"dataset": Samples(data, None)}), log.warn)
+        return log.new_lines()
 
     with (
         subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper,

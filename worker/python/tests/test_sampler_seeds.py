@@ -8,6 +8,7 @@ from pathlib import Path
 import torch
 from convoy_worker.data.sampler import Sampler
 from convoy_worker.distributed.rank import Rank, World
+from convoy_worker.process.warning_log import WarningLog
 
 RANKS = 4
 SHARD_SIZE = 2
@@ -47,9 +48,10 @@ def first_pass(create, seed_of_rank, clock):
 
     Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"), print)
     Rank(0, []).activate()
-    script = types.SimpleNamespace(has_ranks=True, call=call, warnings=[], notes=[])
+    log = WarningLog()
+    script = types.SimpleNamespace(has_ranks=True, call=call, warn=log.warn, notes=[])
     sampler = Sampler(script, DATASET, {"seed": 7, "global_batch": RANKS * SHARD_SIZE}, RANKS)
-    assert not script.warnings, script.warnings
+    assert not log.warnings, log.warnings
     return [list(keys) for keys in sampler.batches(0)]
 
 

@@ -268,7 +268,9 @@ impl<'a> TestDataset<'a> {
         let recognised = crate::recognise(&Files::default(), path, &self.task(target), choices);
         let recognised = recognised.map_err(|error| error.to_string())?;
         let mut read = self.read_spec(recognised.images, target)?;
-        read.notes += &recognised.notes.join("\n");
+        read.notes += &[&recognised.notes[..], &recognised.conversion_notes]
+            .concat()
+            .join("\n");
         Ok(read)
     }
 
@@ -286,7 +288,7 @@ impl<'a> TestDataset<'a> {
         Ok(ReadResult {
             images,
             splits,
-            notes: notes.join("\n"),
+            notes: crate::tests::text(&notes),
         })
     }
 

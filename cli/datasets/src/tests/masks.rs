@@ -222,7 +222,7 @@ fn settings_are_guessed_for_each_encoding_and_omitting_them_gives_a_hint() {
             Some(&fixture.task),
             true,
         );
-        let warnings = inspected.map(|(_, warnings)| warnings.concat());
+        let warnings = inspected.map(|(_, warnings)| super::text(&warnings));
         let output = warnings.unwrap_or_default() + &fixture.first_rows().err().unwrap_or_default();
         assert!(
             output.contains(hint) && output.is_empty() == hint.is_empty(),

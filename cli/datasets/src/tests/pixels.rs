@@ -67,7 +67,7 @@ fn recognise_files(files: &[Vec<u8>], channels: usize) -> (TempDir, DataSpec, St
         (recognised.images.pixels, Some(8));
     let channels = vec![0.0; channels];
     (data.std, data.mean) = (vec![1.0; channels.len()], channels);
-    (folder, data, recognised.notes.join("\n"))
+    (folder, data, recognised.conversion_notes.join("\n"))
 }
 
 #[track_caller]
@@ -150,7 +150,7 @@ fn guessed_settings_preserve_every_level_and_band() {
         assert!(notes.contains("(data.pixels."), "{name}: {notes}");
         let (splits, warnings) =
             crate::inspect(&Files::default(), &data, None, None, true).unwrap();
-        assert_eq!(warnings, [""; 0], "{name}");
+        assert_eq!(warnings, [], "{name}");
         let shape = splits.test.shape();
         let transform = Transform::evaluation(shape, &data.mean, &data.std).unwrap();
         let reader = ImageReader::new(&image_input(&data, shape).unwrap()).unwrap();
@@ -197,7 +197,7 @@ fn default_settings_keep_8_bit_rgb_and_warn_about_the_loss() {
         let (splits, warnings) =
             crate::inspect(&Files::default(), &data, None, None, true).unwrap();
         assert!(
-            matches!(&warnings[..], [value] if value.contains(warning)),
+            matches!(&warnings[..], [value] if value.to_string().contains(warning)),
             "{warnings:?}"
         );
         assert_eq!(
@@ -227,7 +227,7 @@ fn outliers_and_extra_pages_cause_warnings() {
         let warnings = crate::inspect(&Files::default(), &data, None, None, true)
             .unwrap()
             .1;
-        assert!(warnings.concat().contains(warning), "{warnings:?}");
+        assert!(super::text(&warnings).contains(warning), "{warnings:?}");
     }
 }
 

@@ -12,7 +12,7 @@ use crate::allocation::AllocationNode;
 /// A function that returns a warning if the spec's data shards (the parts of each batch) are too
 /// small for these workers.
 pub type ShardWarning =
-    fn(spec: &JobSpec, data: &Workload, workers: u32, on_gpus: bool) -> Option<String>;
+    fn(spec: &JobSpec, data: &Workload, workers: u32, on_gpus: bool) -> Option<Diagnostic>;
 
 /// Describes the job, its data and its starting weights.
 pub(super) fn job(
@@ -41,20 +41,25 @@ pub(super) fn job(
     )];
     lines.extend(code(prepared));
     if !prepared.is_resume {
-        lines.extend(prepared.setup.code.iter().flat_map(CodeFiles::notes));
+        let notes = prepared.setup.code.iter().flat_map(CodeFiles::notes);
+        lines.extend(notes.map(|note| note.render()));
         lines.extend(prepared.setup.packages_warning.clone());
     }
-    lines.extend(convoy_cli::streaming::announcement(spec));
+    if let Some((line, warning)) = convoy_cli::streaming::announcement(spec) {
+        lines.push(line);
+        lines.extend(warning.iter().map(Diagnostic::render));
+    }
     if let Some(workload) = workload {
         lines.push(format!("data: {} images", workload.describe_splits()));
-        lines.extend(workload.notes.clone());
+        lines.extend(workload.notes.iter().map(Diagnostic::render));
     }
     lines.extend(prepared.setup.weights_summary.clone());
     // Skip the advice for a resumed run, whose spec can't be changed.
     if !prepared.is_resume {
-        lines.extend(prepared.setup.spec_warning.clone());
+        lines.extend(prepared.setup.spec_warning.iter().map(Diagnostic::render));
         if let Some(workload) = workload {
-            lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
+            let warning = shard_warning(spec, workload, prepared.workers, on_gpus);
+            lines.extend(warning.iter().map(Diagnostic::render));
         }
     }
     if let Some(job) = &prepared.unfinished {

@@ -29,7 +29,7 @@ pub struct SpecFile {
     /// The absolute folder against which the paths are resolved.
     pub folder: PathBuf,
     /// A warning about the spec, for the description of the run.
-    pub warning: Option<String>,
+    pub warning: Option<Diagnostic>,
     /// The job to continue, if the spec is from its record in a bucket.
     pub stored: Option<StoredJob>,
 }
@@ -55,7 +55,7 @@ pub(super) struct RunSetup {
     /// Set if the job has a custom network.
     pub(super) network: Option<PinnedNetwork>,
     /// See [`SpecFile::warning`].
-    pub(super) spec_warning: Option<String>,
+    pub(super) spec_warning: Option<Diagnostic>,
     pub(super) packages_warning: Option<String>,
     /// From `--pause-after-epoch`.
     pub(super) pause_epoch: Option<u32>,

@@ -20,6 +20,8 @@ use super::run_result::RunResult;
 
 /// Precedes each warning; see `worker/python/convoy_worker/process/warning_log.py`.
 const MARKER: &str = "script warning: ";
+/// Precedes each of a warning's hints, on the same line.
+const HINT_MARKER: &str = "; hint: ";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits a read, so that a lost node does not delay the end of the run.
@@ -141,9 +143,35 @@ impl ScriptWarnings {
     fn show(&mut self, text: &str) {
         for (_, warning) in text.lines().filter_map(|line| line.split_once(MARKER)) {
             if self.shown.len() < MAX_WARNINGS && self.shown.insert(warning.to_owned()) {
-                let warning = Diagnostic::warning(Code::OTHER, printable(warning));
-                self.printer.print_line(&warning.render());
+                self.printer
+                    .print_line(&parse(&printable(warning)).render());
             }
         }
+    }
+}
+
+/// Reads `HEADLINE [CODE]; hint: HINT; hint: HINT`.
+fn parse(line: &str) -> Diagnostic {
+    let mut parts = line.split(HINT_MARKER);
+    let first = parts.next().unwrap_or_default();
+    let coded = first
+        .strip_suffix(']')
+        .and_then(|text| text.rsplit_once(" ["));
+    let (headline, code) = coded.unwrap_or((first, ""));
+    Diagnostic::warning(Code::parse(code), headline).hints(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_warning_keeps_its_code_and_hints() {
+        assert_eq!(
+            parse("x [0] changed [unsaved-state]; hint: save it; or not; hint: drop it"),
+            Diagnostic::warning(Code::UNSAVED_STATE, "x [0] changed")
+                .hints(["save it; or not", "drop it"])
+        );
+        assert_eq!(parse("text"), Diagnostic::warning(Code::OTHER, "text"));
     }
 }

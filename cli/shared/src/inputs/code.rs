@@ -37,7 +37,7 @@ pub(crate) fn copy_code(
     spec.resolve_paths(folder);
     let mut code = code_files(&spec)?;
     for note in code.notes() {
-        print_line(&note);
+        print_line(&note.render());
     }
     if let Some(file) = spec.packages_file() {
         print_line(&format!("packages: resolving {file:?}"));

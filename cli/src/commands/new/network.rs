@@ -120,10 +120,8 @@ impl NetworkTemplate {
                  images",
                 file.display()
             );
-            let error = Diagnostic::error(Code::INVALID_MODEL, headline);
-            return Err(error
-                .hint("export the model again with a square --size")
-                .into());
+            let hint = "export the model again with a square --size";
+            anyhow::bail!(Diagnostic::error(Code::INVALID_MODEL, headline).hint(hint));
         }
         let Preprocessing {
             resize,

@@ -66,7 +66,7 @@ fn inherited_code_warning(
     listed: &ListedJob,
     stored: &StoredJob,
     spec: &JobSpec,
-) -> Option<String> {
+) -> Option<Diagnostic> {
     let address = &stored.address;
     let mut folders = listed.folders().iter();
     let own = folders.find(|folder| listed.bucket.address_of(&folder.name) == *address)?;
@@ -81,9 +81,7 @@ fn inherited_code_warning(
         );
         let hint = "if you made changes between those two jobs, stop this run and use \
                     `convoy run SPEC --resume`";
-        Diagnostic::warning(Code::CHANGED_CODE, headline)
-            .hint(hint)
-            .render()
+        Diagnostic::warning(Code::CHANGED_CODE, headline).hint(hint)
     })
 }
 

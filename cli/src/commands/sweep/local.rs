@@ -50,7 +50,7 @@ pub(super) fn check_script(arguments: &SweepArguments, trial: &Trial) -> anyhow:
     spec.resolve_paths(&arguments.spec.folder()?);
     let report = script_check::check(&spec, arguments.python.as_deref(), arguments.gpus)?;
     let warning = arguments.spec.ranking_warning(&report.metrics);
-    warning.iter().for_each(convoy_output::eprint_line);
+    warning.iter().for_each(convoy_cli::failure::emit);
     if report.validation_samples > 0 {
         return Ok(());
     }

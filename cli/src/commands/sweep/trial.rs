@@ -9,6 +9,7 @@ use std::path::Path;
 use convoy_cli::inputs::code_files;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::{Workload, pin_network};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::{BestIs, JobSpec, WeightsSource};
 use convoy_status::{Evaluation, Job, JobState};
 
@@ -18,7 +19,7 @@ const DIGEST_DIGITS: usize = 8;
 
 pub(super) struct Trial {
     /// Warnings about the trial's data.
-    pub(super) notes: Vec<String>,
+    pub(super) notes: Vec<Diagnostic>,
     /// This trial's values for the `--over` keys.
     pub(super) settings: Vec<Setting>,
     /// Relative paths are not resolved.

@@ -158,7 +158,7 @@ fn credentials_are_named_and_only_convoyignore_includes_them() {
     project.write("site.pem", "-----BEGIN PRIVATE KEY-----");
     project.write(".gitignore", "!.*");
     assert_eq!(project.names(), "env/__init__.py train.py");
-    let notes = project.find().unwrap().notes().concat();
+    let notes = project.find().unwrap().notes()[0].to_string();
     assert!(
         notes.contains("secrets: \".aws\", \".bash_history\""),
         "{notes}"
@@ -214,7 +214,7 @@ fn secret_in_a_file_that_is_added_by_name_gets_a_warning() {
     let project = Project::with(&[]);
     project.write("train.toml", &format!("{SPEC}\nenv.HF_TOKEN = '{TOKEN}'"));
     project.write(".convoyignore", "*\n!train.py\n!train.toml");
-    let notes = project.find().unwrap().notes().concat();
+    let notes = project.find().unwrap().notes()[0].to_string();
     assert!(notes.contains(r#"is also in "train.toml""#), "{notes}");
 }
 
@@ -244,10 +244,10 @@ fn configurations_without_secrets_and_python_files_stay() {
     project.write("c.yaml", "global_batch: 8\ncheckpoints: a\nenv: b");
     project.write("d.json", r#"{"root": "/datasets/photographs", "env": "a"}"#);
     project.write("e.py", &format!("# {SPEC}\n[env]\nJOB_A = 'x'"));
-    assert_eq!(project.find().unwrap().notes(), [""; 0]);
+    assert_eq!(project.find().unwrap().notes(), []);
     project.write("train.py", &format!("login('{TOKEN}')"));
     assert_eq!(project.names(), "a.toml b.toml c.yaml d.json e.py train.py");
-    let warning = project.find().unwrap().notes().concat();
+    let warning = project.find().unwrap().notes()[0].to_string();
     assert!(warning.contains("is also in \"train.py\""), "{warning}");
     assert!(!warning.contains(TOKEN), "{warning}");
 }

@@ -2,10 +2,10 @@
 the data loader processes inherit them through `fork`.
 """
 
-from collections.abc import Iterator
 from typing import Any
 
-from convoy_worker.process.errors import list_names
+from convoy_worker.process.errors import Code, list_names
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Attributes, container_of
 
 # These types read a pipe or need threads, which don't survive a fork. They are listed by name to
@@ -22,14 +22,15 @@ UNSAFE_TYPES = frozenset(
 )
 
 
-def fork_warnings(datasets: Attributes) -> Iterator[str]:
-    """Yields a warning if the datasets hold such objects. Call this before any sample is read."""
+def warn_of_fork_hazards(datasets: Attributes, warn: Warn) -> None:
+    """Warns if the datasets hold such objects. Call this before any sample is read."""
     paths = [container_of(path) for path, value in datasets.walk() if is_unsafe(value)]
     if paths:
-        yield (
+        warn(
+            Code.SCRIPT_CONTRACT,
             f"{list_names(paths)} can't be shared by forked data loader processes, which may hang "
-            "or get each other's samples; create pools, subprocesses and video readers lazily in "
-            "__getitem__"
+            "or get each other's samples",
+            "create pools, subprocesses and video readers lazily in __getitem__",
         )
 
 

@@ -16,7 +16,6 @@ import random
 import re
 import time
 import types
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from convoy_worker.data.contents import changed_paths, contents_of
@@ -33,6 +32,7 @@ from convoy_worker.process.errors import (
     classify,
     list_names,
 )
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Snapshot
 
 # Comparisons may take this fraction of a loader's time, so cheap samples are compared more often. A
@@ -84,7 +84,7 @@ class SampleCheck:
         datasets: Datasets,
         modules: list[types.ModuleType],
         rules: Rules,
-        warn: Callable[[str], None],
+        warn: Warn,
     ) -> None:
         self.datasets = datasets
         self.search = Search(datasets, modules)
@@ -187,7 +187,7 @@ class SampleCheck:
         if self.rules.keeps_comparing and is_error:
             raise ScriptError(fault, hint=[*cures, OPT_OUT_CURE], code=Code.NONDETERMINISTIC)
         if not split.has_warned:
-            self.warn("; ".join([fault, *cures]))
+            self.warn(Code.NONDETERMINISTIC, fault, *cures)
         split.has_warned = True
         split.is_unreproducible = split.latest_differed
         split.latest_differed = True

@@ -33,12 +33,6 @@ CACHED_PASSES = 2
 # Comparing seeds is retried, because a seed taken from the clock may change during one comparison,
 # but is unlikely to during all.
 MAX_SEED_COMPARISONS = 3
-SINGLE_INDEXES_WARNING = (
-    "the sampler yields single indexes, not batches, so Convoy groups them into micro-batches "
-    "itself. This may separate samples that must share a batch, such as several images of each "
-    "class for a triplet loss. To keep them together, use BatchSampler(sampler, SIZE, "
-    "drop_last=True)"
-)
 
 # The dataset keys (usually indexes) of one data shard.
 Keys = Sequence[Any]
@@ -175,7 +169,7 @@ class Sampler:
             raise ScriptError(
                 f"{problem}, so the job would never reach the remaining samples", hint=cure
             )
-        self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
+        self.script.warn(Code.CHANGED_TRAINING, problem, f"if that is not intended, {cure}")
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
         """Whether the batches cover the dataset, apart from a remainder too small for a step."""
@@ -211,9 +205,10 @@ class Sampler:
                 code=Code.BATCH_SIZE,
             )
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
-            self.script.warnings.append(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 "the length of the sampler varies: each epoch is truncated or padded with repeats "
-                "to match the first"
+                "to match the first",
             )
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
@@ -237,10 +232,12 @@ class Sampler:
             return whole
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
-            self.script.warnings.append(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 "the sampler gives ranks 0 and 1 the same samples, since it has the same seed on "
-                "all ranks. To draw independently, seed its generator with random.getrandbits(31) "
-                "+ get_rank()"
+                "all ranks",
+                "to draw independently, seed its generator with random.getrandbits(31) + "
+                "get_rank()",
             )
         # Interleave the ranks' lists, so that each step has one batch of each rank.
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
@@ -301,14 +298,22 @@ class Sampler:
         if size is None:
             # Assume that the order suits the batch size that the script states elsewhere.
             if stated_loader_batch(self.script) != self.shard_size:
-                self.script.warnings.append(SINGLE_INDEXES_WARNING)
+                self.script.warn(
+                    Code.CHANGED_TRAINING,
+                    "the sampler yields single indexes, not batches, so Convoy groups them into "
+                    "micro-batches itself. This may separate samples that must share a batch, "
+                    "such as several images of each class for a triplet loss",
+                    "to keep them together, use BatchSampler(sampler, SIZE, drop_last=True)",
+                )
             return
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
-            self.script.warnings.append(
-                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data"
-                f" shard has {self.shard_size} samples. If the sampler's batch size is per rank, "
-                f"set training.global_batch = {size * self.data_shards}"
+            self.script.warn(
+                Code.BATCH_SIZE,
+                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a "
+                f"data shard has {self.shard_size} samples",
+                "if the sampler's batch size is per rank, set training.global_batch = "
+                f"{size * self.data_shards}",
             )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:

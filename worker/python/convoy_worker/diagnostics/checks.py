@@ -222,17 +222,17 @@ class Checks(ABC):
         the attributes that differed between the probes. In "fast" mode, differing probes without
         suspects are accepted silently. `when` continues the message "the samples differ ...".
         """
-        warnings = self.replica.script.warnings
         if all_equal(probes):
             if names := self.not_yet_named(suspects):
-                warnings.append(
-                    f"{names} will differ between workers. This is fine for a cache or a log, but "
-                    "training results must not depend on it"
+                self.replica.script.warn(
+                    Code.UNSAVED_STATE,
+                    f"{names} will differ between workers",
+                    "this is fine for a cache or a log, but training results must not depend on it",
                 )
         elif self.replica.is_bitwise:
             raise self.fault(when, probes, suspects)
         elif suspects:
-            warnings.append(str(self.fault(when, probes, suspects)))
+            self.replica.warning_log.add(self.fault(when, probes, suspects))
 
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
         """Builds the error for differing probes, blaming either the dataset or the model. Probes
@@ -280,8 +280,11 @@ class Checks(ABC):
     def new_warnings(self) -> list[str]:
         """Returns the warnings that the worker has not logged yet."""
         if names := self.not_yet_named(self.drift()):
-            self.replica.script.warnings.append(f"{names} changed, but is not saved in checkpoints")
-        self.replica.script.warnings.extend(self.replica.sources.pins.new_warnings())
+            self.replica.script.warn(
+                Code.UNSAVED_STATE, f"{names} changed, but is not saved in checkpoints"
+            )
+        for headline, hints in self.replica.sources.pins.new_warnings():
+            self.replica.script.warn(Code.CHANGED_CODE, headline, *hints)
         return self.replica.warning_log.new_lines()
 
     def not_yet_named(self, paths: Iterable[str]) -> str:

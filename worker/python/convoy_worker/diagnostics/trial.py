@@ -187,7 +187,7 @@ class Trial:
         )
 
     def report(self) -> tuple[str, list[str], list[str]]:
-        """The script's parameters as JSON, notes and warnings."""
+        """The script's parameters as JSON, its notes, and each of its warnings as JSON."""
         script = self.replica.script
         if generators := self.replica.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(generators)} for each batch")
@@ -198,17 +198,19 @@ class Trial:
                 "that contains them"
             )
         if self.is_validation_random():
-            script.warnings.append(
-                "validation batches are augmented at random: check their transforms, and "
-                f"{script.terms.random_collate_cure}"
+            script.warn(
+                Code.NONDETERMINISTIC,
+                "validation batches are augmented at random",
+                f"check their transforms, and {script.terms.random_collate_cure}",
             )
         if extra := self.replica.extra_state_names():
-            script.warnings.append(
-                f"`convoy fetch` leaves out {list_names(extra)}; return a tensor from "
-                "get_extra_state(), or load with strict=False"
+            script.warn(
+                Code.UNSAVED_STATE,
+                f"`convoy fetch` leaves out {list_names(extra)}",
+                "return a tensor from get_extra_state(), or load with strict=False",
             )
         return (
             json.dumps(script.defaults),
             list(dict.fromkeys(script.notes)),
-            self.replica.warning_log.by_importance(),
+            self.replica.warning_log.diagnostics(),
         )

@@ -15,6 +15,7 @@ from convoy_worker.distributed import gradient_average, sync_batch_norm
 from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.distributed.process_group import outside_graphs, refuse
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import Code
 from convoy_worker.process.job_code import calling_line
 
 # Options that are ignored without a warning. They change only the speed or the memory use of
@@ -134,8 +135,9 @@ def warn_of_ignored_options(arguments: tuple[Any, ...], options: dict[str, Any])
         ignored.append("positional arguments after broadcast_buffers")
     if ignored:
         Rank.world.warn(
+            Code.CHANGED_TRAINING,
             f"{calling_line(Rank.world.script)}: results may differ from torchrun's, because "
-            f"Convoy's DistributedDataParallel ignores {', '.join(ignored)}"
+            f"Convoy's DistributedDataParallel ignores {', '.join(ignored)}",
         )
 
 

@@ -262,8 +262,10 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
             # this just to decide whether to log.
             if ":" in line:
                 Rank.world.warn(
+                    Code.CHANGED_TRAINING,
                     f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
-                    "datasets; call get_rank() in setup(), sampler() or a step"
+                    "datasets",
+                    "call get_rank() in setup(), sampler() or a step",
                 )
         return torch_get_rank(group)
 
@@ -287,8 +289,10 @@ def warn_of_global_ranks(modules: list[types.ModuleType]) -> None:
         for name, value in vars(module).items():
             if RANK_NAME.fullmatch(name) and type(value) is int and value == 0:
                 Rank.world.warn(
+                    Code.CHANGED_TRAINING,
                     f"{module.__name__}.{name} is 0 for all ranks, since they share the script's "
-                    "globals; call get_rank() wherever the rank matters"
+                    "globals",
+                    "call get_rank() wherever the rank matters",
                 )
 
 

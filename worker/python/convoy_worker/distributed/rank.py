@@ -8,7 +8,7 @@ run several of them.
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -21,6 +21,7 @@ from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank_globals import RankGlobals
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.bucket_sums import BucketSums
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class World:
     device: torch.device
     is_bitwise: bool
     script: Path
-    warn: Callable[[str], None]
+    warn: Warn
     # The gradient buffers: one for each `GradientAverage` that a rank creates, in order of
     # creation.
     sums: list[BucketSums] = field(default_factory=list)

@@ -10,6 +10,7 @@ from typing import Any
 from torch import nn
 from torch.utils import data
 
+from convoy_worker.process.errors import Code
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
@@ -42,9 +43,11 @@ class Recipe:
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
             spec_state = "does not set this key" if given is None else f"has {json.dumps(given)}"
-            self.script.warn_of_change(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec "
-                f"{spec_state}. The spec takes precedence, so change it to match the Trainer"
+                f"{spec_state}. The spec takes precedence",
+                "change it to match the Trainer",
             )
 
     def declare_optional(self, key: str, value: object | None) -> None:
@@ -55,9 +58,11 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warn_of_change(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not "
-                "use; remove the key to match it"
+                "use",
+                "remove the key to match it",
             )
 
     def declare_drop_last(self, drops_last: bool, size: int | None) -> None:
@@ -96,18 +101,22 @@ class Recipe:
             isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules()
         )
         if has_batch_norm and accumulation > 1:
-            self.script.warn_of_change(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 f"BatchNorm's running statistics are updated once per step, not {accumulation} "
-                "times as in the Trainer; in a short job, raise its momentum"
+                "times as in the Trainer",
+                "in a short job, raise its momentum",
             )
         if shard_size != size:
             effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
-            self.script.warn_of_change(
-                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}. "
-                f"This {effect} a loss that compares samples or sums over them. To match the "
-                f"Trainer, set training.data_shards = {batches_per_step} with a global batch of "
-                f"{size * batches_per_step}. Or set training.global_batch = {size * shards}, which "
-                "is like running the Trainer on more devices"
+            self.script.warn(
+                Code.CHANGED_TRAINING,
+                f"the model gets {shard_size:g} samples at a time instead of the Trainer's "
+                f"{size}. This {effect} a loss that compares samples or sums over them",
+                f"to match the Trainer, set training.data_shards = {batches_per_step} with a "
+                f"global batch of {size * batches_per_step}",
+                f"or set training.global_batch = {size * shards}, which is like running the "
+                "Trainer on more devices",
             )
 
     def shard_size(self) -> float:
@@ -115,10 +124,11 @@ class Recipe:
 
     def check_validation_batch(self, size: int | None) -> None:
         if size and size < self.shard_size():
-            self.script.warn_once(
+            self.script.warn(
+                Code.BATCH_SIZE,
                 f"validation batches have up to {self.shard_size():g} samples instead of the "
-                f"Trainer's {size}, because Convoy uses the size of a data shard; check that no "
-                "metric depends on batch size or padding"
+                f"Trainer's {size}, because Convoy uses the size of a data shard",
+                "check that no metric depends on batch size or padding",
             )
 
     def declare_length(

@@ -9,13 +9,14 @@ During training, `compare_with_mean` catches buffers that only begin to differ l
 `check_start_values` warns of the values from which the mean can't be computed well.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import torch
 from torch import nn
 
 from convoy_worker.loss.buffers import FRACTION_BITS, Buffers, find_buffer
-from convoy_worker.process.errors import list_names
+from convoy_worker.process.errors import Code, list_names
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Snapshot
 from convoy_worker.tensors.packing import digest
 
@@ -32,7 +33,7 @@ MAX_SHRINK_FACTOR = TOLERANCE * 2**FRACTION_BITS
 
 
 class BufferCheck:
-    def __init__(self, buffers: Buffers, data_shards: int, warn: Callable[[str], None]) -> None:
+    def __init__(self, buffers: Buffers, data_shards: int, warn: Warn) -> None:
         self.buffers = buffers
         self.warn = warn
         slots = [slot for group in buffers.groups for slot in group.slots.items()]
@@ -54,10 +55,11 @@ class BufferCheck:
             for (name, slot), start, own in views:
                 if not is_statistic(*slot) and has_inexact_mean(start.double(), own.double()):
                     self.warn(
-                        f"the buffer model.{name} starts with huge or non-finite values, so Convoy "
-                        "can't compute the mean of the data shards' new values precisely. Start it "
-                        "nearer to those values, or set python.ranks = true, which gives each "
-                        "shard its own buffers"
+                        Code.CHANGED_TRAINING,
+                        f"the buffer model.{name} starts with huge or non-finite values, so "
+                        "Convoy can't compute the mean of the data shards' new values precisely",
+                        "start it nearer to those values, or set python.ranks = true, which gives "
+                        "each shard its own buffers",
                     )
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
@@ -86,10 +88,11 @@ class BufferCheck:
                 new.append(f"model.{name}")
         if new:
             self.warn(
+                Code.CHANGED_TRAINING,
                 f"data shards write different values to the buffer {list_names(new)}, and Convoy "
                 "averages them after each step. That suits a running average, but corrupts a "
-                "queue or a memory bank. For those, set python.ranks = true, which gives each "
-                "shard its own buffers"
+                "queue or a memory bank",
+                "for those, set python.ranks = true, which gives each shard its own buffers",
             )
 
 

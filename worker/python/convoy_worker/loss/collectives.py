@@ -18,8 +18,10 @@ from typing import Any
 import torch
 
 from convoy_worker import patches
+from convoy_worker.process.errors import Code
 from convoy_worker.process.job_code import is_job_code
 from convoy_worker.process.needed_keys import need
+from convoy_worker.process.warning_log import Warn
 
 WORLD_SIZE = "get_world_size"
 MAX_WARNINGS = 10
@@ -35,7 +37,7 @@ def join_world_of_one() -> None:
 
 
 class CollectiveCheck:
-    def __init__(self, script: Path, data_shards: int, warn: Callable[[str], None]) -> None:
+    def __init__(self, script: Path, data_shards: int, warn: Warn) -> None:
         """Wraps the collectives. Call before importing the script, which may import them."""
         self.script = script
         self.data_shards = data_shards
@@ -106,13 +108,14 @@ class CollectiveCheck:
             # Makes `convoy new` write this setting into the job spec that it generates.
             need("python.ranks", True)
             self.warned.add(warning)
-            self.warn(warning)
+            hint = "if the result needs the whole batch, set python.ranks = true"
+            self.warn(Code.CHANGED_TRAINING, warning, hint)
 
     def describe(self, name: str, caller: str) -> str:
         effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"
         return (
             f"{name}() in {caller} {effect} only one of the {self.data_shards} data shards, not the"
-            " whole batch. If the result needs the whole batch, set python.ranks = true"
+            " whole batch"
         )
 
 

@@ -70,7 +70,7 @@ class LossReplica(Replica):
         """Returns the tensors that a step all-reduces: gradient buckets, then buffer changes."""
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
-        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn_once)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
         self.state = State(
             plain,
@@ -141,7 +141,7 @@ class LossReplica(Replica):
         ):
             returned = self.script.call("loss", self.model, batch, self.progress(step))
         loss, values = split_result(returned)
-        self.latest_values = ShardValues(values, self.warning_log.warn_once)
+        self.latest_values = ShardValues(values, self.warning_log.warn)
         mean, self.latest_results = average_loss(loss, samples)
         return mean
 

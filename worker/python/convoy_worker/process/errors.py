@@ -66,9 +66,13 @@ class Code(enum.Enum):
 
     BATCH_SIZE = "batch-size"
     CHANGED_CODE = "changed-code"
+    CHANGED_TRAINING = "changed-training"
+    FILE_ACCESS = "file-access"
+    IGNORED_CODE = "ignored-code"
     INTERNAL_ERROR = "internal-error"
     INVALID_DATA = "invalid-data"
     INVALID_USAGE = "invalid-usage"
+    INVALID_VALUE = "invalid-value"
     MACHINE_RESOURCES = "machine-resources"
     MISSING_MODULE = "missing-module"
     MISSING_PROGRAM = "missing-program"
@@ -121,7 +125,10 @@ KNOWN_ERRORS = {
 }
 NO_GPU_NOTE = Note(
     "the script uses a GPU, but this worker has none",
-    ['remove .cuda() and "cuda" from the script, or use them only if torch.cuda.is_available()'],
+    [
+        'remove .cuda() and "cuda" from the script, or use them only if torch.cuda.is_available()',
+        "to train on GPUs, pass --gpus to `convoy run`",
+    ],
 )
 
 
@@ -156,11 +163,12 @@ class ConvoyError(Exception):
         first_line = "; ".join([": ".join([self.headline, *self.causes]), *self.hints])
         return "\n".join(filter(None, [first_line, *self.place.context, self.place.trace]))
 
-    def diagnostic_json(self) -> str:
+    def diagnostic_json(self, *, is_warning: bool = False) -> str:
         """Rust's `Diagnostic`."""
         place = {name: value for name, value in vars(self.place).items() if value}
+        severity = "bug" if self.code is Code.INTERNAL_ERROR else "error"
         diagnostic = {
-            "severity": "bug" if self.code is Code.INTERNAL_ERROR else "error",
+            "severity": "warning" if is_warning else severity,
             "code": self.code.value,
             "headline": self.headline,
             "causes": self.causes,

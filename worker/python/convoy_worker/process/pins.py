@@ -168,8 +168,8 @@ class Pins:
         entries = ENTRY.iter_unpack(self.table[HEADER.size : entries_end])
         return zip(self.files, (state for *_, state in entries), strict=True)
 
-    def new_warnings(self) -> Iterator[str]:
-        """Yields one warning for each changed file that the script uses or may have seen."""
+    def new_warnings(self) -> Iterator[tuple[str, list[str]]]:
+        """Yields a headline and hints for each changed file that the script may have seen."""
         # A program that has not loaded the library reads the originals, and sets no flags.
         has_unredirected_programs = HEADER.unpack_from(self.table)[UNREDIRECTED_FIELD] > 0
         # The dynamic linker bypasses the redirection, so find loaded libraries in the memory map.
@@ -181,11 +181,10 @@ class Pins:
         for file, state in self.states():
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
+            hint = None
             if state & EXPOSED and state & WRITTEN:
-                reason = (
-                    "the script sees the change because it opens the file for writing; open it "
-                    "read-only, or list it in .convoyignore if it is an output"
-                )
+                reason = "the script sees the change because it opens the file for writing"
+                hint = "open it read-only, or list it in .convoyignore if it is an output"
             elif state & EXPOSED or file.original[1:] in libraries:
                 reason = (
                     "the job may use the changed version, because programs and libraries are always"
@@ -197,21 +196,24 @@ class Pins:
                     "is linked statically or runs without LD_PRELOAD"
                 )
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
-                reason = (
-                    "the job keeps reading the original version; to let a job see edits to a file, "
-                    "list it in .convoyignore before the job starts"
+                reason = "the job keeps reading the original version"
+                hint = (
+                    "to let a job see edits to a file, list it in .convoyignore before the job "
+                    "starts"
                 )
             else:
                 continue
             if self.has_changed(file):
                 self.named.add(file.name)
                 if len(self.named) <= MAX_NAMED_FILES:
-                    yield f"{file.name} has changed since the job was created, and {reason}"
+                    headline = f"{file.name} has changed since the job was created, and {reason}"
+                    yield headline, [hint] if hint else []
                 elif len(self.named) == MAX_NAMED_FILES + 1:
-                    yield (
+                    headline = (
                         "more of the job's files have been changed or deleted since it started, "
                         f"such as {file.name}"
                     )
+                    yield headline, []
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
             yield (

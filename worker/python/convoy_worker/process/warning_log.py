@@ -3,50 +3,52 @@
 """
 
 import os
+from typing import Protocol
 
-# `convoy run` shows the log lines that contain this marker; see
-# `cli/launch/src/run/script_warnings.rs`.
+from convoy_worker.process.errors import Code, ConvoyError
+
+# `convoy run` shows the log lines that contain this marker, and finds their code and their hints;
+# see `cli/launch/src/run/script_warnings.rs`.
 MARKER = "script warning: "
+HINT_MARKER = "; hint: "
+
+
+class Warn(Protocol):
+    """The type of `WarningLog.warn`."""
+
+    def __call__(self, code: Code, headline: str, *hints: str) -> None: ...
 
 
 class WarningLog:
     def __init__(self) -> None:
-        self.warnings: list[str] = []
-        # Those warnings that say that Convoy trains differently from the script on its own.
-        self.changes: set[str] = set()
-        # The warnings that `new_lines` has returned.
-        self.logged: set[str] = set()
+        # By log line. Each step and each rank may raise the same warning, but it is kept once.
+        self.warnings: dict[str, ConvoyError] = {}
+        # The number of warnings that `new_lines` has returned.
+        self.logged = 0
         self.worker_pid = os.getpid()
 
-    def warn(self, warning: str) -> None:
-        """Records a warning. A forked loader prints it instead, since its list is a mere copy."""
-        if os.getpid() == self.worker_pid:
-            self.warnings.append(warning)
-        else:
-            os.write(2, f"{log_line(warning)}\n".encode(errors="replace"))
+    def warn(self, code: Code, headline: str, *hints: str) -> None:
+        self.add(ConvoyError(headline, hint=hints, code=code))
 
-    def warn_once(self, warning: str) -> None:
-        """Like `warn`, but skips duplicates. Use this for warnings that every step may raise."""
-        if warning not in self.warnings:
-            self.warn(warning)
+    def add(self, problem: ConvoyError) -> None:
+        """Records `problem` as a warning. A forked loader prints it, since its log is a copy."""
+        line = log_line(problem)
+        if line not in self.warnings and os.getpid() != self.worker_pid:
+            os.write(2, f"{line}\n".encode(errors="replace"))
+        self.warnings.setdefault(line, problem)
 
-    def warn_of_change(self, warning: str) -> None:
-        """Like `warn_once`, for something that changes the training, such as an ignored hook."""
-        self.changes.add(warning)
-        self.warn_once(warning)
-
-    def by_importance(self) -> list[str]:
-        """Each warning once, with those about changed training first."""
-        # A script with ranks raises the same warnings for each rank.
-        distinct = dict.fromkeys(self.warnings)
-        return sorted(distinct, key=lambda warning: warning not in self.changes)
+    def diagnostics(self) -> list[str]:
+        """Each warning as the JSON of Rust's `Diagnostic`."""
+        return [problem.diagnostic_json(is_warning=True) for problem in self.warnings.values()]
 
     def new_lines(self) -> list[str]:
         """Returns the log lines that the worker has not written yet."""
-        new = [warning for warning in self.by_importance() if warning not in self.logged]
-        self.logged.update(new)
-        return [log_line(warning) for warning in new]
+        new = list(self.warnings)[self.logged :]
+        self.logged += len(new)
+        return new
 
 
-def log_line(warning: str) -> str:
-    return MARKER + warning.replace("\n", ". ")
+def log_line(problem: ConvoyError) -> str:
+    summary = ": ".join([problem.headline, *problem.causes])
+    line = HINT_MARKER.join([f"{summary} [{problem.code.value}]", *problem.hints])
+    return MARKER + line.replace("\n", ". ")

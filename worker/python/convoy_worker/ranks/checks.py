@@ -192,11 +192,12 @@ class RankChecks(Checks):
         if max_ranks:
             self.ranks.capacity = max_ranks
             workers = (self.replica.data_shards + max_ranks - 1) // max_ranks
-            script.warnings.append(
+            script.warn(
+                Code.MACHINE_RESOURCES,
                 f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} "
-                f"ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. Run the job with {workers} or "
-                "more workers. If failures leave fewer than that, the job waits for a replacement "
-                "or a spare"
+                f"ranks, at {plan.rank_bytes / 1e6:,.0f} MB each",
+                f"run the job with {workers} or more workers. If failures leave fewer than that, "
+                "the job waits for a replacement or a spare",
             )
         return max_ranks
 
@@ -281,7 +282,7 @@ class RankChecks(Checks):
         if replica.is_bitwise:
             raise error
         if names:
-            replica.script.warnings.append(str(error))
+            replica.warning_log.add(error)
 
     def require_equal_weights(self, ranks: list[LocalRank]) -> None:
         digests = [self.shared_digests(local) for local in ranks]

@@ -2,19 +2,19 @@
 communicate then, because they have different numbers of validation batches.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 from convoy_worker.distributed.lockstep import Lockstep, Task
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import Call, Rank
 from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.warning_log import Warn
 
 
-def run_alone(task: Task, warn_once: Callable[[str], None]) -> Any:
+def run_alone(task: Task, warn: Warn) -> Any:
     """Returns the result of the task, and warns about any collectives in it."""
     try:
-        (result,) = EvaluationLockstep(task, warn_once).run()
+        (result,) = EvaluationLockstep(task, warn).run()
     except MissingRank as error:
         raise ScriptError(str(error), code=Code.UNSUPPORTED_FEATURE) from None
     return result
@@ -26,15 +26,16 @@ class EvaluationLockstep(Lockstep):
     that needs a particular other rank raises `MissingRank`.
     """
 
-    def __init__(self, task: Task, warn_once: Callable[[str], None]) -> None:
+    def __init__(self, task: Task, warn: Warn) -> None:
         super().__init__([task], Peers([task.rank.index], Rank.world.device))
-        self.warn_once = warn_once
+        self.warn = warn
 
     def send(self, call: Call) -> Any:
         if call.is_from_script and Rank.world.size > 1:
-            self.warn_once(
-                f"in an evaluation, the collective in {call.line} does not communicate: it acts as "
-                "if all ranks had this rank's batch. Convoy merges the results of evaluate() "
-                "across ranks itself"
+            self.warn(
+                Code.IGNORED_CODE,
+                f"in an evaluation, the collective in {call.line} does not communicate: it acts "
+                "as if all ranks had this rank's batch. Convoy merges the results of evaluate() "
+                "across ranks itself",
             )
         return super().send(call)

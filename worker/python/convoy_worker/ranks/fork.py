@@ -3,18 +3,19 @@ for a script that defines `setup()` and `step()`. The fork takes the parent's op
 keeps its own hyperparameters and learning-rate schedules.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 from torch.optim.lr_scheduler import LRScheduler
 
+from convoy_worker.process.errors import Code
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.ranks.state import RankState
 from convoy_worker.state.optimization import with_own_settings
 from convoy_worker.state.schedules import follows_metric, is_timm_scheduler
 
 
 def load_with_own_schedules(
-    state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]
+    state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Warn
 ) -> None:
     """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
     schedulers is then stepped as many times as the parent's was. `stored` holds the `state_dict` of
@@ -44,8 +45,9 @@ def load_with_own_schedules(
         elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):
             scheduler.load_state_dict(stored[path])
             warn(
-                f"the scheduler {path!r} keeps the state and the settings that it had in the parent"
-                " job; only an LRScheduler can take new settings in a fork"
+                Code.IGNORED_CODE,
+                f"the scheduler {path!r} keeps the state and the settings that it had in the "
+                "parent job; only an LRScheduler can take new settings in a fork",
             )
 
 

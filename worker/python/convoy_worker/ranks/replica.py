@@ -33,7 +33,7 @@ from convoy_worker.distributed.lockstep import Lockstep, Task
 from convoy_worker.distributed.peers import GroupPeers, MissingRank, Peers
 from convoy_worker.distributed.process_group import join_world, warn_of_global_ranks
 from convoy_worker.distributed.rank import Rank, World
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.heap import Heap
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.ranks.evaluation import run_alone
@@ -52,10 +52,6 @@ from convoy_worker.training.replica import AUTOCAST_TYPES, Replica
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
 LARGE_JSON_BYTES = 1 << 18
-LARGE_JSON_WARNING = (
-    "the state has long lists or arrays, and saving them after every step slows training; keep "
-    "running sums or a single tensor instead"
-)
 PENDING_NOTE = (
     "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after "
     "each step. It is faster to accumulate within one step, or to call zero_grad() if they are not "
@@ -212,7 +208,12 @@ class RankReplica(Replica):
             work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works
         }
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
-            self.warning_log.warn_once(LARGE_JSON_WARNING)
+            self.warning_log.warn(
+                Code.MACHINE_RESOURCES,
+                "the state has long lists or arrays, and saving them after every step slows "
+                "training",
+                "keep running sums or a single tensor instead",
+            )
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
         # In "fast" mode, a shadow's private part may differ from that of the real rank 0, which
         # the snapshot gets. The shadow then stays invalid, and is restored before the next step.
@@ -316,7 +317,7 @@ class RankReplica(Replica):
             autocast = contextlib.nullcontext()
         with autocast:
             returned = self.script.call("step", work.local.state.root, work.batch, progress)
-        return parse_result(returned, work.samples, self.warning_log.warn_once)
+        return parse_result(returned, work.samples, self.warning_log.warn)
 
     def before_update(self, optimizer: Any, *_: Any) -> None:
         """A hook before every optimizer's `step()`."""
@@ -324,9 +325,10 @@ class RankReplica(Replica):
         rank.note_learning_rate(optimizer)
         if rank.is_in_step and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
-            cure = "if it is used across steps, add it to the dict that setup() returns"
-            self.warning_log.warn_once(
-                f"the {type(optimizer).__name__} in {line} is not saved in checkpoints; {cure}"
+            self.warning_log.warn(
+                Code.UNSAVED_STATE,
+                f"the {type(optimizer).__name__} in {line} is not saved in checkpoints",
+                "if it is used across steps, add it to the dict that setup() returns",
             )
 
     def end_step(self, local: LocalRank) -> None:
@@ -366,7 +368,7 @@ class RankReplica(Replica):
             module.eval()
         local.seeder.seed(*seed)
         work = functools.partial(function, self.script.select_evaluated(local.state.root))
-        results = run_alone(Task(local.rank, local.seeder, work), self.warning_log.warn_once)
+        results = run_alone(Task(local.rank, local.seeder, work), self.warning_log.warn)
         # Call `train` instead of setting the flag, because a module may override `train` and
         # `eval`.
         for module, mode in modes:

@@ -83,7 +83,7 @@ class Shorthand:
                 replica.script.call("loss", state["model"], batch, progress)
             )
             loss, results = average_loss(returned, samples)
-        logged = ShardValues(values, replica.warning_log.warn_once)
+        logged = ShardValues(values, replica.warning_log.warn)
         # Make the next backward pass average the gradients, as DDP's forward pass would.
         average.arm()
         # Begin the pass now, so that the rank joins the reduction even if its loss reaches no

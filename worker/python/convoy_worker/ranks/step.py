@@ -1,6 +1,6 @@
 """What goes into a step of a script with `python.ranks`, and what comes out of it."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from numbers import Real
 from typing import Any, NamedTuple
@@ -10,6 +10,7 @@ from torch import Tensor
 
 from convoy_worker.data.samples import SampleResults
 from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.training.logged_values import ShardValues
 from convoy_worker.training.progress import Progress
@@ -53,7 +54,7 @@ class StepResult(NamedTuple):
     logged: ShardValues
 
 
-def parse_result(returned: Any, samples: int, warn: Callable[[str], None]) -> StepResult:
+def parse_result(returned: Any, samples: int, warn: Warn) -> StepResult:
     """If `step()` returns a dict, the loss is its entry "loss", or else its first entry."""
     entries = returned if isinstance(returned, Mapping) else {"loss": returned}
     first_entry = next(iter(entries.values()), None)

@@ -7,11 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-UNREAD_WARNING = (
-    "the script has not read its command line, so python.arguments has no effect. Parse the "
-    'arguments outside `if __name__ == "__main__":`, because Convoy skips that block unless '
-    "python.main = true"
-)
+from convoy_worker.process.errors import Code
+from convoy_worker.process.warning_log import Warn
+
 HYDRA_FOLDER = "hydra.run.dir="
 
 
@@ -57,6 +55,12 @@ class CommandLine(list[str]):
         """Pickles as a plain list, since a spawned process gets `sys.argv` but not this class."""
         return list, (self.copy(),)
 
-    def warnings(self) -> list[str]:
+    def warn_if_unread(self, warn: Warn) -> None:
         """Call once the script has built its data and its model."""
-        return [UNREAD_WARNING] if len(self) > 1 and not self.is_read else []
+        if len(self) > 1 and not self.is_read:
+            warn(
+                Code.CHANGED_TRAINING,
+                "the script has not read its command line, so python.arguments has no effect",
+                'parse the arguments outside `if __name__ == "__main__":`, because Convoy skips '
+                "that block unless python.main = true",
+            )

@@ -75,9 +75,7 @@ class Script:
         self.defaults: dict[str, Any] = {}
         # Remarks for the report of `convoy new` and `convoy validate`. Workers log only warnings.
         self.notes: list[str] = []
-        self.warnings = warning_log.warnings
-        self.warn_once = warning_log.warn_once
-        self.warn_of_change = warning_log.warn_of_change
+        self.warn = warning_log.warn
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
         # Set by an adapter that has found a DataLoader for training.
@@ -148,9 +146,10 @@ class Script:
             need("python.main", True)
             raise trains_at_import(self.path, "or set python.main = true")
         if self.trainer_call:
-            self.warnings.append(
-                f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none of "
-                "the code after that call"
+            self.warn(
+                Code.IGNORED_CODE,
+                f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none "
+                "of the code after that call",
             )
         elif self.is_main:
             raise ScriptError(
@@ -172,11 +171,12 @@ class Script:
         files = [Path(str(module.__file__)) for module in self.modules()]
         return starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
 
-    def warn_of(self, problem: str, subjects: list[str], changes_training: bool = True) -> None:
+    def warn_of(
+        self, problem: str, subjects: list[str], *hints: str, code: Code = Code.CHANGED_TRAINING
+    ) -> None:
         """Warns once that these subjects have this problem, unless there are none."""
         if subjects:
-            warn = self.warn_of_change if changes_training else self.warn_once
-            warn(f"{problem}: {', '.join(subjects)}")
+            self.warn(code, f"{problem}: {', '.join(subjects)}", *hints)
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -189,8 +189,10 @@ class Script:
         """
         if "report" not in self.contract and self.defines_report():
             need("python.report", True)
-            self.warnings.append(
-                "Convoy does not call report(); to enable it, set python.report = true"
+            self.warn(
+                Code.IGNORED_CODE,
+                "Convoy does not call report()",
+                "to enable it, set python.report = true",
             )
         if self.is_main:
             return
@@ -202,8 +204,10 @@ class Script:
             need("python.form", "step")
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
-            self.warn_of_change(
-                "Convoy does not call sampler(); to enable it, set python.sampler = true"
+            self.warn(
+                Code.CHANGED_TRAINING,
+                "Convoy does not call sampler()",
+                "to enable it, set python.sampler = true",
             )
 
     def defines_report(self) -> bool:
@@ -324,7 +328,11 @@ class Script:
                 and inspect.isfunction(value)
                 and value.__module__ == self.module.__name__
             ):
-                self.warn_of_change(f"Convoy does not call {name}(); did you mean {similar[0]}()?")
+                self.warn(
+                    Code.CHANGED_TRAINING,
+                    f"Convoy does not call {name}()",
+                    f"did you mean {similar[0]}()?",
+                )
 
     def check_parameters(self) -> None:
         for name in self.parameters:

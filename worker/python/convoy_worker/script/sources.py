@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 from convoy_worker import patches
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.pins import USED, Pins
+from convoy_worker.process.warning_log import Warn
 
 # These limits must match `common/src/script.rs`.
 MAX_FILES = 128
@@ -61,7 +62,7 @@ class Entry(NamedTuple):
 
 
 class Sources:
-    def __init__(self, warn: Callable[[str], None]) -> None:
+    def __init__(self, warn: Warn) -> None:
         """Watches all imports from now on."""
         self.pins = Pins()
         self.warn = warn
@@ -107,8 +108,10 @@ class Sources:
         if digest is None and package not in self.late_packages:
             self.late_packages.add(package)
             self.warn(
-                f"Convoy can't detect edits to {module.path}, because it is outside the job's code "
-                "snapshot and is imported after startup; import it at the top of the script"
+                Code.CHANGED_CODE,
+                f"Convoy can't detect edits to {module.path}, because it is outside the job's "
+                "code snapshot and is imported after startup",
+                "import it at the top of the script",
             )
         if digest not in (None, digest_of(source)):
             error = ScriptError(
@@ -118,7 +121,7 @@ class Sources:
                 code=Code.CHANGED_CODE,
             )
             # Also warn, because the script may catch the error.
-            self.warn(str(error))
+            self.warn(error.code, error.headline, *error.hints)
             raise error
 
     def add(self, module: Module, source: bytes) -> None:

@@ -63,9 +63,10 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     if follows_metric(scheduler):
         return plateau_schedule(options, script)
     if options.get("monitor"):
-        script.warnings.append(
-            f'"monitor" has no effect on {name}, because only ReduceLROnPlateau is given a metric;'
-            " derive the scheduler from that class, or remove the key"
+        script.warn(
+            Code.IGNORED_CODE,
+            f'"monitor" has no effect on {name}, because only ReduceLROnPlateau is given a metric',
+            "derive the scheduler from that class, or remove the key",
         )
     # timm's schedulers say whether they count epochs. An explicit "interval" overrides that.
     if getattr(scheduler, "t_in_epochs", False):
@@ -74,10 +75,11 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     if "interval" not in options and (
         isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2
     ):
-        script.warnings.append(
-            f'{name} advances after each step. If it counts epochs, return {{"scheduler": '
-            'scheduler, "interval": "epoch"}; otherwise set "interval": "step" to silence this '
-            "warning"
+        script.warn(
+            Code.CHANGED_TRAINING,
+            f"{name} advances after each step",
+            'if it counts epochs, return {"scheduler": scheduler, "interval": "epoch"}; otherwise '
+            'set "interval": "step" to silence this warning',
         )
     return Schedule(**{**options, "monitor": None})
 
@@ -127,8 +129,9 @@ def plateau_schedule(options: dict[str, Any], script: Script) -> Schedule:
     steps_per_epoch = script.provided["steps_per_epoch"]
     epochs = max(round(frequency / steps_per_epoch), 1)
     if frequency % steps_per_epoch:
-        script.warn_once(
+        script.warn(
+            Code.CHANGED_TRAINING,
             "ReduceLROnPlateau steps only after an evaluation, so it advances every "
-            f"{epochs * steps_per_epoch} steps instead of every {frequency}"
+            f"{epochs * steps_per_epoch} steps instead of every {frequency}",
         )
     return Schedule(scheduler, "epoch", epochs, monitor)

@@ -16,13 +16,9 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from convoy_worker.process.errors import NONDETERMINISTIC_OPERATOR
+from convoy_worker.process.errors import NONDETERMINISTIC_OPERATOR, Code
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.autograd_graph import graph_nodes, is_opaque
-
-F32_NOTE = (
-    'training.precision "f32" turns off TF32, which can halve the speed of convolutions. '
-    "Set it to \"pytorch\" to keep PyTorch's defaults and the script's own settings"
-)
 
 
 class KernelSettings:
@@ -56,8 +52,14 @@ class KernelSettings:
             os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
             torch.backends.cuda.enable_cudnn_sdp(False)
 
-    def notes(self) -> list[str]:
-        return [F32_NOTE] if self.on_gpu and self.precision == "f32" else []
+    def warn_if_slow(self, warn: Warn) -> None:
+        if self.on_gpu and self.precision == "f32":
+            warn(
+                Code.CHANGED_TRAINING,
+                'training.precision "f32" turns off TF32, which can halve the speed of '
+                "convolutions",
+                "set it to \"pytorch\" to keep PyTorch's defaults and the script's own settings",
+            )
 
     @contextlib.contextmanager
     def strict_determinism(self) -> Iterator[None]:

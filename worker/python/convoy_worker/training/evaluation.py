@@ -17,7 +17,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.tensors.packing import digest, pack, unpack
@@ -82,11 +82,13 @@ class Evaluation:
         for metric in self.modules_of_class("Metric"):
             for name, state in metric.metric_state.items():
                 if not is_default(state, metric._defaults[name]):
-                    self.script.warn_once(
+                    self.script.warn(
+                        Code.SCRIPT_CONTRACT,
                         f"{type(metric).__name__}.reset() keeps the state {name}, so the metric's "
                         "results are wrong: Convoy adds up the states of all data shards in each "
-                        "evaluation. Let reset() clear it, as reset_real_features=True does, and "
-                        "add all data in evaluate()"
+                        "evaluation",
+                        "let reset() clear it, as reset_real_features=True does, and add all data "
+                        "in evaluate()",
                     )
 
     def reset(self) -> None:

@@ -3,13 +3,15 @@ them as training curves.
 """
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from numbers import Real
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from convoy_worker.process.errors import Code
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.gpu import read_vectors
 
 # Must match `MAX_METRIC_NAME_BYTES` in `common/src/limits.rs`.
@@ -18,10 +20,6 @@ MAX_NAME_BYTES = 64
 RESERVED_NAMES = ("loss", "learning_rate")
 # Convoy adds this prefix to the names of all training curves, so it is removed from a script's.
 PREFIX = "train/"
-NAME_WARNING = (
-    f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} "
-    "printable bytes"
-)
 
 
 class ShardValues:
@@ -30,7 +28,7 @@ class ShardValues:
     separate read would wait for the GPU.
     """
 
-    def __init__(self, entries: Mapping[Any, Any], warn: Callable[[str], None]) -> None:
+    def __init__(self, entries: Mapping[Any, Any], warn: Warn) -> None:
         self.values: dict[str, float] = {}
         on_gpu: dict[str, Tensor] = {}
         for key, value in entries.items():
@@ -39,11 +37,16 @@ class ShardValues:
                 continue
             number = as_scalar(value)
             if name is None:
-                warn(NAME_WARNING)
+                warn(
+                    Code.SCRIPT_CONTRACT,
+                    "a logged value is not recorded, since its name is not a string of 1 to "
+                    f"{MAX_NAME_BYTES} printable bytes",
+                )
             elif number is None:
                 warn(
-                    f"a logged {describe(value)} is not recorded; only a number or a 1-D tensor, "
-                    "which is averaged, can be logged"
+                    Code.SCRIPT_CONTRACT,
+                    f"a logged {describe(value)} is not recorded",
+                    "only a number or a 1-D tensor, which is averaged, can be logged",
                 )
             elif isinstance(number, Tensor):
                 # Insert a placeholder, which keeps the names in order.

@@ -10,7 +10,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from convoy_worker.data.samples import SampleResults, sample_results
-from convoy_worker.process.errors import ScriptError, list_names
+from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
@@ -32,9 +32,10 @@ def build_model(script: Script) -> nn.Module:
         isinstance(module, nn.SyncBatchNorm) for module in model.modules()
     ):
         need("python.ranks", True)
-        script.warnings.append(
-            "SyncBatchNorm sees only one data shard, like plain BatchNorm; to use whole-batch "
-            "statistics, set python.ranks = true"
+        script.warn(
+            Code.CHANGED_TRAINING,
+            "SyncBatchNorm sees only one data shard, like plain BatchNorm",
+            "to use whole-batch statistics, set python.ranks = true",
         )
     enter_training_mode(script, model)
     return model
@@ -48,9 +49,10 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
         f"model.{name}" for name, module in model.named_modules() if not module.training
     ]
     if model.training and in_eval_mode:
-        script.warnings.append(
-            f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, call "
-            ".train() on the model before returning it"
+        script.warn(
+            Code.CHANGED_TRAINING,
+            f"{list_names(in_eval_mode)} will train in eval mode",
+            "if that is not intended, call .train() on the model before returning it",
         )
     else:
         model.train()

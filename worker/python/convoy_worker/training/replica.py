@@ -22,14 +22,14 @@ import torch
 from torch import Tensor
 
 from convoy_worker.data.datasets import BatchSource, Datasets
-from convoy_worker.data.fork_hazards import fork_warnings
+from convoy_worker.data.fork_hazards import warn_of_fork_hazards
 from convoy_worker.data.loading import Batch, Loader, Request
 from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
 from convoy_worker.data.samples import Image
 from convoy_worker.process import versions
-from convoy_worker.process.errors import ConvoyError, ScriptError
+from convoy_worker.process.errors import Code, ConvoyError, ScriptError
 from convoy_worker.process.lifecycle import importing_torch
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
@@ -200,11 +200,11 @@ class Replica(ABC):
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
         roots = self.build_model()
-        script.warnings.extend(script.command_line.warnings())
+        script.command_line.warn_if_unread(script.warn)
         self.evaluation = Evaluation(script, self.device)
         # Apply the kernel settings again, since the script may have changed them.
         self.kernels.apply()
-        script.warnings.extend(self.kernels.notes())
+        self.kernels.warn_if_slow(script.warn)
         if self.is_bitwise:
             never_run_uncompiled()
         if self.is_bitwise and self.device.type != "cpu":
@@ -218,7 +218,7 @@ class Replica(ABC):
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
-        script.warnings.extend(fork_warnings(Attributes(dataset_roots, modules)))
+        warn_of_fork_hazards(Attributes(dataset_roots, modules), script.warn)
         sample_check = SampleCheck(datasets, modules, rules, self.warning_log.warn)
         # This forks the loader processes, which inherit the datasets and the seeder as they are
         # now. `ReadAhead` starts a thread, so it must come afterwards.
@@ -259,8 +259,8 @@ class Replica(ABC):
     def class_names(self) -> list[str]:
         return self.datasets.class_names()
 
-    def warn(self, warning: str) -> None:
-        self.warning_log.warn(warning)
+    def warn(self, code: str, headline: str, hints: list[str]) -> None:
+        self.warning_log.warn(Code(code), headline, *hints)
 
     def fetch(self, source: BatchSource) -> Any:
         """Waits for the batch, and returns a new copy of it on the device."""
@@ -340,7 +340,7 @@ class Replica(ABC):
                 return self.script.call("report", model, self.progress(max(steps - 1, 0)))
 
         images = self.run_in_eval_mode(call_report, shard=0, seed=("report",))
-        save_images(images, steps, self.warning_log.warn_once)
+        save_images(images, steps, self.warning_log.warn)
 
     def call_evaluate(self, model: Any, batch: Any) -> Any:
         """A script without `evaluate` gets its mean loss as the only metric."""

@@ -3,12 +3,13 @@ model, in the job's output folder. See `common/src/output_files.rs` for that fol
 """
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.script import Script
 from convoy_worker.training.images import ImageTooLarge, encode
 
@@ -18,7 +19,7 @@ MAX_IMAGES = 16
 MAX_NAME_BYTES = 64
 
 
-def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
+def save_images(returned: Any, steps: int, warn: Warn) -> None:
     """Saves what `report()` has `returned` after `steps` steps. An image that exceeds a limit or
     can't be written causes only a warning.
     """
@@ -30,8 +31,9 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
     images = list((returned or {}).items())
     if len(images) > MAX_IMAGES:
         warn(
-            f"report() returns more than {MAX_IMAGES} images, and only the first are saved: stack "
-            "related images into one batch under a single name"
+            Code.SCRIPT_CONTRACT,
+            f"report() returns more than {MAX_IMAGES} images, and only the first are saved",
+            "stack related images into one batch under a single name",
         )
     for name, image in images[:MAX_IMAGES]:
         if not (
@@ -46,9 +48,16 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
         try:
             write_whole(image_path(name, steps), encode(name, image))
         except ImageTooLarge as error:
-            warn(f"an image from report() is not saved, since {error}: scale it down")
+            warn(
+                Code.SCRIPT_CONTRACT,
+                f"an image from report() is not saved, since {error}",
+                "scale it down",
+            )
         except OSError as error:
-            warn(f"an image from report() could not be saved in {OUTPUT_FOLDER}: {error.strerror}")
+            warn(
+                Code.FILE_ACCESS,
+                f"an image from report() could not be saved in {OUTPUT_FOLDER}: {error.strerror}",
+            )
 
 
 def save_model_files(script: Script) -> None:
@@ -63,8 +72,10 @@ def save_model_files(script: Script) -> None:
             # Clear the callback, so that later reports skip this. After an error, they try again.
             script.save_model_files = None
         except OSError as error:
-            script.warn_once(
-                f"the model's configuration could not be saved in {OUTPUT_FOLDER}: {error.strerror}"
+            script.warn(
+                Code.FILE_ACCESS,
+                f"the model's configuration could not be saved in {OUTPUT_FOLDER}: "
+                f"{error.strerror}",
             )
 
 

@@ -95,7 +95,7 @@ methods! {
             size_hint: Option<String>,
         ) -> Vec<TensorBuffer>;
         fn trained_sizes() -> Vec<u64>;
-        fn warn(warning: &str);
+        fn warn(code: &str, headline: &str, hints: Vec<String>);
 
         // Data.
         fn request_batch(is_training: bool, epoch: u32, indexes: &[u64]) -> BatchSource;

@@ -91,7 +91,7 @@ class Worker:
         return self.replica.digest_state(self.replica.state_tensors(""))
 
     def warnings(self):
-        return "\n".join(self.replica.script.warnings)
+        return "\n".join(map(str, self.replica.warning_log.warnings.values()))
 
     def draws(self, epoch):
         return [list(keys) for keys in self.replica.sampler.batches(epoch)]

@@ -99,7 +99,11 @@ class Project:
 
     def warnings(self):
         """The warnings of a check that passes, as one text."""
-        return "\n".join(self.validate()["warnings"])
+        lines = []
+        for warning in self.validate()["warnings"]:
+            summary = ": ".join([warning["headline"], *warning.get("causes", [])])
+            lines.append("; ".join([summary, *warning.get("hints", [])]))
+        return "\n".join(lines)
 
     def error(self):
         """The output of a check that fails."""

@@ -141,6 +141,6 @@ fn mistyped_image_column_is_rejected_only_for_new_jobs() {
             )
         };
         assert!(inspect(true).is_err());
-        assert!(inspect(false).unwrap().1[0].contains("imgae"));
+        assert!(inspect(false).unwrap().1[0].to_string().contains("imgae"));
     });
 }

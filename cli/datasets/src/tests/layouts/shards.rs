@@ -64,7 +64,7 @@ fn existing_job_keeps_reading_both_series() {
         let (splits, notes) =
             crate::inspect(&Files::default(), &images.into(), None, None, false).unwrap();
         assert_eq!(splits.train.len(), 66);
-        assert!(notes.concat().contains("2 series"));
+        assert!(crate::tests::text(&notes).contains("2 series"));
     });
 }
 

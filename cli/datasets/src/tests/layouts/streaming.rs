@@ -184,7 +184,7 @@ fn notes_with_index_files(content: &str) -> (String, String) {
             ..ImagesSpec::new(train, Some(test))
         };
         let (_, notes) = crate::inspect(&files, &images.into(), None, None, true).unwrap();
-        (local.unwrap().notes, notes.join("\n"))
+        (local.unwrap().notes, crate::tests::text(&notes))
     })
 }
 

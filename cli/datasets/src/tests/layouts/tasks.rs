@@ -61,7 +61,8 @@ fn labels_that_may_be_lists_get_a_note() {
                 None,
                 &LayoutChoices::default(),
             );
-            let notes = recognised.unwrap().0.notes.concat();
+            let (dataset, _) = recognised.unwrap();
+            let notes = [dataset.notes, dataset.conversion_notes].concat().concat();
             assert_eq!(notes.contains("--task multi_label"), expected, "{last}");
         });
     }

@@ -102,15 +102,17 @@ class Adapter:
         if not is_plain_shuffle:
             need("python.sampler", True)
             if not script.has_sampler:
-                script.warn_of_change(
-                    f"the Trainer's {type(sampler).__name__} is not used; to use it, set "
-                    "python.sampler = true"
+                script.warn(
+                    Code.CHANGED_TRAINING,
+                    f"the Trainer's {type(sampler).__name__} is not used",
+                    "to use it, set python.sampler = true",
                 )
         declare_recipe(Recipe(script), self.trainer, self.train_loader)
         if not isinstance(self.trainer.model, transformers.PreTrainedModel):
-            script.warnings.append(
-                f"{type(self.trainer.model).__name__} is not a PreTrainedModel: load the trained "
-                "weights with load_state_dict(), not from_pretrained()"
+            script.warn(
+                Code.UNSUPPORTED_FEATURE,
+                f"{type(self.trainer.model).__name__} is not a PreTrainedModel",
+                "load the trained weights with load_state_dict(), not from_pretrained()",
             )
 
     def model(self) -> Any:
@@ -230,9 +232,10 @@ class Adapter:
         numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
         others = [name for name, value in metrics.items() if not is_number(value)]
         if others:
-            self.script.warn_once(
+            self.script.warn(
+                Code.SCRIPT_CONTRACT,
                 "these results of compute_metrics are not scalars, so they are not recorded: "
-                f"{', '.join(others)}"
+                f"{', '.join(others)}",
             )
         return numbers
 

@@ -10,6 +10,7 @@ from typing import Any
 import transformers
 
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names, sampler_of
+from convoy_worker.process.errors import Code
 from convoy_worker.process.needed_keys import need
 
 # The TrainingArguments that have no effect in Convoy. Setting one causes a warning.
@@ -121,8 +122,8 @@ def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
         "training.patience", stopper.early_stopping_patience if stopper else None
     )
     if stopper and stopper.early_stopping_threshold:
-        recipe.script.warn_of_change(
-            "early_stopping_threshold has no effect: any improvement counts"
+        recipe.script.warn(
+            Code.CHANGED_TRAINING, "early_stopping_threshold has no effect: any improvement counts"
         )
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
     trackers = [name for name in unused if name in TRACKING_CALLBACKS]
@@ -131,7 +132,7 @@ def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
     recipe.script.warn_of(
         "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run",
         trackers,
-        changes_training=False,
+        code=Code.IGNORED_CODE,
     )
 
 

@@ -39,7 +39,7 @@ from convoy_worker.frameworks.lightning.validation import (
     reduce_logged,
     run_validation_step,
 )
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.training.progress import Progress
@@ -247,7 +247,7 @@ class Adapter:
         names = ("validation_step", "on_validation_epoch_end")
         unused = [name for name in names if overrides(self.module, name)]
         self.script.warn_of(
-            f"these hooks are not run, since {reason}", unused, changes_training=False
+            f"these hooks are not run, since {reason}", unused, code=Code.IGNORED_CODE
         )
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
@@ -390,10 +390,10 @@ class Adapter:
             # This runs the hook, whose `self.log` calls go to `self.logs.validation_values`.
             changed = end_validation(module, self.records, self.module_metrics)
             self.script.warn_of(
-                "to track the best epoch, use training.best_by; these attributes set in "
-                "on_validation_epoch_end may be lost before the next epoch",
+                "these attributes set in on_validation_epoch_end may be lost before the next epoch",
                 changed,
-                changes_training=False,
+                "to track the best epoch, use training.best_by",
+                code=Code.UNSAVED_STATE,
             )
         # What `on_validation_epoch_end` has logged takes precedence.
         results |= reduce_logged(self.logs.validation_values, self.module_metrics)

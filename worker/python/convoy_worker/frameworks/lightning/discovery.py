@@ -14,7 +14,7 @@ from convoy_worker.frameworks.lightning.hooks import (
     module_types,
     with_replacement,
 )
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.contract import is_function
 from convoy_worker.script.script import Script
@@ -104,18 +104,19 @@ class Discovery:
 
     def warn_of_unused_parts(self) -> None:
         self.script.warn_of(
-            "these callbacks are not run, so move their code to after_step(model, progress)",
+            "these callbacks are not run",
             self.uses_of("Callback"),
+            "move their code to after_step(model, progress)",
         )
         self.script.warn_of(
-            "these CLI classes and their configuration are ignored, so use [python.parameters] "
-            "instead",
+            "these CLI classes and their configuration are ignored",
             self.uses_of("LightningCLI"),
+            "use [python.parameters] instead",
         )
         for name, key in LOADER_PARAMETERS.items():
             if name in self.script.parameters:
                 problem = f"python.parameters.{name} does not change how Convoy loads batches"
-                self.script.warn_of(f"{problem}; set this instead", [key])
+                self.script.warn(Code.CHANGED_TRAINING, problem, f"set this instead: {key}")
 
     def uses_of(self, base: str) -> list[str]:
         """Names the subclasses of `base` among the script's globals, and `base` if it is called."""

@@ -48,10 +48,12 @@ class MainAdapter(Adapter):
 
     def check_rank_read(self, name: str) -> None:
         if self.trainer.world_size > 1:
-            self.script.warn_of_change(
+            self.script.warn(
+                Code.CHANGED_TRAINING,
                 f"the script reads {name}, which is always 0 in Convoy, although world_size is "
                 f"{self.trainer.world_size}. If the script selects samples by rank, only rank 0's "
-                "samples are used; give Convoy the whole dataset"
+                "samples are used",
+                "give Convoy the whole dataset",
             )
 
     def find_builders(self) -> Builders:
@@ -65,9 +67,10 @@ class MainAdapter(Adapter):
             )
         module = uncompiled(arguments["model"])
         if module is not arguments["model"]:
-            self.script.warnings.append(
-                "torch.compile of the whole LightningModule has no effect: compile its submodules "
-                "instead, as in self.net.compile()"
+            self.script.warn(
+                Code.IGNORED_CODE,
+                "torch.compile of the whole LightningModule has no effect",
+                "compile its submodules instead, as in self.net.compile()",
             )
         # `need` only records a setting, which `convoy new` then writes into the spec.
         if not module.automatic_optimization:
@@ -76,8 +79,9 @@ class MainAdapter(Adapter):
         if asks_for_sync:
             need("python.ranks", True)
             if not self.script.has_ranks:
-                self.script.warn_of_change(
-                    "sync_batchnorm has no effect unless you set python.ranks = true"
+                self.script.warn(
+                    Code.CHANGED_TRAINING,
+                    "sync_batchnorm has no effect unless you set python.ranks = true",
                 )
 
         def build_module() -> Any:

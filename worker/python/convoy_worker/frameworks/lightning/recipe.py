@@ -17,6 +17,7 @@ from torch.utils import data
 from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
+from convoy_worker.process.errors import Code
 from convoy_worker.script.takeover import TrainerCall
 
 # Maps the Trainer's `precision` to `training.precision`.
@@ -69,9 +70,10 @@ class LightningRecipe:
         self.declare_callbacks()
         script = self.recipe.script
         if self.options.pop("logger", False) is not False:
-            script.warn_once(
+            script.warn(
+                Code.IGNORED_CODE,
                 "Convoy logs to MLflow and W&B only with --track, so the Trainer's logger has no "
-                "effect"
+                "effect",
             )
         script.warn_of("these arguments of the Trainer have no effect", list(self.options))
         return steps_per_pass
