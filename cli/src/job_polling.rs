@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{emit, error_text};
 use convoy_client::ClientError;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
@@ -48,7 +48,7 @@ pub(crate) async fn poll_job(
                 Err(_) if std::mem::replace(&mut has_warned, true) => {}
                 Err(error) => emit(&Diagnostic::warning(
                     Code::NO_CLUSTER,
-                    format!("retrying after an error: {error:#}"),
+                    format!("retrying after an error: {}", error_text(&error)),
                 )),
             }
             tokio::time::sleep(POLL_INTERVAL).await;

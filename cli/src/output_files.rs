@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
+use convoy_cli::failure::error_text;
 use convoy_client::ClientError;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
@@ -189,7 +190,7 @@ pub(crate) fn node_failure(error: anyhow::Error) -> anyhow::Result<String> {
     match error.downcast_ref() {
         Some(ClientError::Rejected { message, .. }) => Ok(message.clone()),
         Some(_) => Err(error),
-        None => Ok(format!("{error:#}")),
+        None => Ok(error_text(&error)),
     }
 }
 

@@ -16,6 +16,8 @@ pub const HANG_MARKER: &str = "workers hung ";
 pub(crate) const STEP_MARKER: &str = "In step ";
 pub(crate) const SHARD_MARKER: &str = ", data shard ";
 
+/// The start of the line on which a worker of any version prints why it failed its check.
+pub const ERROR_PREFIX: &str = "error: ";
 /// Part of the reason for which a job excludes a node whose code differs.
 pub const CHANGED_CODE_MARKER: &str = "has changed code";
 /// The start of the rollback reason of a generation that adopted a checkpoint after a recovery.

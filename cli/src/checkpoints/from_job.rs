@@ -8,7 +8,7 @@ use convoy_bucket::CheckpointBucket;
 use convoy_checkpoint::{
     Digest, FORMAT_VERSION, Manifest, SliceRecord, StoredCheckpoint, checkpoint_folder,
 };
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{emit, error_text};
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_common::bucket::is_bucket;
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -88,7 +88,7 @@ async fn read_committed(
     // If the checkpoint was only ever in the bucket, the error from the disks is irrelevant.
     match is_bucket(&committed.folder) {
         true => downloaded,
-        false => downloaded.context(format!("{error:#}")),
+        false => downloaded.context(error_text(&error)),
     }
 }
 

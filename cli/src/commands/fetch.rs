@@ -63,8 +63,7 @@ fn output_path(arguments: &FetchArguments, job: &JobId, step: u64) -> PathBuf {
 /// Validates the output path before the possibly large download starts.
 fn check_output(out: &Path, may_replace: bool) -> anyhow::Result<()> {
     if !may_replace && out.exists() {
-        let path = out.to_owned();
-        return Err(CheckpointError::OutputExists { path }.into());
+        return Err(CheckpointError::output_exists(out).into());
     }
     result_file::check("--out", out)
 }

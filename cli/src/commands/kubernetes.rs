@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
+use convoy_cli::failure::error_text;
 use convoy_output::eprint_line;
 use tokio::time::{Instant, sleep};
 
@@ -66,7 +67,7 @@ async fn retry<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
     loop {
         let reason = match attempt().await {
             Ok(value) => return value,
-            Err(error) => format!("{error:#}"),
+            Err(error) => error_text(&error),
         };
         if reason != last_reason || Instant::now() >= next_notice {
             eprint_line(format_args!("waiting: {reason}"));

@@ -12,10 +12,10 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::owner_of;
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::formatting::one_line;
 use convoy_client::{EventReader, EventsFrom};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::owner::OwnerToken;
 use convoy_common::redaction::masked_spec;
 use convoy_status::JobState;
@@ -118,10 +118,8 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
                     if model_attempts < MAX_MODEL_ATTEMPTS {
                         return Ok(false);
                     }
-                    emit(&Diagnostic::warning(
-                        Code::OTHER,
-                        format!("the model was not sent to the tracker: {error:#}"),
-                    ));
+                    let warning = diagnose(&error).context("the model was not sent to the tracker");
+                    emit(&warning.with_severity(Severity::Warning));
                 }
             }
         }

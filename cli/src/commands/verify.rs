@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::Digest;
-use convoy_cli::failure::{EXIT_FAILURE, UsageError, emit};
+use convoy_cli::failure::{EXIT_FAILURE, UsageError, emit, error_text};
 use convoy_cli::formatting::{count, grouped, one_line, printable, short_list};
 use convoy_common::diagnostic::Diagnostic;
 use convoy_output::{eprint_line, print_line};
@@ -147,7 +147,7 @@ async fn read_bounds(job: &LocatedJob, history: &JobHistory, interval: &Interval
     let read = async |step| {
         let checkpoint = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
         checkpoint.map_err(|error| {
-            let (step, reason) = (grouped(step), one_line(&format!("{error:#}")));
+            let (step, reason) = (grouped(step), one_line(&error_text(&error)));
             format!("the checkpoint after step {step} is modified, damaged or missing: {reason}")
         })
     };

@@ -16,6 +16,7 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_wire::parse_job_id;
 use prost::Message;
 
+use crate::errors::error_text;
 use crate::inputs::LEASE;
 use crate::sync::locked;
 use crate::worker_process::WorkerContext;
@@ -38,7 +39,7 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
     let reply = execute(context, directive);
     Report::Cleaned(v1::Cleaned {
         request: directive.request,
-        failure: reply.as_ref().err().map(|error| format!("{error:#}")),
+        failure: reply.as_ref().err().map(error_text),
         reply: reply.unwrap_or_default().encode_to_vec(),
     })
 }
@@ -106,16 +107,16 @@ fn clean_job(
                         files.groups.extend(cleaned.groups);
                         files.notes.extend(cleaned.notes);
                     }
-                    Err(error) => files.errors.push(format!("{error:#}")),
+                    Err(error) => files.errors.push(error_text(&error)),
                 }
             }
         }
-        Err(error) => files.errors.push(format!("{error:#}")),
+        Err(error) => files.errors.push(error_text(&error)),
     }
     if let Some(known) = &job.known {
         match free_inputs(context, &known.inputs, options.dry_run) {
             Ok(group) => files.groups.extend(group),
-            Err(error) => files.errors.push(format!("{error:#}")),
+            Err(error) => files.errors.push(error_text(&error)),
         }
     }
     if !options.counts_kept_outputs {

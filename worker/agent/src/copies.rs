@@ -31,6 +31,7 @@ use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Mutex;
 
+use crate::errors::error_text;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
@@ -170,7 +171,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
             tracing::info!(job_id, step, is_shared, folder = %folder.display(), "stored a checkpoint copy");
             Outcome::Folder(folder.to_string_lossy().into_owned())
         }
-        Err(error) => Outcome::Failure(format!("{error:#}")),
+        Err(error) => Outcome::Failure(error_text(&error)),
     };
     copy_report(checkpoint, outcome, is_shared)
 }

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use tokio::time::timeout;
 
 use crate::check_process;
+use crate::errors::error_text;
 use crate::log_file::LogFile;
 use crate::reaper::Reaper;
 use crate::worker_process::WorkerContext;
@@ -25,7 +26,7 @@ const LOG_FILE: &str = "health-check.log";
 /// Runs `script` in a shell. On failure, the error includes the last line that it printed.
 pub(crate) async fn run(context: &WorkerContext, script: &str) -> Result<(), String> {
     let result = run_script(context, script).await;
-    result.map_err(|error| format!("its health_check failed: {error:#}"))
+    result.map_err(|error| format!("its health_check failed: {}", error_text(&error)))
 }
 
 async fn run_script(context: &WorkerContext, script: &str) -> anyhow::Result<()> {

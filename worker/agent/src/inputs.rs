@@ -273,15 +273,3 @@ impl Inputs {
         &self.context.store
     }
 }
-
-/// Formats an error with its causes, skipping those that the message already quotes.
-pub(crate) fn error_chain(error: &anyhow::Error) -> String {
-    let causes = error.chain().skip(1).map(ToString::to_string);
-    causes.fold(error.to_string(), |text, cause| {
-        if text.contains(&cause) {
-            text
-        } else {
-            format!("{text}: {cause}")
-        }
-    })
-}

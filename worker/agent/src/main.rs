@@ -27,6 +27,7 @@ mod confinement;
 mod copies;
 mod disk;
 mod environment;
+mod errors;
 mod exit_cause;
 mod folders;
 mod gpus;

@@ -6,6 +6,7 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{attempt, parse_job_id};
 
+use crate::errors::error_text;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
@@ -16,7 +17,8 @@ pub(crate) fn find(context: &WorkerContext, query: v1::FindCheckpoint) -> Report
     let newest = newest(context, &query).unwrap_or_else(|error| {
         tracing::warn!(
             job_id = query.job_id,
-            "cannot search for the job's checkpoints: {error:#}"
+            "cannot search for the job's checkpoints: {}",
+            error_text(&error)
         );
         None
     });

@@ -6,12 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use convoy_common::released_text::ERROR_PREFIX;
 use convoy_process::python::PythonNotFound;
 use convoy_process::{Environment, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};
 use tokio::sync::Mutex;
 
 use crate::check_process;
+use crate::errors::error_text;
 use crate::log_file::LogFile;
 
 const CHECK_FLAG: &str = "--check";
@@ -34,9 +36,6 @@ const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 /// name this file if they can't.
 const CUDA_LIBRARY: &str = "libtorch_cuda.so";
 
-/// The start of an error in every build; see `Diagnostic::render`. Indented lines continue it.
-const ERROR_PREFIX: &str = "error: ";
-
 /// Why the worker binary, or the node's Python, failed its check.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckFailure {
@@ -46,7 +45,7 @@ pub(crate) enum CheckFailure {
     Spawn(#[from] SpawnError),
     #[error("{program} {CHECK_FLAG} did not respond within {} s; its output is in {log}. If libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
     TimedOut { program: PathBuf, log: PathBuf },
-    #[error("{0:#}")]
+    #[error("{}", error_text(.0))]
     Libtorch(anyhow::Error),
     #[error("{0}, or set `python` in the configuration file of this node's agent")]
     Python(#[from] PythonNotFound),

@@ -9,6 +9,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::errors::error_text;
+
 /// How often to check whether renewal is due. Must be well below the shortest allowed certificate
 /// lifetime.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
@@ -51,7 +53,8 @@ pub(crate) async fn keep_renewed(
                 wait = MAX_RETRY_PERIOD.min(2 * wait);
                 tracing::warn!(
                     ?wait,
-                    "cannot renew this node's TLS certificate (will retry): {error:#}"
+                    "cannot renew this node's TLS certificate (will retry): {}",
+                    error_text(&error)
                 );
             }
         }

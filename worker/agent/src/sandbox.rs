@@ -17,6 +17,7 @@ use convoy_common::ids::JobId;
 use convoy_common::owner::OwnerToken;
 use convoy_files::FileError;
 
+use crate::errors::error_text;
 use crate::gpus::Gpus;
 use crate::sync::locked;
 
@@ -38,7 +39,7 @@ pub(crate) enum NoSandbox {
     Disabled,
     #[error("the node's GPUs are MIG instances, or the driver reports no device files for them")]
     InseparableGpus,
-    #[error("{0:#}")]
+    #[error("{}", error_text(.0))]
     Failed(anyhow::Error),
 }
 

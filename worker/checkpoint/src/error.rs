@@ -3,7 +3,7 @@
 
 use std::error::Error;
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_files::FileError;
@@ -141,8 +141,8 @@ pub enum CheckpointError {
     #[error("checkpoint {} has no model tensors", folder.display())]
     NoModel { folder: PathBuf },
     /// The output file exists and may not be overwritten.
-    #[error("{} already exists: choose another file or pass --force", path.display())]
-    OutputExists { path: PathBuf },
+    #[error("{0}")]
+    OutputExists(#[source] Reason),
     /// The path is neither a manifest nor a folder that contains one.
     #[error("no checkpoint found at {}: {reason}", path.display())]
     NoCheckpoint {
@@ -150,6 +150,16 @@ pub enum CheckpointError {
         #[source]
         reason: Reason,
     },
+}
+
+impl CheckpointError {
+    /// The error for an output file that may not be overwritten.
+    #[must_use]
+    pub fn output_exists(path: &Path) -> Self {
+        let headline = format!("{} already exists", path.display());
+        let reason = Diagnostic::error(Code::FILE_EXISTS, headline);
+        Self::OutputExists(reason.hint("choose another file or pass --force").into())
+    }
 }
 
 pub(crate) fn invalid_checkpoint(reason: impl Display) -> Reason {

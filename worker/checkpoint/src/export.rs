@@ -58,9 +58,7 @@ pub fn export(
     overwrite: Overwrite,
 ) -> Result<ExportReport, CheckpointError> {
     if overwrite == Overwrite::Refuse && out.exists() {
-        return Err(CheckpointError::OutputExists {
-            path: out.to_path_buf(),
-        });
+        return Err(CheckpointError::output_exists(out));
     }
     let manifest_path = find_manifest(checkpoint)?;
     let manifest = read_manifest(&manifest_path)?;
@@ -117,9 +115,7 @@ fn publish(
         Overwrite::Refuse => match convoy_files::create_new(out, |writer| write(writer))? {
             CreateOutcome::New => {}
             CreateOutcome::AlreadyExists => {
-                return Err(CheckpointError::OutputExists {
-                    path: out.to_path_buf(),
-                });
+                return Err(CheckpointError::output_exists(out));
             }
         },
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{configured_root, owner_of};
 use convoy_cleanup::{CleanupPlan, OutputFolder, WorkFolder};
+use convoy_cli::failure::error_text;
 use convoy_common::ids::JobId;
 use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
@@ -25,7 +26,7 @@ impl LocalOutputs for RunOutputs {
         part: &v1::OutputsPart,
     ) -> io::Result<v1::OutputsReply> {
         let folder = self.find(job, spec_json);
-        let folder = folder.map_err(|error| io::Error::other(format!("{error:#}")))?;
+        let folder = folder.map_err(|error| io::Error::other(error_text(&error)))?;
         OutputFolder::respond(folder.as_ref(), part)
     }
 }

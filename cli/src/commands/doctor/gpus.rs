@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use convoy_cli::failure::error_text;
 use convoy_cli::formatting::{count, percent};
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupts, result_file};
@@ -61,7 +62,7 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
         })
         .unwrap_or_else(|error| {
             let hint = "set TMPDIR to a writable folder";
-            report.problem("training", &format!("{error:#}"), hint);
+            report.problem("training", &error_text(&error), hint);
         }),
         None => report.problem(
             "training",
@@ -87,7 +88,7 @@ async fn check_single_worker(report: &mut DoctorReport, trial: &mut Trial) -> Op
             Some(weights)
         }
         Err(error) => {
-            report.problem("training", &format!("{error:#}"), SEE_LOGS);
+            report.problem("training", &error_text(&error), SEE_LOGS);
             None
         }
     }
@@ -124,7 +125,7 @@ async fn check_worker_group(report: &mut DoctorReport, trial: &mut Trial, weight
     };
     let chaos_report = match trial.run_group_with_kill(weights).await {
         Ok(output) => output.result,
-        Err(error) => return report.problem("group", &format!("{error:#}"), hint),
+        Err(error) => return report.problem("group", &error_text(&error), hint),
     };
     let check = |name| chaos_check(&chaos_report, name);
     let workers = trial.workers();

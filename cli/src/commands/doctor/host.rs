@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use convoy_cli::failure::error_text;
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
 use convoy_common::document::Document;
 use convoy_launch::checks::free_space;
@@ -78,7 +79,7 @@ fn check_config<D: Document>(report: &mut DoctorReport, file: &Path) -> Option<D
         Ok(_) => report.ok("config", &file.display().to_string()),
         Err(error) => report.problem(
             "config",
-            &format!("{error:#}"),
+            &error_text(error),
             &format!("correct {}", file.display()),
         ),
     }
@@ -127,7 +128,8 @@ fn check_sandbox(report: &DoctorReport) {
         Err(error) => report.note(
             "sandbox",
             &format!(
-                "this account can't create the sandboxes that non-admin users' jobs need: {error:#}"
+                "this account can't create the sandboxes that non-admin users' jobs need: {}",
+                error_text(&error)
             ),
             convoy_sandbox::REQUIREMENTS,
         ),

@@ -6,6 +6,7 @@ use std::io::{self, Read, Seek};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use convoy_cli::failure::error_text;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_launch::checks::driver::{self, INSTALL_HINT};
 use convoy_launch::checks::{Finding, spawn};
@@ -141,7 +142,7 @@ impl DriverInfo {
 }
 
 fn query_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
-    let worker = WorkerProgram::find().map_err(|error| format!("{error:#}"))?;
+    let worker = WorkerProgram::find().map_err(|error| error_text(&error))?;
     if worker.lacks_libtorch() {
         return Err(format!("libtorch {VERSION} was not found"));
     }
@@ -168,7 +169,7 @@ fn query_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> 
             .find_map(|line| serde_json::from_str(line).ok());
         info.with_context(|| format!("a test worker failed ({exit}): {}", stderr.trim()))
     };
-    run().map_err(|error| format!("{error:#}"))
+    run().map_err(|error| error_text(&error))
 }
 
 fn read_from_start(file: &mut File) -> io::Result<String> {

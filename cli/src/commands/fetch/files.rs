@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_cleanup::OpenFolder;
 use convoy_cleanup::names::INCOMPLETE_COPY_FILE;
 use convoy_cli::display::TransferBar;
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{emit, error_text};
 use convoy_cli::formatting::{count, one_line, size};
 use convoy_common::command::WORKING_FOLDER;
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -76,7 +76,9 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
             let report = checkpoint.export(&folder.path.join(MODEL_FILE), arguments.force)?;
             print_line(export_summary(&report));
         }
-        Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
+        Err(error) if has_checkpoint => {
+            folder.fail(&format!("{MODEL_FILE} is missing: {}", error_text(&error)))
+        }
         Err(_) => match job.view.kind() {
             JobKind::Training => emit(&Diagnostic::note(format!(
                 "job {} has no checkpoint, so only the files that its script wrote are fetched",

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use convoy_access::tls::Authority;
 use convoy_access::{Access, ClusterKey, Fingerprint, Token};
 use convoy_cli::arguments::ClusterFlags;
-use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::failure::{UsageError, emit, error_text};
 use convoy_cli::profile;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
@@ -214,7 +214,7 @@ fn log_in_and_print_tokens(
         Ok(saved) => eprint_line(format_args!("you are logged in as {admin}; {saved}")),
         Err(error) => emit(&Diagnostic::warning(
             Code::ACCESS_DENIED,
-            format!("you are not logged in here: {error:#}"),
+            format!("you are not logged in here: {}", error_text(&error)),
         )),
     }
     let flag = match (&arguments.host.config, arguments.host.systemd) {

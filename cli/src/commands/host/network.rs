@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::{Context, ensure};
 use convoy_access::tls::fingerprint_in;
-use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::failure::{UsageError, emit, error_text};
 use convoy_cli::host::{default_address, source_address_for};
 use convoy_cli::profile;
 use convoy_client::CoordinatorAddress;
@@ -120,7 +120,7 @@ impl Host {
                 emit(
                     &Diagnostic::warning(
                         Code::OTHER,
-                        format!("cannot update your saved login: {error:#}"),
+                        format!("cannot update your saved login: {}", error_text(&error)),
                     )
                     .hint(format!("run `convoy login {new}`")),
                 );

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use convoy_cli::failure::error_text;
 use convoy_cli::formatting::count;
 use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
@@ -277,7 +278,7 @@ impl NodeCleanup<'_> {
     fn failure_message(&self, error: &anyhow::Error) -> String {
         let reason = match error.downcast_ref() {
             Some(ClientError::Rejected { message, .. }) => message.clone(),
-            Some(_) | None => format!("{error:#}").replace('\n', " "),
+            Some(_) | None => error_text(error).replace('\n', " "),
         };
         let jobs = match self.pending.len() {
             0 => "forgotten jobs".to_owned(),

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_bucket::{CheckpointBucket, folder_name};
 use convoy_cleanup::WorkFolder;
 use convoy_cleanup::names::{COORDINATOR_FOLDER, INPUTS_FOLDER};
+use convoy_cli::failure::error_text;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
@@ -71,7 +72,7 @@ pub(super) fn remove(
     for folder in &folders {
         match remove_run(folder, options, report) {
             Ok(is_removed) => removed.extend(is_removed.then_some(folder)),
-            Err(error) => report.fail(&format!("{}: {error:#}", folder.job)),
+            Err(error) => report.fail(&format!("{}: {}", folder.job, error_text(&error))),
         }
     }
     free_inputs(work_dir, &removed, options.dry_run, report)

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::chaos::Chaos;
 use crate::copies::CheckpointServer;
+use crate::errors::error_text;
 use crate::inputs::{Inputs, StoreService};
 use crate::renewal::keep_renewed;
 use crate::status::{Endpoint, SharedStatus};
@@ -61,7 +62,10 @@ impl Listeners {
                 let store = StoreService::new(Arc::clone(inputs));
                 tokio::spawn(server.serve(inputs.context(), store));
             }
-            Err(error) => tracing::warn!("cannot serve checkpoints to other nodes: {error:#}"),
+            Err(error) => tracing::warn!(
+                "cannot serve checkpoints to other nodes: {}",
+                error_text(&error)
+            ),
         }
         Ok(hello)
     }

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::{Agent, Event};
 use crate::chaos::ChaosError;
+use crate::errors::error_text;
 use crate::load::NodeLoad;
 use crate::log_part::{self, LogPart};
 use crate::slice_part;
@@ -42,7 +43,7 @@ impl Agent {
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
         self.spawn_blocking(move |context| {
-            let describe = |error| format!("{error:#}");
+            let describe = |error| error_text(&error);
             // The request names one kind of file. If it names none, it is for a log.
             let part = match (slice, losses, outputs) {
                 (Some(slice), ..) => slice_part::read(slice).map_err(describe),

@@ -11,6 +11,7 @@ use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Semaphore;
 
+use crate::errors::error_text;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
@@ -30,7 +31,11 @@ pub(crate) fn start_deletion(context: &Arc<WorkerContext>, order: v1::DeleteAban
         match delete(&context, &order) {
             Ok(0) => {}
             Ok(files) => tracing::info!(job_id, files, "deleted unfinished checkpoints"),
-            Err(error) => tracing::warn!(job_id, "cannot delete unfinished checkpoints: {error:#}"),
+            Err(error) => tracing::warn!(
+                job_id,
+                "cannot delete unfinished checkpoints: {}",
+                error_text(&error)
+            ),
         }
     });
 }

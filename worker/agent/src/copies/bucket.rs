@@ -17,6 +17,7 @@ use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 
 use super::CheckpointLocation;
+use crate::errors::error_text;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
@@ -30,9 +31,9 @@ pub(crate) fn sync(
     let job_id = order.job_id.clone();
     let synced = try_sync(context, order, cancellation);
     Report::BucketSynced(synced.unwrap_or_else(|error| {
-        tracing::warn!(job_id, "cannot upload checkpoints: {error:#}");
+        tracing::warn!(job_id, "cannot upload checkpoints: {}", error_text(&error));
         v1::BucketSynced {
-            failure: Some(format!("{error:#}")),
+            failure: Some(error_text(&error)),
             ..v1::BucketSynced::default()
         }
     }))
@@ -72,7 +73,9 @@ fn try_sync(
             }
             // This is only logged. The leader sees that the step is still missing from the bucket,
             // and tries other copies.
-            Some(Err(error)) if error.is::<CheckpointError>() => tracing::warn!("{error:#}"),
+            Some(Err(error)) if error.is::<CheckpointError>() => {
+                tracing::warn!("{}", error_text(&error))
+            }
             Some(result) => result?,
             None => {
                 tracing::warn!(%job, "cannot upload a checkpoint: the job has no checkpoint folder on this node")

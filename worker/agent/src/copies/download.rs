@@ -18,6 +18,7 @@ use tonic::{Status, Streaming};
 
 use super::CheckpointLocation;
 use super::verification::verify_slices;
+use crate::errors::error_text;
 use crate::worker_process::WorkerContext;
 
 /// Timeout for each part of a file. A healthy disk is faster.
@@ -43,8 +44,10 @@ pub(super) async fn download(
         match download_from(context, location, &source).await {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(format!(
-                "node {} at {}: {error:#}",
-                source.node_id, source.address
+                "node {} at {}: {}",
+                source.node_id,
+                source.address,
+                error_text(&error)
             )),
         }
     }

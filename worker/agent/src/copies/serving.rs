@@ -28,6 +28,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 use super::job_folder::{self, FileList};
+use crate::errors::error_text;
 use crate::inputs::StoreService;
 use crate::links::LinkMeter;
 use crate::slice_part::SliceRequest;
@@ -179,7 +180,7 @@ impl Copies for CopyService {
 }
 
 fn unreadable(error: impl Into<anyhow::Error>) -> Status {
-    Status::failed_precondition(format!("{:#}", error.into()))
+    Status::failed_precondition(error_text(&error.into()))
 }
 
 fn send_job_file(file: &File, parts: &PartSender) {

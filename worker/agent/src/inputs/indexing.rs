@@ -24,7 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::members::Trust;
-use super::{Inputs, StagingTask, error_chain};
+use super::{Inputs, StagingTask};
+use crate::errors::error_text;
 
 /// The scans that this node runs for others at once. It is enough for two nodes that pin data at
 /// the same time. Each scan holds one response of the object store in memory.
@@ -133,7 +134,7 @@ impl Inputs {
         let (sender, parts) = mpsc::channel(1);
         tokio::spawn(async move {
             if let Err(error) = send_index(scan, &address, task, &sender).await {
-                let status = Status::failed_precondition(error_chain(&error));
+                let status = Status::failed_precondition(error_text(&error));
                 let _ = sender.send(Err(status)).await;
             }
         });

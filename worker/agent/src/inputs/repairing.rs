@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 
 use super::{Inputs, StagingTask, locked};
 use crate::copies::copy_job_files;
+use crate::errors::error_text;
 
 /// The result of a repair. It is `None` after copying an input, since the leader learns of that
 /// from the store's list of inputs.
@@ -68,7 +69,7 @@ impl Inputs {
             let task_result = Arc::clone(&result);
             let task = tokio::spawn(async move {
                 let outcome = inputs.run_repair(task_repair, &task_cost).await;
-                task_result.get_or_init(|| outcome.map_err(|error| format!("{error:#}")));
+                task_result.get_or_init(|| outcome.map_err(|error| error_text(&error)));
                 inputs.changed.notify_one();
             });
             RepairTask {

@@ -25,6 +25,7 @@ use super::fetching::{Fetch, FetchedInput, MissingInput};
 use super::members::{Trust, check_operators};
 use super::streaming::JobCache;
 use super::{Inputs, StagingTask, locked};
+use crate::errors::error_text;
 
 /// Delay before unreachable sources are retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -326,7 +327,7 @@ impl Stager<'_> {
             if has_origin && !missing.is_in_place && !has_tried_origin {
                 has_tried_origin = true;
                 if let Err(error) = self.read_origin_again(kind, id).await {
-                    tracing::warn!(job = %self.job, %kind, "cannot read the job's input files from their original location: {error:#}");
+                    tracing::warn!(job = %self.job, %kind, "cannot read the job's input files from their original location: {}", error_text(&error));
                 }
                 continue;
             }

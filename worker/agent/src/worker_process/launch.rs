@@ -19,9 +19,10 @@ use tokio::sync::oneshot;
 
 use super::WorkerContext;
 use crate::commands::SupervisedCommand;
+use crate::errors::error_text;
 use crate::folders::JobFolders;
 use crate::gpus::{Admission, GpuLease, GpuLeaseError};
-use crate::inputs::{Inputs, StagedInputs, error_chain};
+use crate::inputs::{Inputs, StagedInputs};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
 use crate::packages::UvFailure;
@@ -35,7 +36,7 @@ use python::JobPython;
 pub(super) enum LaunchError {
     #[error("the job spec is invalid: {0}")]
     Spec(#[from] SpecErrors),
-    #[error("{}", error_chain(.0))]
+    #[error("{}", error_text(.0))]
     Inputs(anyhow::Error),
     #[error(transparent)]
     Files(#[from] convoy_files::FileError),
@@ -49,11 +50,11 @@ pub(super) enum LaunchError {
     Spawn(#[from] SpawnError),
     #[error(transparent)]
     NoGpu(#[from] GpuLeaseError),
-    #[error("cannot prepare the worker's sandbox: {0:#}")]
+    #[error("cannot prepare the worker's sandbox: {}", error_text(.0))]
     Sandbox(anyhow::Error),
-    #[error("{0:#}")]
+    #[error("{}", error_text(.0))]
     Supervisor(anyhow::Error),
-    #[error("cannot install the job's packages: {}", error_chain(.0))]
+    #[error("cannot install the job's packages: {}", error_text(.0))]
     Packages(anyhow::Error),
     #[error(
         "no Python was found for the environment {0:?} on this node; an admin must correct \

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::Context;
+use convoy_cli::failure::error_text;
 use convoy_cli::formatting::count;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_process::python::find_python;
@@ -57,7 +58,7 @@ pub(super) async fn check(report: &mut DoctorReport, trial: &mut Trial) {
     let workers = count(trial.unshared_workers().into(), "worker");
     let weights = match train(trial, "script", &[]).await {
         Ok(weights) => weights,
-        Err(error) => return report.problem("script", &format!("{error:#}"), SEE_LOGS),
+        Err(error) => return report.problem("script", &error_text(&error), SEE_LOGS),
     };
     report.ok("script", &format!("{workers} completed {STEPS} steps"));
     check_kill(report, trial, &weights).await;
@@ -102,13 +103,13 @@ async fn train(trial: &mut Trial, name: &str, variables: &[&str]) -> anyhow::Res
 async fn compare_speed(report: &mut DoctorReport, trial: &mut Trial, python: &Path) {
     let own_ms = match step_ms(&trial.folder().join("checkpoints/script-1")) {
         Ok(own_ms) => own_ms,
-        Err(error) => return report.problem("speed", &format!("{error:#}"), SEE_LOGS),
+        Err(error) => return report.problem("speed", &error_text(&error), SEE_LOGS),
     };
     let message = format!("a step of the script takes {own_ms:.1} ms");
     let ddp_ms = match train_with_ddp(trial, python).await {
         Ok(ddp_ms) => ddp_ms,
         Err(error) => {
-            let message = format!("{message}; DDP could not be timed: {error:#}");
+            let message = format!("{message}; DDP could not be timed: {}", error_text(&error));
             return report.note("speed", &message, SEE_LOGS);
         }
     };
@@ -153,7 +154,7 @@ async fn check_kill(report: &mut DoctorReport, trial: &mut Trial, weights: &str)
     let spec = spec(trial, "killed", trial.workers());
     let chaos_report = match trial.run_with_kill("script-chaos", &spec, weights).await {
         Ok(output) => output.result,
-        Err(error) => return report.problem("script", &format!("{error:#}"), SEE_LOGS),
+        Err(error) => return report.problem("script", &error_text(&error), SEE_LOGS),
     };
     let names = ["job", "faults", "audit", "crashes", "weights"];
     let checks = names.map(|name| chaos_check(&chaos_report, name));
@@ -180,7 +181,7 @@ async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &s
                 &format!("this node has no sandbox: {reason}"),
                 "a sandbox is only needed for non-admin users' scripts",
             ),
-            None => report.problem("sandbox", &format!("{error:#}"), hint),
+            None => report.problem("sandbox", &error_text(&error), hint),
         },
     }
 }
@@ -192,7 +193,7 @@ fn missing_sandbox(trial: &Trial) -> Option<String> {
     }
     let agent = convoy_process::sibling_binary("convoy-agent").ok()?;
     let error = convoy_sandbox::check(&agent).err()?;
-    Some(format!("{error:#}"))
+    Some(error_text(&error))
 }
 
 fn uses_mig() -> bool {

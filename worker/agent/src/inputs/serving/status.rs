@@ -5,7 +5,7 @@ use convoy_client::inputs::TransferError;
 use convoy_inputs::InputError;
 use tonic::Status;
 
-use crate::inputs::error_chain;
+use crate::errors::error_text;
 
 pub(super) fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
@@ -22,7 +22,7 @@ pub(super) fn error_status(error: anyhow::Error) -> Status {
     {
         return Status::resource_exhausted(error.to_string());
     }
-    Status::failed_precondition(error_chain(&error))
+    Status::failed_precondition(error_text(&error))
 }
 
 pub(super) fn transfer_status(error: TransferError) -> Status {

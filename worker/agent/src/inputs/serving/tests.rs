@@ -19,7 +19,8 @@ use tonic::Code;
 
 use super::*;
 use crate::arguments::RunAccess;
-use crate::inputs::{StagedInputs, error_chain};
+use crate::errors::error_text;
+use crate::inputs::StagedInputs;
 use crate::settings::Settings;
 
 /// A node with the same data in `open`, which is in its `member_folders`, and in `closed`.
@@ -107,7 +108,7 @@ impl Node {
             rendezvous: None,
         };
         let staged = self.service.inputs.stage(&assignment, &spec).await;
-        staged.map_err(|error| error_chain(&error))
+        staged.map_err(|error| error_text(&error))
     }
 
     /// Stores `file` under `name`, as if `convoy submit` had uploaded it.

@@ -11,6 +11,7 @@ use convoy_data::DataError;
 use convoy_inputs::FileList;
 
 use super::Stager;
+use crate::errors::error_text;
 use crate::inputs::members::Trust;
 use crate::inputs::origins::DataListing;
 use crate::inputs::streaming::{RETRY_DELAY, report_denial};
@@ -54,7 +55,7 @@ impl Stager<'_> {
         let has_same_id = move |folder: &JobFolder| folder.name.starts_with(&prefix);
         let found = self.find_data_list(has_same_id, Some(*pinned)).await;
         Ok(found.unwrap_or_else(|error| {
-            tracing::warn!(job = %self.job, "cannot read the dataset's file list from the bucket: {error:#}");
+            tracing::warn!(job = %self.job, "cannot read the dataset's file list from the bucket: {}", error_text(&error));
             None
         }))
     }
