@@ -147,7 +147,13 @@ pub fn spec(epochs: u32) -> String {
 /// A command for the `convoy` in `CONVOY_BIN_DIR`, or else the one built with this test.
 #[must_use]
 pub fn convoy() -> Command {
-    let mut command = interruptible(binary("convoy"));
+    isolated(binary("convoy"))
+}
+
+/// Runs `program`, which is or starts `convoy`, so that it reaches no service outside this machine.
+#[must_use]
+pub fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = interruptible(program);
     command.env("HF_HUB_OFFLINE", "1");
     // Without credentials, it would ask a cloud's metadata service for them.
     command.env("AWS_EC2_METADATA_DISABLED", "true");

@@ -34,6 +34,7 @@ mod linearizability;
 mod login_node;
 mod machine;
 mod memory;
+mod mistakes;
 mod node_disks;
 mod not_finite;
 mod numerics;

@@ -78,7 +78,8 @@ impl Area {
     fn modules(self) -> impl Iterator<Item = &'static str> {
         let modules = match self {
             Self::Training => {
-                "bad_input failed_tests hardware machine memory numerics results training tutorial"
+                "bad_input failed_tests hardware machine memory mistakes numerics results training \
+                 tutorial"
             }
             Self::Networks => "built_in_tasks exports gallery weights",
             Self::Data => "downloads images inputs login_node skipped_samples streaming",
@@ -99,7 +100,8 @@ impl Area {
             Self::Debugging => "not_finite python::edits replay samples",
             Self::Scripts => "python",
             Self::ScriptChecks => {
-                "python::rules python::samplers python::samples python::shard_warnings"
+                "mistakes::scripts python::rules python::samplers python::samples \
+                 python::shard_warnings"
             }
             Self::ScriptFeatures => {
                 "python::compiled python::logged_values python::reports python::spares"

@@ -106,6 +106,7 @@ pub(super) const TABLE: &Table<Area> = &[
     ("common/src/config/webhook", &[Monitoring]),
     ("common/src/config", &[Coordinators, Security, Launch]),
     ("common/src/confinement", &[Security]),
+    ("common/src/diagnostic", &[Training, Commands, Debugging, ScriptChecks]),
     ("common/src/listen", &[Security]),
     ("common/src/not_finite", &[Debugging]),
     ("common/src/sample_plan", &[Training, Data, ScriptChecks]),
