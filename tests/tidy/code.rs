@@ -1,5 +1,5 @@
 //! Checks on Rust source files: use of `unsafe`, file length, comment width, names of ignored
-//! tests, and sleeps in tests.
+//! tests, prefixes of messages, and sleeps in tests.
 
 use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
@@ -21,6 +21,20 @@ const MAX_TEST_LINES: usize = 650;
 const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 /// The width of rustfmt, which does not wrap comments itself.
 const MAX_COMMENT_COLUMNS: usize = 100;
+
+/// Where a string may begin like a rendered diagnostic.
+const PREFIX_EXCEPTIONS: [&str; 6] = [
+    // It prints a job's hints alone, below a table.
+    "cli/src/commands/describe/reason.rs",
+    // These two read the output of uv and of released workers.
+    "common/packages/src/resolution.rs",
+    "common/src/released_text.rs",
+    // It joins warnings into the one line of a table's cell.
+    "common/status/src/",
+    // These two don't depend on `convoy-common`.
+    "deploy/xtask/",
+    "worker/sandbox/",
+];
 
 /// Finds `unsafe` or `unsafe_code` outside [`UNSAFE_CRATES`].
 pub(crate) fn misplaced_unsafe(file: &File) -> Vec<Finding> {
@@ -115,6 +129,24 @@ pub(crate) fn misnamed_ignored_tests(file: &File) -> Vec<Finding> {
     findings
 }
 
+/// Finds text that imitates a rendered `Diagnostic`, and so would have no code.
+pub(crate) fn hand_written_prefixes(file: &File) -> Vec<Finding> {
+    const PREFIXES: [&str; 4] = ["\"error: ", "\"warning: ", "\"note: ", "\"hint: "];
+    let is_test = is_test_file(file) || file.path.ends_with("_tests.rs");
+    let is_exempt = PREFIX_EXCEPTIONS
+        .iter()
+        .any(|path| file.path.starts_with(path));
+    if !file.is_rust() || is_test || is_exempt {
+        return Vec::new();
+    }
+    let source_lines = first_test_line(file).unwrap_or(usize::MAX);
+    let lines = file.text.lines().take(source_lines).enumerate();
+    lines
+        .filter(|(_, line)| PREFIXES.iter().any(|prefix| line.contains(prefix)))
+        .map(|(index, _)| Finding::new(&file.path, index + 1, "render a Diagnostic instead"))
+        .collect()
+}
+
 /// Finds sleeps in tests, which make them slow or flaky. Conditions that can't be awaited must be
 /// polled in the harness or in a function named `eventually`. A mock that must outlast a real
 /// timeout sleeps in a function named `simulate_latency`.
@@ -181,6 +213,15 @@ mod tests {
         assert_eq!(lines(&found), [3, 4]);
         assert!(misplaced_unsafe(&File::new("worker/torch/src/lib.rs", source)).is_empty());
         assert!(misplaced_unsafe(&File::new("README.md", source)).is_empty());
+    }
+
+    #[test]
+    fn hand_written_prefix_is_found_except_in_tests() {
+        let source =
+            "f(\"an error: x\");\nf(\"warning: x\");\n#[cfg(test)]\nmod tests {\n\"note: \"";
+        let found = hand_written_prefixes(&File::new("cli/src/a.rs", source));
+        assert_eq!(lines(&found), [2]);
+        assert!(hand_written_prefixes(&File::new("cli/tests/a.rs", source)).is_empty());
     }
 
     #[test]

@@ -84,6 +84,11 @@ fn ignored_tests_are_named_long() {
 }
 
 #[test]
+fn only_the_renderer_writes_the_prefix_of_a_diagnostic() {
+    check_every_file(code::hand_written_prefixes);
+}
+
+#[test]
 fn no_test_sleeps() {
     check_every_file(code::sleeps_in_tests);
 }
