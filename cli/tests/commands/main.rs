@@ -6,6 +6,7 @@ mod checkpoint;
 mod cluster;
 mod commands_page;
 mod content;
+mod errors_page;
 mod fixture;
 mod generated_page;
 mod images;
