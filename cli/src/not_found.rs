@@ -40,5 +40,5 @@ pub(crate) async fn explain_node_error<T>(
         Some(suggestion) => format!("did you mean {suggestion}?"),
         None => "`convoy nodes` lists all nodes".to_owned(),
     };
-    bail!(Diagnostic::error(Code::OTHER, format!("there is no node {node}")).hint(hint))
+    bail!(Diagnostic::error(Code::UNKNOWN_NODE, format!("there is no node {node}")).hint(hint))
 }

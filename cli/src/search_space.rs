@@ -210,13 +210,13 @@ mod tests {
         assert!(
             values(&["a=0..0.5"], None)
                 .unwrap_err()
-                .0
+                .to_string()
                 .contains("--trials")
         );
         assert!(
             values(&["a=1", "a=2"], None)
                 .unwrap_err()
-                .0
+                .to_string()
                 .contains("twice")
         );
         let axes = ["a", "b", "c", "d"].map(|key| format!("{key}=1,2,3,4,5,6"));

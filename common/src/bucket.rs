@@ -9,12 +9,6 @@ use crate::limits::MAX_MESSAGE_BYTES;
 /// uploaded. Its value is the URL of the job's folder, followed by [`uploaded_note`].
 pub const UPLOADED_ANNOTATION: &str = "uploaded";
 
-/// The start of the warning that a job shows while its uploads fail.
-pub const UPLOAD_WARNING: &str = "checkpoints can't be uploaded";
-
-/// Begins the warning about an upload that waits out an outage, and has not failed yet.
-pub const UPLOAD_DELAY_WARNING: &str = "an upload is waiting for the bucket";
-
 /// The job annotation with a digest of the data files, if the submitter had them.
 pub const DATA_ANNOTATION: &str = "data-digest";
 
@@ -29,13 +23,6 @@ pub fn uploaded_note(generation: u64, step: u64, is_finished: bool) -> String {
         true => format!(" has the final model, of step {step}"),
         false => format!(" has step {step} of generation {generation}"),
     }
-}
-
-/// The step in an annotation that ends with an [`uploaded_note`].
-#[must_use]
-pub fn uploaded_step(annotation: &str) -> Option<u64> {
-    let (_, rest) = annotation.rsplit_once(" step ")?;
-    rest.split(' ').next()?.parse().ok()
 }
 
 #[must_use]
@@ -74,15 +61,6 @@ mod tests {
         let json = parse("s3://b/runs").unwrap().to_json().unwrap();
         assert!(json.contains(r#""bucket":"s3://b/runs""#), "{json}");
         assert!(json.contains(r#""folder":"checkpoints""#), "{json}");
-    }
-
-    #[test]
-    fn step_is_read_back_from_either_note() {
-        for is_finished in [false, true] {
-            let note = super::uploaded_note(3, 120, is_finished);
-            let annotation = format!("s3://b/a step 1, still without steps [7],{note}");
-            assert_eq!(super::uploaded_step(&annotation), Some(120));
-        }
     }
 
     #[test]

@@ -41,7 +41,6 @@ pub mod sample_plan;
 pub mod schedule;
 pub mod scheduling;
 pub mod script;
-pub mod script_failure;
 pub mod skipped;
 pub mod spec;
 pub mod stacks;

@@ -23,8 +23,6 @@ pub const MAX_FINGERPRINT_NAME_BYTES: usize = 200;
 
 /// The job annotation that identifies the new code, if a job has continued with changed code.
 pub const CHANGED_CODE_ANNOTATION: &str = "changed-code";
-/// This text is part of the reason given whenever a worker is rejected because its code differs.
-pub const CHANGED_CODE: &str = "has changed code";
 
 /// Shows whether two workers of a script differ in their code or in their hardware. It is not part
 /// of their canary. The field names are stored, so they must not change.
@@ -83,7 +81,7 @@ pub struct ScriptReport {
     #[serde(default)]
     pub needed_keys: BTreeMap<String, String>,
     pub notes: Vec<String>,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Diagnostic>,
     /// Why the script did not pass. The other fields are then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Diagnostic>,

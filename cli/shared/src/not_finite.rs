@@ -6,22 +6,13 @@ use convoy_common::spec::{JobSpec, ScriptForm};
 use convoy_proto::v1;
 use convoy_wire::not_finite::parse_not_finite_step;
 
-use crate::formatting::{count, grouped, one_line};
+use crate::formatting::{count, grouped};
 
 /// Returns one warning per distinct problem.
 #[must_use]
 pub fn diagnostics(job: &JobId, steps: &[v1::NotFiniteStep]) -> Vec<Diagnostic> {
     let steps = distinct(steps).cloned().map(parse_not_finite_step);
     steps.map(|step| step.diagnostic(job)).collect()
-}
-
-/// Like [`diagnostics`], but rendered, and with each warning on one line.
-#[must_use]
-pub fn warnings(steps: &[v1::NotFiniteStep]) -> Vec<String> {
-    let texts = distinct(steps).map(|step| one_line(&step.text));
-    texts
-        .map(|text| Diagnostic::warning(Code::NOT_FINITE, text).render())
-        .collect()
 }
 
 /// The first step of each problem. Steps with the same cause, layer and source line count as one

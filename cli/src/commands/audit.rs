@@ -39,9 +39,9 @@ pub(crate) fn audit(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
             let code = job_code::history_lines(&view, ledger.fork.as_ref());
             rows.extend((!code.is_empty()).then(|| ("code", code.join("\n"))));
             print_line(table(&rows));
-            not_finite::warnings(&not_finite)
-                .iter()
-                .for_each(print_line);
+            for warning in not_finite::diagnostics(&arguments.job, &not_finite) {
+                print_line(warning.render());
+            }
         }
         OutputFormat::Json => print_line(serde_json::to_string_pretty(&AuditJson {
             job: &arguments.job,

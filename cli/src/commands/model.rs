@@ -41,7 +41,11 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
         return Ok(ExitCode::FAILURE);
     }
     let file = NetworkFile::open(&temp_file).map_err(|error| match error {
-        NetworkError::Unusable { reason, .. } => anyhow::anyhow!("{} {reason}", arguments.source),
+        NetworkError::Unusable { reason, .. } => {
+            let mut failure = Diagnostic::from_error(&*reason);
+            failure.headline = format!("{} {}", arguments.source, failure.headline);
+            anyhow::Error::new(failure)
+        }
         error @ (NetworkError::File(_) | NetworkError::WeightsMismatch(_)) => error.into(),
     })?;
     convoy_files::replace(out, |writer| {

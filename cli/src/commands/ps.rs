@@ -13,7 +13,7 @@ use convoy_client::{ClientError, JobsClient};
 use convoy_common::diagnostic::Code;
 use convoy_common::scheduling::Priority;
 use convoy_output::{eprint_line, print_line};
-use convoy_status::{JobPage, JobSummary};
+use convoy_status::{JobPage, JobState, JobSummary};
 
 use super::block_on;
 use crate::arguments::{ListFormat, PsArguments};
@@ -110,7 +110,9 @@ fn suggest_runs(error: ClientError) -> anyhow::Error {
 /// Whether the reason only repeats the columns STATE, WORKERS and STEP. That is unknown if an older
 /// coordinator sent no code.
 fn has_routine_reason(job: &JobSummary) -> bool {
-    job.warnings.is_empty() && job.reason_code.as_deref() == Some(Code::RUNNING.as_str())
+    let is_running = job.reason_code.as_deref() == Some(Code::RUNNING.as_str());
+    // The reason of a running command names its nodes.
+    is_running && job.state == JobState::Training && job.warnings.is_empty()
 }
 
 fn clear_routine_reasons(jobs: &mut [JobSummary]) {

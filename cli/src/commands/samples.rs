@@ -15,7 +15,7 @@ use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::{count, one_line, percent_roughly, relative_to};
 use convoy_cli::result_file;
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::ids::StepIndex;
+use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
@@ -86,12 +86,7 @@ async fn find_suspects(
         )
     );
     if ledger.skipped > 0 {
-        let steps = count(ledger.skipped, "step");
-        let headline = format!(
-            "the job skipped {steps} with NaN or infinite values, and those losses are excluded"
-        );
-        let warning = Diagnostic::warning(Code::NOT_FINITE, headline);
-        emit(&warning.hint(format!("run `convoy describe {id}` for details")));
+        emit(&skipped_steps_warning(id, ledger.skipped));
     }
     let plan = SamplePlan::from_spec(&spec, train_samples)?;
     // A visit is one occurrence of a sample in a step. Comparing the expected number with the
@@ -110,12 +105,7 @@ async fn find_suspects(
     // `descriptions` are in the order of `indexes`, or empty if the data can't be read.
     let described = describe(job, arguments, &indexes).await;
     let (class_names, descriptions) = described.unwrap_or_else(|error| {
-        let error = one_line(&error_line(&error));
-        let note = Diagnostic::note(
-            "samples are shown by index only, because their names and pictures could not be read \
-             from the job's data",
-        );
-        emit(&note.cause(error));
+        emit(&unreadable_data_note(&error));
         Default::default()
     });
     let mut descriptions = descriptions.into_iter();
@@ -132,6 +122,23 @@ async fn find_suspects(
         samples: indexes.into_iter().map(suspect).collect(),
         class_names,
     })
+}
+
+fn skipped_steps_warning(job: &JobId, skipped: u64) -> Diagnostic {
+    let steps = count(skipped, "step");
+    let headline = format!(
+        "the job skipped {steps} with NaN or infinite values, and those losses are excluded"
+    );
+    let warning = Diagnostic::warning(Code::NOT_FINITE, headline);
+    warning.hint(format!("run `convoy describe {job}` for details"))
+}
+
+fn unreadable_data_note(error: &anyhow::Error) -> Diagnostic {
+    let note = Diagnostic::note(
+        "samples are shown by index only, because their names and pictures could not be read \
+         from the job's data",
+    );
+    note.cause(one_line(&error_line(error)))
 }
 
 /// Returns an entry for each sample of the training split.

@@ -80,6 +80,7 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
     if let Ok(view) = jobs.describe(job).await
         && view
             .scheduling
+            .as_ref()
             .is_some_and(|scheduling| scheduling.never_fits)
     {
         let reason = job_diagnostic(&view).with_severity(Severity::Warning);

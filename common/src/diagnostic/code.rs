@@ -142,6 +142,8 @@ codes! {
     ACCESS_DENIED = "access-denied";
     /// There is no such job.
     UNKNOWN_JOB = "unknown-job";
+    /// There is no such node.
+    UNKNOWN_NODE = "unknown-node";
     /// The job is not in a state that allows this.
     JOB_STATE = "job-state";
     /// A limit of the user or the cluster is reached.
@@ -178,7 +180,7 @@ codes! {
     STARTING = "starting";
     /// It trains or runs, and there is nothing else to report.
     RUNNING = "running";
-    /// It trains, but is changing its workers or has a problem.
+    /// It trains, but lacks workers, is changing them, or has a warning.
     DEGRADED = "degraded";
     /// It is regrouping after a fault, or diagnosing one.
     RECOVERING = "recovering";
@@ -197,6 +199,8 @@ codes! {
     WORKER_FAILED = "worker-failed";
     /// A command exited with an error.
     COMMAND_FAILED = "command-failed";
+    /// A command reached its time limit.
+    TIME_LIMIT = "time-limit";
     /// A worker ran out of memory.
     OUT_OF_MEMORY = "out-of-memory";
     /// Workers made no progress in time.

@@ -11,7 +11,7 @@ impl Diagnostic {
     /// error: job.toml:3:1: training.epoch: unknown key [unknown-key]
     ///   3 | epoch = 5
     ///     | ^^^^^
-    ///   hint: did you mean "epochs"?
+    ///   hint: valid keys here: epochs, global_batch
     /// ```
     ///
     /// The Python client relies on the prefixes `error: ` and `warning: `. The hints come last, so

@@ -4,7 +4,7 @@
 pub(super) const ALLOWED: &[(&str, &[&str])] = &[
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
-    ("convoy-files", &[]),
+    ("convoy-files", &["convoy-common"]),
     ("convoy-output", &[]),
     ("convoy-process", &[]),
     ("convoy-skip", &[]),

@@ -9,7 +9,7 @@ use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{edited_text, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
@@ -200,16 +200,16 @@ impl Template {
             String::from_utf8_lossy(&source).contains("lightning")
         };
         let may_omit_main = self.chosen.has(MAIN) && self.arguments.is_empty();
-        if checked.is_ok() || !may_omit_main || !is_lightning() {
-            return checked;
-        }
-        emit(&Diagnostic::warning(
-            Code::CHANGED_TRAINING,
-            "the script failed when run as __main__ (see above). Convoy will now try the script's \
-             LightningModule alone, with default arguments and without the Trainer's settings",
-        ).hint("if the script needs command-line arguments, pass them after --"));
+        let first_error = match checked {
+            Err(error) if may_omit_main && is_lightning() => error,
+            other => return other,
+        };
         *self = fresh;
-        self.choose_keys(arguments, out, &[MAIN]).or(checked) // On failure, keep the first error.
+        let Ok(passed) = self.choose_keys(arguments, out, &[MAIN]) else {
+            return Err(first_error);
+        };
+        emit(&main_omitted_warning(&first_error));
+        Ok(passed)
     }
 
     /// Repeats the check, each time adding the spec keys that the script asked for, until it asks
@@ -367,4 +367,17 @@ fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) ->
         });
     }
     lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+fn main_omitted_warning(error: &anyhow::Error) -> Diagnostic {
+    let failure = diagnose(error).context(
+        "the script failed when run as __main__, so Convoy trains its LightningModule alone, with \
+         default arguments and without the Trainer's settings",
+    );
+    Diagnostic {
+        severity: Severity::Warning,
+        code: Code::CHANGED_TRAINING,
+        hints: vec!["if the script needs command-line arguments, pass them after --".to_owned()],
+        ..failure
+    }
 }

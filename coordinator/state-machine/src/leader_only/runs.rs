@@ -64,7 +64,7 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         return Some(fail(cluster, job, diagnostic, exit_code));
     }
     if let Some(limit) = reached_time_limit(job, now_unix_ms) {
-        diagnostic.code = Code::LIMIT_REACHED;
+        diagnostic.code = Code::TIME_LIMIT;
         diagnostic.headline = format!("{limit}; in its last run, {}", diagnostic.headline);
         return Some(fail(cluster, job, diagnostic, Some(TIME_LIMIT_EXIT_CODE)));
     }
@@ -86,7 +86,7 @@ pub fn enforce_time_limit(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Opt
         JobKind::Command(_) => {
             // If no worker is live, the run has already ended, and `decide` looks at its result.
             job.live_entries().next()?;
-            let failure = Diagnostic::error(Code::LIMIT_REACHED, reason);
+            let failure = Diagnostic::error(Code::TIME_LIMIT, reason);
             Some(fail(cluster, job, failure, Some(TIME_LIMIT_EXIT_CODE)))
         }
     }

@@ -73,6 +73,7 @@ impl Rejection {
     fn code(&self) -> Code {
         match self {
             Self::UnknownJob { .. } => Code::UNKNOWN_JOB,
+            Self::UnknownNode { .. } => Code::UNKNOWN_NODE,
             Self::NotOwner { .. } => Code::ACCESS_DENIED,
             Self::InvalidName { .. } | Self::TextLength { .. } => Code::INVALID_VALUE,
             Self::Range(_) => Code::WORKER_COUNT,

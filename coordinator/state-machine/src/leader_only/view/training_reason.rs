@@ -31,9 +31,9 @@ pub(super) fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>)
         return note(Code::STARTING, headline);
     }
     let switch = switch_suffix(cluster, job, live);
-    let has_all_workers = training >= size && training == job.max_workers;
-    let is_routine =
-        progress.is_some() && has_all_workers && capacity.is_empty() && switch.is_empty();
+    let has_full_speed = Capacity::new(job).is_none_or(|capacity| capacity.speed >= 1.0);
+    let has_all_workers = training >= size && has_full_speed;
+    let is_routine = progress.is_some() && has_all_workers && switch.is_empty();
     let code = match is_routine {
         true => Code::RUNNING,
         false => Code::DEGRADED,
