@@ -193,9 +193,6 @@ impl LiveJob {
         else {
             return;
         };
-        if self.comparisons.is_rolling_back() {
-            return;
-        }
         let subject = format!("the result for data shard {shard} in step {step}");
         let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
         let mismatch = find_mismatch(cx.job, subject, digests);
@@ -218,6 +215,7 @@ impl LiveJob {
         };
         match (faulty.is_empty(), mismatch) {
             (false, _) => self.roll_back_and_exclude(cx, &faulty, Some(verified)),
+            (true, Some(_)) if self.comparisons.is_rolling_back() => {}
             // The results differ, but no worker can be blamed, so the job fails.
             (true, Some(mismatch)) => {
                 let failure = match cx.job.runs_script() {
@@ -298,7 +296,9 @@ impl LiveJob {
         // Roll back first. If the leader changes between the two commands, the new one can detect
         // the faulty workers again, but could not tell that the weights are corrupt.
         let cause = faulty.first().map_or("", |(_, reason)| reason.as_str());
-        self.roll_back_to(cx, verified, cause);
+        if !self.comparisons.is_rolling_back() {
+            self.roll_back_to(cx, verified, cause);
+        }
         for (worker, reason) in faulty {
             if let Some(worker) = cx.job.worker_ref(*worker) {
                 tracing::warn!(%worker, reason, "evicting a worker that computed wrong results, and excluding its node from the job");

@@ -312,6 +312,22 @@ fn mismatches_that_arrive_before_the_rollback_is_committed_are_not_new_faults() 
 }
 
 #[test]
+fn worker_that_contradicts_itself_during_a_rollback_is_still_excluded() {
+    let mut fixture = training(2);
+    save_checkpoint(&mut fixture, 8, &[4, 4]);
+    report_state_digests(&mut fixture, 10, &[1, 1]);
+
+    fixture.leader.proposals.log.is_stalled = true;
+    report_state_digests(&mut fixture, 15, &[1, 2]);
+    report_shard_digests(&mut fixture, &[(5, Some(5)), (5, Some(6))]);
+    fixture.leader.proposals.log.is_stalled = false;
+    fixture.advance_ms(200, &[0, 1]);
+
+    assert_eq!(rollback(&fixture).0, 8);
+    assert_eq!(excluded_nodes(&fixture), ["n2"]);
+}
+
+#[test]
 fn only_a_repeated_decision_that_is_rejected_again_fails_the_job() {
     let mut fixture = training(2);
     let decide_on_an_old_generation = |fixture: &mut Fixture<InMemoryLog>| {
