@@ -138,6 +138,25 @@ impl Diagnostic {
         self.place.get_or_insert_default()
     }
 
+    /// Moves all but the first line of the headline and of each cause to the start of the trace.
+    /// Then the hints are on the first line of the plain text, even for a library's long message.
+    #[must_use]
+    pub fn with_short_summary(mut self) -> Self {
+        let mut details = Vec::new();
+        for part in [&mut self.headline].into_iter().chain(&mut self.causes) {
+            if let Some(newline) = part.find('\n') {
+                details.push(part[newline + 1..].to_owned());
+                part.truncate(newline);
+            }
+        }
+        if !details.is_empty() {
+            let trace = &mut self.place_mut().trace;
+            details.extend(trace.take());
+            *trace = Some(details.join("\n"));
+        }
+        self
+    }
+
     /// The training step in which the error happened, if it did in one.
     #[must_use]
     pub fn failed_step(&self) -> Option<FailedStep> {

@@ -4,7 +4,7 @@
 //! **Invariant:** nothing here may change. Old journals are replayed with these functions, and
 //! released programs look for the markers in the text that we write today.
 
-use crate::diagnostic::{Code, Diagnostic, FailedStep, Severity};
+use crate::diagnostic::{Code, Diagnostic, FailedStep};
 use crate::exit::{ExitCause, MemoryLimit};
 use crate::ids::{ShardIndex, StepIndex};
 
@@ -16,7 +16,7 @@ pub const HANG_MARKER: &str = "workers hung ";
 pub(crate) const STEP_MARKER: &str = "In step ";
 pub(crate) const SHARD_MARKER: &str = ", data shard ";
 
-/// The start of the line on which a worker of any version prints why it failed its check.
+/// The start of the line on which a program of any version prints its error.
 pub const ERROR_PREFIX: &str = "error: ";
 /// Part of the reason for which a job excludes a node whose code differs.
 pub const CHANGED_CODE_MARKER: &str = "has changed code";
@@ -41,20 +41,10 @@ pub fn failure(text: &str) -> Diagnostic {
     } else {
         Code::OTHER
     };
-    let mut diagnostic = from_lines(Severity::Error, code, text);
+    let mut diagnostic = Diagnostic::error(code, text).with_short_summary();
     if let Some(step) = failed_step(text) {
         diagnostic.place_mut().step = Some(step);
     }
-    diagnostic
-}
-
-/// The first line of `text` is the headline, and any others are a traceback or lines of a log.
-fn from_lines(severity: Severity, code: Code, text: &str) -> Diagnostic {
-    let Some((headline, trace)) = text.split_once('\n') else {
-        return Diagnostic::new(severity, code, text);
-    };
-    let mut diagnostic = Diagnostic::new(severity, code, headline);
-    diagnostic.place_mut().trace = Some(trace.to_owned());
     diagnostic
 }
 

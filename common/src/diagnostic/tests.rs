@@ -50,6 +50,26 @@ Traceback:
 }
 
 #[test]
+fn quoted_text_can_neither_pose_as_a_message_nor_control_the_terminal() {
+    let quoted = "a\nerror: b\r\u{1b}[2J";
+    let warning = Diagnostic::warning(Code::OTHER, quoted).hint(quoted);
+    let expected = "warning: a\n  error: b\u{fffd}\u{fffd}[2J\n  \
+                    hint: a\n  error: b\u{fffd}\u{fffd}[2J";
+    assert_eq!(warning.render(), expected);
+}
+
+#[test]
+fn long_message_of_a_library_leaves_the_hint_on_the_first_line() {
+    let error = exception()
+        .cause("CUDA error\nframe 0")
+        .with_short_summary();
+    let text = error.to_string();
+    let lines = Vec::from_iter(text.lines());
+    assert!(lines[0].contains("CUDA error; fix the script"), "{text}");
+    assert_eq!(lines[2..4], ["frame 0", "Traceback:"]);
+}
+
+#[test]
 fn bug_is_printed_as_an_error_and_stays_a_bug() {
     let bug = Diagnostic::bug("no coordinator").with_severity(Severity::Warning);
     assert_eq!(bug.severity, Severity::Bug);

@@ -33,16 +33,19 @@ impl Diagnostic {
         let mut lines = vec![first];
         lines.extend(headline.map(str::to_owned));
         for cause in &self.causes {
-            lines.push(format!("  because: {cause}"));
+            lines.push(format!("because: {cause}"));
         }
         if let Some(place) = &self.place {
-            lines.extend(place.lines().iter().map(|line| format!("  {line}")));
-            lines.extend(place.log.iter().map(|log| format!("  log: {log}")));
+            lines.extend(place.lines());
+            lines.extend(place.log.iter().map(|log| format!("log: {log}")));
         }
         for hint in &self.hints {
-            lines.push(format!("  hint: {hint}"));
+            lines.push(format!("hint: {hint}"));
         }
-        lines.join("\n")
+        // Any part may quote a job or a file. Such text can't begin a line, and so can't pose as
+        // another message.
+        let lines = lines.iter().flat_map(|line| line.lines());
+        Vec::from_iter(lines.map(without_control_characters)).join("\n  ")
     }
 
     /// The headline and the causes on one line, without advice.
@@ -71,6 +74,11 @@ impl Diagnostic {
         }
         text + &self.headline
     }
+}
+
+fn without_control_characters(line: &str) -> String {
+    let is_unsafe = |character: char| character.is_control() && character != '\t';
+    line.replace(is_unsafe, "\u{fffd}")
 }
 
 /// The first line has the headline, the causes and the hints, for readers that show only one line.

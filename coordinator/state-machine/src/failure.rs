@@ -8,8 +8,7 @@ use crate::job::ExitReport;
 /// the reason for an eviction, are its trace.
 #[must_use]
 pub fn from_text(code: Code, text: &str) -> Diagnostic {
-    let (headline, trace) = text.split_once('\n').unwrap_or((text, ""));
-    with_trace(Diagnostic::error(code, headline), trace)
+    Diagnostic::error(code, text).with_short_summary()
 }
 
 /// Appends `lines` to the trace.

@@ -30,6 +30,7 @@ pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Resu
 }
 
 pub(crate) fn failed(failure: &Diagnostic, is_script_fault: bool) -> WireReport {
+    let failure = &failure.clone().with_short_summary();
     WireReport::Failed(v1::WorkerFailed {
         reason: failure.to_string(),
         is_script_fault,
