@@ -8,6 +8,7 @@ import convoy_native
 import pytest
 import torch
 from convoy_worker import interface
+from convoy_worker.process import errors
 from convoy_worker.process.errors import (
     EXCEPTION_MARKER,
     MAX_MESSAGE_BYTES,
@@ -198,3 +199,9 @@ def test_unusable_value_of_the_script_is_no_bug(project, phrase):
 def test_long_result_of_configure_optimizers_without_an_optimizer_is_named(project, result, phrase):
     code = f"Module.configure_optimizers = lambda self: {result}"
     assert_contains(project.write("lightning_hooks.py", code).error(), phrase)
+
+
+def test_wrong_call_of_our_own_function_is_our_bug():
+    with pytest.raises(TypeError) as raised:
+        eval(compile("truncate()", "<convoy_worker.example>", "eval"), vars(errors))
+    assert classify(raised.value).code is Code.INTERNAL_ERROR

@@ -14,7 +14,13 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from convoy_worker.process.pins import explain_missing
-from convoy_worker.process.tracebacks import Origin, find_job_line, format_traceback, origin_of
+from convoy_worker.process.tracebacks import (
+    Origin,
+    find_job_line,
+    format_traceback,
+    origin_of,
+    ran_as_main,
+)
 
 # The message is stored in the coordinators' state, so its size is limited. The worker's log gets
 # the whole text.
@@ -266,6 +272,9 @@ def explain(error: BaseException, message: str) -> Note | None:
     if isinstance(error, ModuleNotFoundError):
         cure = f"install it for {sys.executable}, or choose another Python with --python"
         return Note(hints=[cure])
+    if isinstance(error, SystemExit) and ran_as_main(error):
+        cure = "pass the script's arguments to `convoy new` after --, or set python.arguments"
+        return Note(hints=[cure])
     if isinstance(error, SystemExit):
         cure = 'put code that parses arguments or trains below `if __name__ == "__main__":`'
         return Note(hints=[cure])
@@ -331,7 +340,8 @@ def noting(note: Note | None) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        vars(error).setdefault(NOTE_ATTRIBUTE, note)
+        if note:
+            vars(error).setdefault(NOTE_ATTRIBUTE, note)
         raise
 
 

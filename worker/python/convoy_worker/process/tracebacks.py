@@ -5,6 +5,7 @@ import contextlib
 import enum
 import linecache
 import re
+import sys
 import traceback
 from typing import NamedTuple
 
@@ -53,8 +54,34 @@ def origin_of(error: BaseException) -> Origin:
         return Origin.SCRIPT
     has_job_code = any(job_file(frame.f_code.co_filename) for frame in frames)
     if isinstance(error, TypeError) and WRONG_ARGUMENTS.match(str(error)):
-        return Origin.SCRIPT if has_job_code else Origin.SIGNATURE
+        if has_job_code:
+            return Origin.SCRIPT
+        # The message begins with the function's qualified name.
+        top_level_name = re.split(r"[.(]", str(error))[0]
+        return Origin.CONVOY if is_only_ours(top_level_name) else Origin.SIGNATURE
     return Origin.CONVOY_CALLED_BY_SCRIPT if has_job_code else Origin.CONVOY
+
+
+def is_only_ours(name: str) -> bool:
+    """Whether a module of Convoy defines this function or class, and none of the job's has it."""
+    is_ours = False
+    for module_name, module in list(sys.modules.items()):
+        members = getattr(module, "__dict__", {})
+        if name not in members:
+            continue
+        if job_file(members.get("__file__") or ""):
+            return False
+        if module_name.startswith("convoy_worker."):
+            is_ours |= getattr(members[name], "__module__", None) == module_name
+    return is_ours
+
+
+def ran_as_main(error: BaseException) -> bool:
+    """Whether the job's script was running as `__main__`, as one with a Trainer does."""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if job_file(frame.f_code.co_filename) and frame.f_globals.get("__name__") == "__main__":
+            return True
+    return False
 
 
 def job_file(path: str) -> str | None:
