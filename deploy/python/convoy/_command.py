@@ -25,11 +25,14 @@ class ConvoyError(Exception):
 
     code: str | None = None
 
-    def __init__(self, *args: object) -> None:
-        if args and isinstance(args[0], str) and (match := _CODE.match(args[0])):
-            self.code = match[2]
-            args = (match[1] + args[0][match.end() :], *args[1:])
-        super().__init__(*args)
+
+def with_code(error: ConvoyError) -> ConvoyError:
+    """Moves the code to `error.code`, from a message that ends with what `convoy` printed."""
+    text = str(error)
+    if match := _CODE.match(text):
+        error.code = match[2]
+        error.args = (match[1] + text[match.end() :],)
+    return error
 
 
 @functools.cache
@@ -122,7 +125,7 @@ def running(
             stop()
             atexit.unregister(stop)
     if process.returncode:
-        raise ConvoyError("".join(errors) or exit_text(process.returncode))
+        raise with_code(ConvoyError("".join(errors) or exit_text(process.returncode)))
 
 
 def lines(arguments: Sequence[str]) -> Iterator[str]:

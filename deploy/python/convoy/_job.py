@@ -9,7 +9,7 @@ import sys
 from collections.abc import Generator, Sequence
 from pathlib import Path
 
-from ._command import ConvoyError, flags, lines, output, partial_output, running
+from ._command import ConvoyError, flags, lines, output, partial_output, running, with_code
 from ._process import RunProcess
 from ._types import Event, Prediction, Status
 
@@ -105,12 +105,14 @@ class Job:
             if not cause:
                 raise
             # A run that was killed has left no state to ask for.
-            raise JobFailed(f"job {self.id} did not finish: {cause}") from error
+            raise with_code(JobFailed(f"job {self.id} did not finish: {cause}")) from error
         # A run can fail after its job has finished, as when the final model does not reach its
         # bucket.
-        if cause or status["state"] != "finished":
-            failure = JobFailed(f"job {self.id} did not finish: {cause or status['reason']}")
-            if not cause and (diagnostic := status.get("diagnostic")):
+        if cause:
+            raise with_code(JobFailed(f"job {self.id} did not finish: {cause}"))
+        if status["state"] != "finished":
+            failure = JobFailed(f"job {self.id} did not finish: {status['reason']}")
+            if diagnostic := status.get("diagnostic"):
                 failure.code = None if diagnostic["code"] == "other" else diagnostic["code"]
             raise failure
         # Warn about skipped steps, unless this is a local run, whose process has already printed

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from ._command import ConvoyError, exit_text, spawn
+from ._command import ConvoyError, exit_text, spawn, with_code
 
 POLL_INTERVAL_S = 0.02
 
@@ -51,7 +51,7 @@ class RunProcess:
                 self._process.terminate()
                 raise
             if not id_file.exists():
-                raise ConvoyError(self.wait(None) or "`convoy run` started no job")
+                raise with_code(ConvoyError(self.wait(None) or "`convoy run` started no job"))
             self.job = id_file.read_text().strip()
 
     def wait(self, timeout: float | None) -> str:
