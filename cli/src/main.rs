@@ -30,11 +30,9 @@ use std::process::ExitCode;
 
 use convoy_cli::failure;
 use convoy_common::diagnostic::Diagnostic;
+use convoy_common::panics::EXIT_PANIC;
 
 use arguments::Arguments;
-
-/// The exit code of any Rust program that panics.
-const EXIT_PANIC: u8 = 101;
 
 fn main() -> ExitCode {
     // Not a panic hook, which would also see the panics of libraries that are caught on purpose.

@@ -2,6 +2,9 @@
 
 use std::any::Any;
 
+/// The exit code of a Rust program that panics.
+pub const EXIT_PANIC: u8 = 101;
+
 /// The message of a panic that `catch_unwind` returned.
 #[must_use]
 pub fn panic_message(panic: &(dyn Any + Send)) -> String {

@@ -10,6 +10,7 @@ use convoy_access::Access;
 use convoy_access::tls::Authority;
 use convoy_common::config::CoordinatorConfig;
 use convoy_common::diagnostic::Diagnostic;
+use convoy_common::panics::EXIT_PANIC;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, backup, recovery};
 use convoy_process::listen_for_shutdown;
 use convoy_telemetry::LogTarget;
@@ -46,8 +47,11 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let result = std::panic::catch_unwind(|| run(&arguments))
-        .unwrap_or_else(|_| Err(Diagnostic::bug("the coordinator panicked").into()));
+    let Ok(result) = std::panic::catch_unwind(|| run(&arguments)) else {
+        // The panic hook has printed the message and its place.
+        convoy_output::eprint_line(Diagnostic::bug("the coordinator panicked").render());
+        return ExitCode::from(EXIT_PANIC);
+    };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -8,6 +8,17 @@ use convoy_status::job_diagnostic;
 
 use crate::formatting::printable;
 
+/// The failures that an edit of the script may fix.
+const SCRIPT_FAULTS: [Code; 7] = [
+    Code::MISSING_MODULE,
+    Code::NO_GPU,
+    Code::RANKS_DISAGREE,
+    Code::SCRIPT_CONTRACT,
+    Code::SCRIPT_EXCEPTION,
+    Code::UNSUPPORTED_FEATURE,
+    Code::WORKER_HUNG,
+];
+
 /// Returns no hints if the job did not fail in this way. `is_local` is true for a job of
 /// `convoy run`. Forking such a job uses the current contents of its folder, so `--code` is not
 /// needed.
@@ -20,7 +31,7 @@ pub fn hints(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Vec<String> 
 }
 
 fn hints_for(failure: &Diagnostic, view: &v1::JobView, is_local: bool) -> Vec<String> {
-    if ![Code::SCRIPT_EXCEPTION, Code::WORKER_HUNG].contains(&failure.code) {
+    if !SCRIPT_FAULTS.contains(&failure.code) {
         return Vec::new();
     }
     let job = printable(&view.job_id);
@@ -35,6 +46,10 @@ fn hints_for(failure: &Diagnostic, view: &v1::JobView, is_local: bool) -> Vec<St
     } else {
         (" --code FOLDER", "`convoy resume`")
     };
+    // Without a checkpoint, there is nothing to add to a fix that the error names itself.
+    if view.checkpoints.is_empty() && !failure.hints.is_empty() {
+        return hints;
+    }
     hints.push(match view.checkpoints.last() {
         Some(newest) => format!(
             "fix the script, then run `convoy fork {job}{flag}` to continue after step {}; \
@@ -65,6 +80,9 @@ mod tests {
         let exception = Diagnostic::error(Code::SCRIPT_EXCEPTION, "KeyError");
         assert_eq!(count(&exception), 1);
         assert_eq!(count(&exception.in_step(step, None)), 2);
+        let lazy_import = Diagnostic::error(Code::MISSING_MODULE, "no module x");
+        assert_eq!(count(&lazy_import), 1);
+        assert_eq!(count(&lazy_import.hint("install it")), 0);
         let bug = Diagnostic::bug("the script raised KeyError").in_step(step, None);
         assert_eq!(count(&bug), 0);
     }

@@ -267,7 +267,7 @@ async fn prepare_fork(
         ..fork
     };
     fork.check_fork(ledger.samples, audit.steps_per_epoch)
-        .map_err(|error| UsageError::new(error.to_string()))?;
+        .map_err(|error| UsageError(error.diagnostic()))?;
     Ok(checkpoint)
 }
 

@@ -51,7 +51,7 @@ fn check_worker_count(spec: &JobSpec, workers: u32) -> anyhow::Result<()> {
             let (min, max) = (bounds.min_workers, bounds.max_workers);
             let headline =
                 format!("a command can have {min} to {max} workers, but --workers is {workers}");
-            Diagnostic::error(Code::WORKER_COUNT, headline).into()
+            UsageError(Diagnostic::error(Code::WORKER_COUNT, headline)).into()
         }),
     }
 }

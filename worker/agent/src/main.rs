@@ -66,7 +66,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use convoy_common::diagnostic::Diagnostic;
-use convoy_common::panics::panic_message;
+use convoy_common::panics::{EXIT_PANIC, panic_message};
 use convoy_output::eprint_line;
 use convoy_process::{
     ShutdownRequest, ShutdownSignal, Signal, SignalDebouncer, Spawner, die_with_parent,
@@ -78,9 +78,6 @@ use tokio::sync::mpsc;
 use arguments::Arguments;
 use limits::Cgroups;
 use settings::Settings;
-
-/// The exit code of any Rust program whose main thread panics.
-const EXIT_PANIC: u8 = 101;
 
 fn main() -> ExitCode {
     std::panic::catch_unwind(run_role).unwrap_or_else(|panic| {

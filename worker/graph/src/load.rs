@@ -134,7 +134,7 @@ fn open_readers(
 ) -> Result<Readers, EngineError> {
     let task = convoy_network::model_task(&spec.model).map_err(|error| {
         let mut error = convoy_engine::diagnose(&error, Code::INVALID_MODEL);
-        error.place_mut().key = Some("model.file".to_owned());
+        error.headline.insert_str(0, "model.file: ");
         EngineError::Fatal(error)
     })?;
     let mut readers = Readers::open(spec, files, task.as_ref(), device_type.is_gpu())?;

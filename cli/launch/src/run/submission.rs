@@ -260,7 +260,7 @@ pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyh
             Ok(view) if view.annotations.get(LAUNCH_ANNOTATION) == Some(&launch) => return Ok(()),
             // The founder has not submitted or annotated the job yet.
             Ok(_) | Err(ClientError::Rejected { .. }) => {}
-            Err(error) => bail!(failure().cause(error)),
+            Err(error) => bail!(failure().cause(error.diagnostic().summary())),
         }
         let waited = started.elapsed();
         let is_abandoned = waited >= FOUNDER_ATTACH_TIMEOUT

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use convoy_cli::Interrupt;
 use convoy_client::JobsClient;
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_common::released_text;
 use convoy_common::worker_stage::WorkerStage;
@@ -138,9 +138,9 @@ impl WorkerHost<'_> {
             Self::Cluster => return None,
         };
         // The hints of the wait itself no longer apply, because the run ends.
-        let wait = job_diagnostic(view);
-        let error = Diagnostic::error(wait.code.clone(), format!("job {} {problem}", view.job_id));
-        Some(error.cause(wait.summary()).hint(hint))
+        let mut error = job_diagnostic(view).context(format!("job {} {problem}", view.job_id));
+        error.hints = vec![hint.to_owned()];
+        Some(error.with_severity(Severity::Error))
     }
 
     /// What the user can do after the connection to the coordinators was lost.

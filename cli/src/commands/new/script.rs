@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::{edited_text, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
@@ -377,7 +377,6 @@ fn main_omitted_warning(error: &anyhow::Error) -> Diagnostic {
     Diagnostic {
         severity: Severity::Warning,
         code: Code::CHANGED_TRAINING,
-        hints: vec!["if the script needs command-line arguments, pass them after --".to_owned()],
         ..failure
     }
 }

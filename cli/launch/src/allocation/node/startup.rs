@@ -168,7 +168,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
         .await
         .map_err(|error| {
             Diagnostic::error(Code::ALLOCATION, "the cluster did not start")
-                .cause(error)
+                .cause(error.diagnostic().summary())
                 .hint(format!("see the output on node {} for details", founder.0))
         })?;
     Ok(Caller::new(endpoints(coordinators)?))

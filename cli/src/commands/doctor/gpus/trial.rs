@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use convoy_cli::{Interrupt, Interrupts};
+use convoy_common::released_text::ERROR_PREFIX;
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_output::eprint_line;
 use convoy_process::{Signal, signal_process};
@@ -39,9 +40,6 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_mins(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Grace period between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// A command's last lines of output hold its error, with the causes and the hints.
-const ERROR_LINES: usize = 6;
 
 /// The environment variable that makes NCCL log its transports and errors.
 const NCCL_DEBUG: &str = "NCCL_DEBUG";
@@ -225,12 +223,16 @@ std = [0.25]
         let file = |extension| self.folder().join(name).with_extension(extension);
         let Ok(result) = fs::read(file("json")) else {
             let log_text = fs::read_to_string(file("log")).unwrap_or_default();
-            let lines = Vec::from_iter(log_text.lines());
-            let last_lines = match &lines[lines.len().saturating_sub(ERROR_LINES)..] {
+            let lines = Vec::from_iter(log_text.lines().map(str::trim));
+            // The error is the last message, unless the command crashed.
+            let start = lines
+                .iter()
+                .rposition(|line| line.starts_with(ERROR_PREFIX));
+            let error = match &lines[start.unwrap_or(lines.len().saturating_sub(1))..] {
                 [] => "no output".to_owned(),
-                last_lines => last_lines.join("\n"),
+                error => error.join("; "),
             };
-            return Err(anyhow!("convoy {name} failed: {last_lines}"));
+            return Err(anyhow!("convoy {name} failed: {error}"));
         };
         Ok(TrialOutput {
             result: serde_json::from_slice(&result)?,

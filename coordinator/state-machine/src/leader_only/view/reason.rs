@@ -136,9 +136,10 @@ fn queue_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Diagnostic
     for_cluster_kind(wait, live)
 }
 
-/// Drops the advice on a wait for slots in a single run, whose user can't manage its nodes.
+/// Drops the advice on a wait for slots in a single run, whose user can't manage its nodes. A job
+/// that matches no node keeps it, because its spec can be changed.
 fn for_cluster_kind(wait: Diagnostic, live: LiveState<'_>) -> Diagnostic {
-    match live.is_single_run {
+    match live.is_single_run && wait.code != Code::NO_MATCHING_NODE {
         true => note(wait.code, wait.headline),
         false => wait,
     }
