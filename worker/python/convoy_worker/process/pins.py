@@ -216,10 +216,11 @@ class Pins:
                     yield headline, []
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
-            yield (
+            headline = (
                 f"the folder {folder} no longer exists; the script can't open the folder, but can "
                 "still read the job's copies of the files in it"
             )
+            yield headline, []
 
     def has_changed(self, file: PinnedFile) -> bool:
         """Whether the original differs from the copy; False if untouched since the last call."""
