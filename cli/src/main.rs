@@ -24,13 +24,12 @@ mod spec_source;
 mod trust;
 mod version;
 
-use std::any::Any;
 use std::panic;
 use std::process::ExitCode;
 
 use convoy_cli::failure;
 use convoy_common::diagnostic::Diagnostic;
-use convoy_common::panics::EXIT_PANIC;
+use convoy_common::panics::{EXIT_PANIC, panic_message};
 
 use arguments::Arguments;
 
@@ -56,10 +55,4 @@ fn run() -> ExitCode {
     };
     let result = commands::dispatch(&mut arguments.command);
     result.unwrap_or_else(|error| failure::report(&error))
-}
-
-fn panic_message(payload: &dyn Any) -> &str {
-    let formatted = payload.downcast_ref::<String>().map(String::as_str);
-    let literal = payload.downcast_ref::<&str>().copied();
-    formatted.or(literal).unwrap_or("a panic without a message")
 }

@@ -3,11 +3,10 @@
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail};
 use convoy_cli::failure::emit;
-use convoy_cli::formatting::{count, grouped, printable, printable_lines, size};
+use convoy_cli::formatting::{count, grouped, printable, size};
 use convoy_cli::inputs::{TemporaryCode, code_files};
 use convoy_cli::packages::LocalPython;
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -24,25 +23,9 @@ pub(crate) fn check(
     python: Option<&Path>,
     on_gpus: bool,
 ) -> anyhow::Result<ScriptReport> {
-    let report = check_script(spec, python, on_gpus, &[], true)?;
+    let report = check_or_choose(spec, python, on_gpus, &[], true)?;
     print_findings(&report);
     Ok(report)
-}
-
-/// Like [`check`], but stops early if the script needs a value for any of the spec keys in `keys`.
-/// The report then lists those values in `needed_keys`.
-///
-/// A command may call this repeatedly. So only the first call announces the check, and the caller
-/// passes the last report to [`print_findings`].
-pub(crate) fn check_or_choose(
-    spec: &JobSpec,
-    python: Option<&Path>,
-    on_gpus: bool,
-    keys: &[&str],
-) -> anyhow::Result<ScriptReport> {
-    static IS_FIRST: AtomicBool = AtomicBool::new(true);
-    let announces = IS_FIRST.swap(false, Ordering::Relaxed);
-    check_script(spec, python, on_gpus, keys, announces)
 }
 
 /// Prints the report's warnings, with those about changed training first, and then its notes.
@@ -51,11 +34,16 @@ pub(crate) fn print_findings(report: &ScriptReport) {
     warnings.sort_by_key(|warning| warning.code != Code::CHANGED_TRAINING);
     warnings.into_iter().for_each(emit);
     for note in &report.notes {
-        emit(&Diagnostic::note(printable_lines(note)));
+        emit(&Diagnostic::note(note));
     }
 }
 
-fn check_script(
+/// Like [`check`], but stops early if the script needs a value for any of the spec keys in `keys`.
+/// The report then lists those values in `needed_keys`.
+///
+/// A command may call this repeatedly. It then sets `announces` only for the first call, and passes
+/// the last report to [`print_findings`].
+pub(crate) fn check_or_choose(
     spec: &JobSpec,
     python: Option<&Path>,
     on_gpus: bool,

@@ -7,7 +7,6 @@ use std::time::Instant;
 use convoy_cli::Interrupts;
 use convoy_cli::display::OutputStyle;
 use convoy_cli::failure::emit;
-use convoy_cli::formatting::printable_lines;
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::{Diagnostic, Severity};
 use convoy_common::ids::JobId;
@@ -88,20 +87,8 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
     }
 }
 
-/// Names the job in its diagnostic. Removes control characters, since the job may have chosen the
-/// text.
+/// Names the job in its diagnostic.
 pub(super) fn about_job(job: &str, mut diagnostic: Diagnostic) -> Diagnostic {
     diagnostic.headline = format!("job {job}: {}", diagnostic.headline);
-    let mut texts = vec![&mut diagnostic.headline];
-    texts.extend(&mut diagnostic.causes);
-    texts.extend(&mut diagnostic.hints);
-    if let Some(place) = diagnostic.place.as_deref_mut() {
-        texts.extend(&mut place.context);
-        texts.extend(&mut place.trace);
-        texts.extend(&mut place.log);
-    }
-    for text in texts {
-        *text = printable_lines(text);
-    }
     diagnostic
 }

@@ -220,13 +220,21 @@ impl Template {
         out: &Path,
         excluded: &[&str],
     ) -> anyhow::Result<(JobSpec, ScriptReport)> {
+        // Only the very first check is announced.
+        let mut announces = excluded.is_empty();
         loop {
             let mut open_keys = self.chosen.open_keys(&arguments.settings);
             open_keys.retain(|key| !excluded.contains(key));
             let draft = self.draft(arguments, out)?;
             let python = arguments.python.as_deref();
-            let mut report =
-                script_check::check_or_choose(&draft, python, arguments.gpus, &open_keys)?;
+            let mut report = script_check::check_or_choose(
+                &draft,
+                python,
+                arguments.gpus,
+                &open_keys,
+                announces,
+            )?;
+            announces = false;
             // Accept only keys that are still open. Each pass then closes at least one key, so the
             // loop ends whatever the script reports.
             let needed = &mut report.needed_keys;
