@@ -63,8 +63,8 @@ fn step_is_one_event_whoever_reports_it_and_however_often_it_is_repeated() {
     };
     assert_eq!(
         event.text(),
-        "step 3 is not finite: bad data in cat.png. To fix it, remove it. \
-         For details: convoy replay digits-1 --step 3"
+        "step 3 is not finite: bad data in cat.png; remove it; \
+         for details, run `convoy replay digits-1 --step 3`"
     );
     assert_eq!(event.subject.step, Some(StepIndex(3)));
     assert_eq!(event.not_finite_step().unwrap().node, Some(node("a")));
@@ -95,7 +95,7 @@ fn long_texts_keep_their_ends_and_the_hint_and_the_number_of_steps_is_limited() 
     assert_eq!([steps.len(), events.len()], [MAX_NOT_FINITE_STEPS; 2]);
     let text = events[1].text();
     assert!(text.starts_with("step 99 is not finite: bad é"), "{text}");
-    assert!(text.contains("é in conv1. To fix it, remove it."), "{text}");
+    assert!(text.contains("é in conv1; remove it; "), "{text}");
 }
 
 #[test]
