@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Parser;
 use convoy_access::Access;
 use convoy_access::tls::Authority;
-use convoy_common::config::CoordinatorConfig;
+use convoy_common::config::{ConfigErrors, CoordinatorConfig};
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::panics::EXIT_PANIC;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, backup, recovery};
@@ -55,7 +55,10 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            convoy_output::eprint_line(Diagnostic::from_error(error.as_ref()).render());
+            convoy_output::eprint_line(match error.downcast_ref::<ConfigErrors>() {
+                Some(errors) => errors.render(),
+                None => Diagnostic::from_error(error.as_ref()).render(),
+            });
             convoy_documents::exit_code(&error)
         }
     }

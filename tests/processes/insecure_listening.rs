@@ -46,13 +46,15 @@ fn command_with_config(program: &str, folder: &Path, text: &str) -> Command {
 }
 
 /// The expected error when the address comes from `listen` on line 2 of a config file.
-fn config_error(program: &str, value: &str) -> String {
+fn config_error(value: &str) -> String {
     let underlined = "^".repeat(value.len() + 2);
     format!(
-        "{program}: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without authentication; \
-         set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \"FILE\" \
-         (the same file on every node); to allow access without a key, set insecure = true\n\
-         2 | listen = \"{value}\"\n\x20 |          {underlined}\n"
+        "error: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without \
+         authentication [invalid-value]\n  \
+         2 | listen = \"{value}\"\n    |          {underlined}\n  \
+         hint: set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \
+         \"FILE\" (the same file on every node); to allow access without a key, set insecure = \
+         true\n"
     )
 }
 
@@ -64,7 +66,7 @@ fn coordinator_rejects_an_external_address_without_authentication() {
         command_with_config("convoy-coordinator", folder.path(), &text),
         2,
     );
-    assert_eq!(stderr, config_error("error", "192.0.2.1:7700"));
+    assert_eq!(stderr, config_error("192.0.2.1:7700"));
     assert!(!folder.path().join("data").exists(), "nothing was begun");
 }
 
@@ -75,7 +77,7 @@ fn agent_rejects_an_external_address_without_authentication() {
         "node_id = \"n1\"\nlisten = \"{ADDRESS}\"\ncoordinators = [\"http://127.0.0.1:7700\"]\nslots = 1\nwork_dir = \"work\"\n"
     );
     let stderr = expect_failure(command_with_config("convoy-agent", folder.path(), &text), 2);
-    assert_eq!(stderr, config_error("convoy-agent", ADDRESS));
+    assert_eq!(stderr, config_error(ADDRESS));
     let mut flags = Command::new(binary("convoy-agent"));
     flags
         .args(["--coordinator", "http://127.0.0.1:7700", "--node-id", "n1"])

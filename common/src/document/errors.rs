@@ -49,6 +49,14 @@ impl DocumentErrors {
         &self.diagnostics
     }
 
+    /// All errors in their form for terminals.
+    #[must_use]
+    pub fn render(&self) -> String {
+        let note = self.omission_note();
+        let all = self.diagnostics.iter().chain(&note);
+        Vec::from_iter(all.map(Diagnostic::render)).join("\n")
+    }
+
     /// Says how many errors were left out, if any were.
     #[must_use]
     pub fn omission_note(&self) -> Option<Diagnostic> {

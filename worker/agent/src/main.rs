@@ -65,6 +65,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
+use convoy_common::config::ConfigErrors;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::panics::{EXIT_PANIC, panic_message};
 use convoy_output::eprint_line;
@@ -97,8 +98,10 @@ fn run_role() -> ExitCode {
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let diagnostic = Diagnostic::from_error(error.as_ref());
-            eprint_line(format_args!("convoy-agent: {diagnostic}"));
+            eprint_line(match error.downcast_ref::<ConfigErrors>() {
+                Some(errors) => errors.render(),
+                None => format!("convoy-agent: {}", errors::error_text(&error)),
+            });
             convoy_documents::exit_code(&error)
         }
     }
