@@ -23,7 +23,9 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const MAX_COMMENT_COLUMNS: usize = 100;
 
 /// Where a string may begin like a rendered diagnostic.
-const PREFIX_EXCEPTIONS: [&str; 6] = [
+const PREFIX_EXCEPTIONS: [&str; 7] = [
+    // The renderer itself.
+    "common/src/diagnostic/text.rs",
     // It prints a job's hints alone, below a table.
     "cli/src/commands/describe/reason.rs",
     // These two read the output of uv and of released workers.

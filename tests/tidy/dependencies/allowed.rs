@@ -322,6 +322,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-process",
             "convoy-proto",
             "convoy-setup",
+            "convoy-status",
             "convoy-stores",
             "convoy-telemetry",
         ],

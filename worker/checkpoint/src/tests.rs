@@ -234,7 +234,7 @@ fn export_overwrites_only_on_request() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} already exists: choose another file or pass --force",
+            "{} already exists; choose another file or pass --force",
             out.display()
         )
     );

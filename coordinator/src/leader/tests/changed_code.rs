@@ -56,7 +56,7 @@ fn edit_with_other_results_fails_the_job_by_name_and_leaves_no_move_once_undone(
     let mut fleet = resumed_as(script(2, 2));
     assert_eq!(fleet.job().state(), PhaseName::Failed);
     let reason = fleet.fixture.reason();
-    assert!(reason.contains("results: mylib.py. Undo"), "{reason}");
+    assert!(reason.contains("results: mylib.py; undo"), "{reason}");
     fleet.lose_node("new");
     resume_on(&mut fleet, "restored", script(1, 1));
     assert_eq!(fleet.training_node(), Some("restored"));
