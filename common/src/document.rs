@@ -11,6 +11,7 @@ mod format;
 mod key_path;
 mod locate;
 mod names;
+mod other_tools;
 mod paths;
 mod shape;
 mod shape_check;
@@ -85,7 +86,7 @@ pub fn parse<D: Document>(
     let source = &*text;
     let (mut document, parse_errors) = DeTable::parse_recoverable(source);
     if !parse_errors.is_empty() {
-        return Err(syntax_errors(source, file_name, &parse_errors));
+        return Err(syntax_errors(source, file_name, D::KIND, &parse_errors));
     }
     let root = document.get_ref();
     let mut conflicts = Findings::default();
@@ -110,7 +111,7 @@ pub fn parse<D: Document>(
         }
         // Unreachable as long as the schema is as strict as the structs.
         Err(error) if findings.is_empty() => {
-            return Err(syntax_errors(source, file_name, &[error]));
+            return Err(syntax_errors(source, file_name, D::KIND, &[error]));
         }
         // The shape check has already reported why deserialization failed.
         Err(_) => {}
@@ -121,6 +122,15 @@ pub fn parse<D: Document>(
         document.get_ref(),
         findings,
     ))
+}
+
+/// The dotted path of the key that is called `name`, by Convoy or by other tools. Tables don't
+/// count.
+#[must_use]
+pub fn find_key<D: Document>(name: &str) -> Option<String> {
+    let shape = Shape::from_schema(&json_schema::<D>());
+    let paths = shape.paths_to(other_tools::own_name(name).unwrap_or(name));
+    paths.into_iter().find(|path| !shape.has_table_at(path))
 }
 
 /// Whether the document sets `key`, which is a top-level key or `table.key`.

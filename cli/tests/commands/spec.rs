@@ -371,7 +371,8 @@ fn starting_weights_of_another_network_are_rejected() {
     let output = dir.convoy(&["validate", "job.toml"]);
     assert_eq!(output.code, Some(1));
     for part in [
-        "w.safetensors does not fit model.name resnet18 with 10 classes [invalid-model]",
+        "w.safetensors does not fit model.name resnet18 with 10 classes",
+        "[invalid-model]",
         "because: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
         "hint: these are small_cnn weights, so set model.name = \"small_cnn\" and leave model.stem unset",
     ] {

@@ -171,10 +171,11 @@ fn tilde_is_the_home_folder_in_every_path() {
 fn misspelt_key_is_underlined_with_a_suggestion() {
     let errors =
         AgentConfig::parse(&replace_once(AGENT, "slots", "slot"), "agent.toml").unwrap_err();
-    let text = errors.to_string();
+    let text = errors.render();
     assert!(
         text.starts_with(
-            "agent.toml:3:1: slot: unknown key; did you mean `slots`?\n3 | slot = 2\n  | ^^^^\n"
+            "error: agent.toml:3:1: slot: unknown key; did you mean `slots`? [unknown-key]\n  \
+             3 | slot = 2\n    | ^^^^\n"
         ),
         "{text}"
     );

@@ -49,6 +49,11 @@ impl DocumentErrors {
         &self.diagnostics
     }
 
+    /// The errors, for a caller that knows better where they came from.
+    pub fn diagnostics_mut(&mut self) -> &mut [Diagnostic] {
+        &mut self.diagnostics
+    }
+
     /// All errors in their form for terminals.
     #[must_use]
     pub fn render(&self) -> String {

@@ -157,6 +157,17 @@ impl Shape {
         }
     }
 
+    /// Whether the dotted `path` leads to a table.
+    pub(super) fn has_table_at(&self, path: &str) -> bool {
+        let shape = path.split('.').try_fold(self, |shape, key| {
+            let Self::Table(fields) = shape else {
+                return None;
+            };
+            fields.get(key).map(|field| &field.shape)
+        });
+        matches!(shape, Some(Self::Table(_) | Self::Map(_)))
+    }
+
     /// The dotted paths below this table that end in `key`.
     pub(super) fn paths_to(&self, key: &str) -> Vec<String> {
         let Self::Table(fields) = self else {

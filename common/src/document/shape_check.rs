@@ -8,6 +8,7 @@ use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::finding::{Finding, Findings, quoted};
 use super::key_path::KeyPath;
+use super::other_tools::{own_name, pixel_scale_hint};
 use super::shape::{Field, KeyCondition, Shape};
 use crate::nearest::nearest;
 
@@ -16,9 +17,16 @@ pub(super) fn check_shape(document: &DeTable<'_>, root: &Shape) -> Findings {
     let mut check = ShapeCheck {
         root,
         findings: Findings::default(),
+        missing: Vec::new(),
+        suggested: BTreeSet::new(),
     };
     if let Shape::Table(fields) = root {
         check.check_table(&KeyPath::default(), document, fields);
+    }
+    for finding in check.missing {
+        if !check.suggested.contains(&finding.paths[0]) {
+            check.findings.push(finding);
+        }
     }
     check.findings
 }
@@ -26,6 +34,10 @@ pub(super) fn check_shape(document: &DeTable<'_>, root: &Shape) -> Findings {
 struct ShapeCheck<'a> {
     root: &'a Shape,
     findings: Findings,
+    /// The required keys that are absent. Those in `suggested` are not reported a second time.
+    missing: Vec<Finding>,
+    /// The keys for which an unknown key is probably a mistake.
+    suggested: BTreeSet<KeyPath>,
 }
 
 impl ShapeCheck<'_> {
@@ -36,45 +48,39 @@ impl ShapeCheck<'_> {
         table: &DeTable<'_>,
         fields: &BTreeMap<String, Field>,
     ) {
-        // The absent keys for which an unknown key is probably a typo.
-        let mut misspelt = BTreeSet::new();
         for (key, value) in table.iter() {
-            let path = path.key(key.get_ref());
+            let key_path = path.key(key.get_ref());
             match fields.get(key.get_ref().as_ref()) {
                 Some(field) => match applicability(field, table, fields) {
                     Applicability::Allowed | Applicability::Unknown => {
-                        self.check_value(&path, value.get_ref(), &field.shape);
+                        self.check_value(&key_path, value.get_ref(), &field.shape);
                     }
                     Applicability::Forbidden(condition, name) => {
                         self.report_forbidden_key(
-                            path,
+                            key_path,
                             condition,
                             name,
                             &allowed_keys(table, fields),
                         );
                     }
                 },
-                None => {
-                    misspelt.extend(self.report_unknown_key(path, key.get_ref(), table, fields))
-                }
+                None => self.report_unknown_key(path, key.get_ref(), table, fields),
             }
         }
         for (key, field) in fields {
-            // Don't also report a misspelt key as missing.
             if field.required
                 && !is_optional_here(field, table)
                 && applicability(field, table, fields) == Applicability::Allowed
                 && !table.contains_key(key.as_str())
-                && !misspelt.contains(key.as_str())
             {
                 let reason = if matches!(field.shape, Shape::Table(_)) {
                     "this table is missing"
                 } else {
                     "this key is missing"
                 };
-                self.findings.push(
+                self.missing.push(
                     Finding::value(path.key(key), reason)
-                        .note(format!("meaning: {}", field.description)),
+                        .note(format!("add it; the manual says: {}", field.description)),
                 );
             }
         }
@@ -103,31 +109,39 @@ impl ShapeCheck<'_> {
         self.findings.push(Finding::key(path, reason).note(note));
     }
 
-    /// Reports an unknown key. Returns the missing key that it is probably a typo of.
-    fn report_unknown_key<'f>(
+    /// Reports an unknown key of the table at `path`. An exact name, even in another table, is a
+    /// better suggestion than a similar one.
+    fn report_unknown_key(
         &mut self,
-        path: KeyPath,
+        path: &KeyPath,
         key: &str,
         table: &DeTable<'_>,
-        fields: &'f BTreeMap<String, Field>,
-    ) -> Option<&'f str> {
+        fields: &BTreeMap<String, Field>,
+    ) {
         let valid = allowed_keys(table, fields);
-        let absent = valid
-            .iter()
-            .copied()
-            .filter(|name| !table.contains_key(*name));
-        let in_this_table = nearest(key, absent);
-        // Failing that, look for a key of this exact name elsewhere in the schema.
-        let in_other_table = || self.root.paths_to(key).into_iter().next();
-        let suggestion = in_this_table.map(str::to_owned).or_else(in_other_table);
-        let reason = match suggestion {
-            Some(name) => format!("unknown key; did you mean `{name}`?"),
-            None => "unknown key".to_owned(),
+        let here = |name: &str| (name.to_owned(), path.key(name));
+        let exact = |name: &str| {
+            if fields.contains_key(name) {
+                return valid.contains(&name).then(|| here(name));
+            }
+            let dotted = self.root.paths_to(name).into_iter().next()?;
+            Some((dotted.clone(), KeyPath::parse(&dotted)))
         };
-        self.findings.push(
-            Finding::key(path, reason).note(format!("valid keys here: {}", valid.join(", "))),
-        );
-        in_this_table
+        let absent = valid.iter().filter(|name| !table.contains_key(**name));
+        let suggestion = exact(key)
+            .or_else(|| exact(own_name(key)?))
+            .or_else(|| nearest(key, absent.copied()).map(here));
+        self.findings.push(match suggestion {
+            Some((name, suggested)) => {
+                self.suggested.insert(suggested);
+                Finding::key(
+                    path.key(key),
+                    format!("unknown key; did you mean `{name}`?"),
+                )
+            }
+            None => Finding::key(path.key(key), "unknown key")
+                .note(format!("valid keys here: {}", valid.join(", "))),
+        });
     }
 
     fn check_value(&mut self, path: &KeyPath, value: &DeValue<'_>, shape: &Shape) {
@@ -161,10 +175,11 @@ impl ShapeCheck<'_> {
             (shape, value) => {
                 if let Err((reason, note)) = check_scalar(shape, value) {
                     let finding = Finding::value(path.clone(), reason);
-                    self.findings.push(match note {
-                        Some(note) => finding.note(note),
-                        None => finding,
-                    });
+                    self.findings
+                        .push(match note.or_else(|| pixel_scale_hint(path, value)) {
+                            Some(note) => finding.note(note),
+                            None => finding,
+                        });
                 }
             }
         }

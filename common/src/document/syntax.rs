@@ -4,20 +4,22 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::errors::{DocumentErrors, place_of_span};
+use super::errors::{DocumentErrors, place_of_span, start_of_file};
 use crate::diagnostic::{Code, Diagnostic};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
 /// Converts the parser's errors. A recognised mistake replaces the errors that it causes: all of
-/// them for bare carriage returns, a Markdown fence or a key with too many parts, and those on its
-/// line for a decimal comma or a Windows path.
+/// them for a mistake in the whole file, and those on its line for a mistake in one value. `kind`
+/// is what the document is called.
 pub(super) fn syntax_errors(
     source: &str,
     file_name: &str,
+    kind: &str,
     errors: &[toml::de::Error],
 ) -> DocumentErrors {
     let only_problem = detect_carriage_return(source)
         .or_else(|| detect_code_fence(source))
+        .or_else(|| detect_other_format(source, kind))
         .or_else(|| detect_deep_key(source, errors));
     if let Some(problem) = only_problem {
         return DocumentErrors::new(file_name, vec![problem], 0);
@@ -28,7 +30,9 @@ pub(super) fn syntax_errors(
         let place = place_of_span(source, span.clone());
         let line = line_around(source, span.start);
         match detect_decimal_comma(source, line.clone())
-            .or_else(|| detect_windows_path(source, line))
+            .or_else(|| detect_windows_path(source, line.clone()))
+            .or_else(|| detect_unquoted_string(source, line.clone()))
+            .or_else(|| detect_leading_point(source, line))
         {
             Some(cause) => {
                 let is_first_on_line = explained_lines.insert(place.line);
@@ -90,6 +94,33 @@ fn detect_code_fence(source: &str) -> Option<Diagnostic> {
         start += line.len();
     }
     None
+}
+
+/// Detects JSON or YAML by the first line, in a file without any `key = value`.
+fn detect_other_format(source: &str, kind: &str) -> Option<Diagnostic> {
+    let mut lines = source.lines().map(str::trim);
+    if lines.clone().any(|line| starts_with_key(line, '=')) {
+        return None;
+    }
+    let format = match lines.find(|line| !line.is_empty() && !line.starts_with('#'))? {
+        line if line.starts_with('{') => "JSON",
+        line if line == "---" || starts_with_key(line, ':') => "YAML",
+        _ => return None,
+    };
+    let reason = format!("this file looks like {format}, but a {kind} is written in TOML");
+    let hint = "write `key = value` lines under `[table]` headers, with strings in quotes";
+    Some(
+        Diagnostic::error(Code::INVALID_SYNTAX, reason)
+            .hint(hint)
+            .at(start_of_file()),
+    )
+}
+
+/// Whether the line begins with an unquoted key and `separator`.
+fn starts_with_key(line: &str, separator: char) -> bool {
+    let is_key_character = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    let key = line.split_once(separator).map_or("", |(key, _)| key.trim());
+    !key.is_empty() && key.chars().all(is_key_character)
 }
 
 /// Finds the key that the parser rejects as "recursion limit", which it does without a location.
@@ -172,6 +203,52 @@ fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Diagnostic> {
     })
 }
 
+/// Detects a word or a path without quotes, such as `sgd` or `./photos`, and Python's `True`.
+fn detect_unquoted_string(source: &str, line: Range<usize>) -> Option<Diagnostic> {
+    if !starts_with_key(&source[line.clone()], '=') {
+        return None;
+    }
+    let (start, rest) = values(source, line).next()?;
+    let text = rest.split('#').next()?.trim_end();
+    let is_text = text
+        .trim_start_matches('.')
+        .starts_with(|c: char| c.is_alphabetic() || "/~".contains(c));
+    if !is_text || text.contains(['"', '\'']) {
+        return None;
+    }
+    let (reason, note) = match text.split([' ', '\t', ',', ';']).next()?.trim_end() {
+        "true" | "false" | "inf" | "nan" => return None,
+        word @ ("True" | "False") => (
+            "true and false are written in lower case",
+            format!("write {}", word.to_lowercase()),
+        ),
+        "None" | "null" => ("TOML has no empty value", "remove the key".to_owned()),
+        // The value is not repeated, since it may be a secret.
+        _ => (
+            "string values must be quoted",
+            "add double quotes around the value".to_owned(),
+        ),
+    };
+    Some(problem(source, start..start + text.len(), reason, note))
+}
+
+/// Detects a number such as `.05`, also in a list.
+fn detect_leading_point(source: &str, line: Range<usize>) -> Option<Diagnostic> {
+    let (start, rest) = values(source, line).next()?;
+    let text = rest.split(['#', '"', '\'']).next()?;
+    let number = text
+        .split([' ', '\t', '\r', '=', ',', '[', ']', '}'])
+        .find(|word| {
+            word.trim_start_matches('-').starts_with('.')
+                && word.len() <= 20
+                && word.parse::<f64>().is_ok()
+        })?;
+    let start = start + (number.as_ptr().addr() - text.as_ptr().addr());
+    let note = format!("write {}", number.replacen('.', "0.", 1));
+    let reason = "a number needs a digit before its decimal point";
+    Some(problem(source, start..start + number.len(), reason, note))
+}
+
 /// Detects curly quotes and non-ASCII spaces, which are hard to spot in pasted text.
 fn confusable_character_hint(line: &str) -> Option<String> {
     let looks_like = |character: char| match character {
@@ -216,6 +293,12 @@ mod tests {
                 "forward slashes",
             ),
             ("[data]\ntrain = \"D:\\photos\\\"\n", 2, "forward slashes"),
+            ("[optimizer]\nlearning_rate = .05\n", 2, "write 0.05"),
+            ("[data]\nmean = [0.5, .25]\n", 2, "write 0.25"),
+            ("[data]\nroot = ./photos # here\n", 2, "add double quotes"),
+            ("[optimizer]\nnesterov = True\n", 2, "write true"),
+            ("name: a\nmodel:\n  name: x\n", 1, "looks like YAML"),
+            ("{\n  \"name\": \"a\"\n}\n", 1, "looks like JSON"),
             ("Here it is:\n```toml\nname = \"a\"\n```\n", 2, "Markdown"),
             ("name = \"a\"\r[training]\repochs = 1\r", 1, "(CR)"),
             ("name = \"a\"\r\nepochs = # was = 0,5\r\n", 2, "string"),

@@ -102,11 +102,10 @@ fn a_valid_spec_is_read_with_its_defaults() {
 fn misspelt_key_is_displayed_like_a_rustc_error() {
     let errors = parse(&replaced("global_batch = 128", "global_bach = 128")).unwrap_err();
     let expected = "\
-job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`?
-19 | global_bach = 128
-   | ^^^^^^^^^^^
-   = valid keys here: adversarial_epsilon, balance_classes, best_by, best_is, class_weights, data_shards, data_threads, drop_last, epochs, evaluate_every_steps, focal_gamma, gce_q, global_batch, gpus_per_worker, image_cache_mb, label_smoothing, loss, memory_format, patience, precision, recompute, reproducibility, seed, steps, threads_per_worker";
-    assert_eq!(errors.to_string(), expected);
+error: job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`? [unknown-key]
+  19 | global_bach = 128
+     | ^^^^^^^^^^^";
+    assert_eq!(errors.render(), expected);
 }
 
 #[test]
@@ -135,14 +134,31 @@ fn key_in_the_wrong_table_suggests_the_right_one() {
 }
 
 #[test]
+fn misplaced_key_or_name_from_another_tool_is_one_error() {
+    let misplaced =
+        replaced("epochs = 5\n", "").replace("[checkpoints]", "[checkpoints]\nepochs = 5");
+    for (source, expected) in [
+        (misplaced, "`training.epochs`?"),
+        (
+            replaced("global_batch =", "batch_size ="),
+            "`global_batch`?",
+        ),
+    ] {
+        let errors = parse(&source).unwrap_err();
+        assert_eq!(errors.diagnostics().len(), 1, "{errors}");
+        assert!(errors.to_string().contains(expected), "{errors}");
+    }
+}
+
+#[test]
 fn a_missing_key_is_shown_at_its_table() {
     let errors = parse(&replaced("epochs = 5\n", "")).unwrap_err();
     let expected = "\
-job.toml:17:1: training.epochs: this key is missing
-17 | [training]
-   | ^^^^^^^^^^
-   = meaning: Passes over the training split. `steps` overrides this.";
-    assert_eq!(errors.to_string(), expected);
+error: job.toml:17:1: training.epochs: this key is missing [invalid-value]
+  17 | [training]
+     | ^^^^^^^^^^
+  hint: add it; the manual says: Passes over the training split. `steps` overrides this.";
+    assert_eq!(errors.render(), expected);
 }
 
 #[test]

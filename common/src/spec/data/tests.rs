@@ -178,11 +178,11 @@ fn misplaced_key_error_names_the_formats_that_allow_it() {
     );
     let errors =
         JobSpec::parse(&source(&format!("{IDX}\nfolder = \"a\"")), "job.toml").unwrap_err();
-    let expected = r#"job.toml:13:1: data.folder: applies to format = "cifar10" or "cifar100", not to "idx"
-13 | folder = "a"
-   | ^^^^^^
-   = valid keys with format = "idx": augment, format, mean, std, test_images, test_labels, train_images, train_labels"#;
-    assert_eq!(errors.to_string(), expected);
+    let expected = r#"error: job.toml:13:1: data.folder: applies to format = "cifar10" or "cifar100", not to "idx" [unknown-key]
+  13 | folder = "a"
+     | ^^^^^^
+  hint: valid keys with format = "idx": augment, format, mean, std, test_images, test_labels, train_images, train_labels"#;
+    assert_eq!(errors.render(), expected);
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
             .unwrap_err()
             .to_string();
         let note = format!(
-            "= this line contains the Unicode character {description}; retype that character"
+            "this line contains the Unicode character {description}; retype that character"
         );
         assert!(error.contains(&note), "{error}");
     }
