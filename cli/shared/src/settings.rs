@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Place};
 use convoy_common::document::decode_text;
 use convoy_common::limits::{MAX_SPARES, MAX_SPEC_BYTES};
 use convoy_common::spec::JobSpec;
@@ -175,10 +175,48 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     };
     apply_all(settings, &mut document)?;
     let name = format!("{file_name} with --set");
-    Ok(convoy_documents::parse(
-        document.to_string().as_bytes(),
-        &name,
-    )?)
+    convoy_documents::parse(document.to_string().as_bytes(), &name).map_err(|mut errors| {
+        let unedited = JobSpec::parse(bytes, file_name).err();
+        let in_file = unedited
+            .as_ref()
+            .map_or(&[][..], |errors| errors.diagnostics());
+        for error in errors.diagnostics_mut() {
+            *error.place_mut() = origin(error, settings, in_file, &name);
+        }
+        errors.into()
+    })
+}
+
+/// Where an error in the edited text came from: a flag, a line of the file, or else both together,
+/// which are called `name`. Positions in the edited text would mean nothing to the user.
+fn origin(error: &Diagnostic, settings: &[Setting], in_file: &[Diagnostic], name: &str) -> Place {
+    let key_of = |error: &Diagnostic| error.place.as_ref()?.key.clone();
+    let is_within = |inner: &str, outer: &str| {
+        let rest = inner.strip_prefix(outer);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+    };
+    let key = key_of(error);
+    let is_same = |other: &&Diagnostic| other.headline == error.headline && key_of(other) == key;
+    let place_in_file = in_file
+        .iter()
+        .find(is_same)
+        .and_then(|same| same.place.as_deref());
+    let setting = settings.iter().rfind(|setting| {
+        let (set, key) = (setting.key(), key.as_deref().unwrap_or_default());
+        // A flag also creates the tables on the way to its key.
+        let made_table = error.code == Code::UNKNOWN_KEY && place_in_file.is_none();
+        is_within(key, &set) || (made_table && is_within(&set, key))
+    });
+    let file = match (setting, place_in_file) {
+        (Some(setting), _) => format!("--set {setting}"),
+        (None, Some(place)) => return place.clone(),
+        (None, None) => name.to_owned(),
+    };
+    Place {
+        file: Some(file),
+        key,
+        ..Place::default()
+    }
 }
 
 fn apply_all(settings: &[Setting], document: &mut DocumentMut) -> Result<(), UsageError> {
@@ -335,8 +373,9 @@ mod tests {
         let error = spec_with(&["optimizer.learning_rat=1"])
             .unwrap_err()
             .to_string();
-        assert!(error.contains("job.toml with --set"), "{error}");
-        assert!(error.contains("learning_rate"), "{error}");
+        let expected = "--set optimizer.learning_rat=1: optimizer.learning_rat: unknown key";
+        assert!(error.starts_with(expected), "{error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
         let error = spec_with(&["name.first=1"]).unwrap_err().to_string();
         assert!(error.contains("name is not a table"), "{error}");
         assert!("epochs".parse::<Setting>().is_err());
