@@ -12,6 +12,7 @@ mod kubernetes;
 mod machine;
 #[cfg(test)]
 mod manual_tests;
+mod mistakes;
 mod models;
 mod queue;
 mod removal;
@@ -52,6 +53,7 @@ pub(crate) use jobs::{
 };
 pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
+pub(crate) use mistakes::print_error;
 pub(crate) use models::{
     EvaluateArguments, ExportModelArguments, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, PredictionFormat, ResultFormat,

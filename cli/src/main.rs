@@ -47,10 +47,10 @@ fn run() -> ExitCode {
     let mut arguments = match Arguments::from_command_line() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Also reached for --help and --version, with code 0. Printing fails only if the output
-            // is closed, which is ignored.
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE));
+            // Also reached for --help and --version, with code 0.
+            let code = u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE);
+            arguments::print_error(error);
+            return ExitCode::from(code);
         }
     };
     let result = commands::dispatch(&mut arguments.command);
