@@ -9,10 +9,11 @@ use std::sync::mpsc;
 use std::thread;
 
 use convoy_cli::formatting::{count, size};
-use convoy_common::diagnostic::Code;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_process::gpu_processes::{DEFAULT_BUSY_MIB, largest_other_process};
 use convoy_process::{gpus, nccl};
 use nvml_wrapper::Nvml;
+use nvml_wrapper::error::NvmlError;
 
 pub use finding::Finding;
 pub(crate) use finding::merge;
@@ -29,7 +30,7 @@ pub fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(free_space(work_dir));
     findings.extend(locks(work_dir));
     if on_gpus {
-        // The agent reports a driver that is missing or broken.
+        // A driver that is missing or broken is reported elsewhere.
         let driver = spawn(|| driver::compare_with_torch(&Nvml::init().ok()?).ok());
         findings.extend(driver.recv_timeout(driver::TIMEOUT).ok().flatten());
         let busy = spawn(|| busy_gpus(&Nvml::init().ok()?));
@@ -41,6 +42,52 @@ pub fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Fails if the agent would find no GPU, or fewer than `slots`. A driver that hangs or can't list
+/// its GPUs is left to the agent to report.
+pub(crate) fn require_gpus(slots: u32) -> Result<(), Diagnostic> {
+    let problem = spawn(move || {
+        let no_gpu = |cause: &str| {
+            Diagnostic::error(Code::NO_GPU, "no GPU can be used")
+                .cause(cause)
+                .hint("omit --gpus to train on CPUs")
+        };
+        let doctor = "run `convoy doctor` for details";
+        let nvml = match Nvml::init() {
+            Ok(nvml) => nvml,
+            Err(NvmlError::LibloadingError(_)) => {
+                return Some(no_gpu(
+                    "there is no NVIDIA driver here (libnvidia-ml.so.1 is missing)",
+                ));
+            }
+            Err(error) => {
+                return Some(
+                    no_gpu("the NVIDIA driver is not responding")
+                        .cause(error)
+                        .hint(doctor),
+                );
+            }
+        };
+        let list = std::env::var("CUDA_VISIBLE_DEVICES").ok();
+        let visible = gpus::visible(&nvml, list.as_deref()).ok()?;
+        if visible.iter().all(|gpu| gpu.uuid.is_err()) {
+            let error = no_gpu("this process sees no working GPU");
+            return Some(error.hint(format!("or check CUDA_VISIBLE_DEVICES, and {doctor}")));
+        }
+        (visible.len() < slots as usize).then(|| {
+            let headline = format!(
+                "{slots} GPUs are needed, but this process sees {}",
+                visible.len()
+            );
+            Diagnostic::error(Code::NO_GPU, headline).hint("lower --workers or --spares")
+        })
+    });
+    problem
+        .recv_timeout(driver::TIMEOUT)
+        .ok()
+        .flatten()
+        .map_or(Ok(()), Err)
 }
 
 /// Names the visible GPUs that other programs compute on, if there are any.

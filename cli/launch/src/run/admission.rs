@@ -41,6 +41,10 @@ pub(super) fn local(
 ) -> anyhow::Result<AdmittedRun<'_>> {
     require_locks(options)?;
     let setup = preflight::inspect(options, spec_file, Some(workers))?;
+    let slots = preflight::local_slots(&setup.spec, workers);
+    if launch.gpus {
+        checks::require_gpus(slots)?;
+    }
     let (name, work_dir) = (&setup.spec.name, &setup.work_dir);
     // Resume the newest unfinished run if the flags allow it. Otherwise it is only mentioned to the
     // user.
@@ -51,7 +55,6 @@ pub(super) fn local(
         Some(run) => run,
         None => reserve_new_job(options, &setup, 0)?,
     };
-    let slots = preflight::local_slots(&setup.spec, workers);
     let bytes = memory_limit_bytes() / u64::from(slots);
     let mut findings = checks::node(work_dir, launch.gpus);
     findings.extend(checks::slot(cpus_per_slot(slots), bytes, launch.gpus));
