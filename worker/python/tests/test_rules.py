@@ -74,6 +74,8 @@ def factor(model, progress):
 
 BREACHES = {
     "del optimizer": "must define optimizer(model, steps)",
+    "model = torch.nn.Linear(1, 1)": "`model` is a variable of type Linear, not a function",
+    "import argparse; argparse.ArgumentParser().error('no data')": "or set python.arguments",
     "dataset = lambda: torch.utils.data.ChainDataset([])": "__getitem__ and __len__",
     "optimizer = lambda model, steps: torch.optim.LBFGS(model.parameters())": "needs a closure",
     "model = lambda: (m := Network(0)).register_buffer('edges', torch.eye(2).to_sparse()) or m": (

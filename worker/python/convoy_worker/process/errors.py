@@ -61,6 +61,10 @@ DATASET_CURE = (
     "a sample must depend only on its index, the latest set_epoch() and seeded generators: sort "
     "file lists, and keep no state between reads"
 )
+ARGUMENTS_CURE = "pass the script's arguments to `convoy new` after --, or set python.arguments"
+EXIT_CURE = 'or put code that parses arguments or trains below `if __name__ == "__main__":`'
+# A worker does not know whether it is part of a local run or of a cluster.
+LOCAL_PYTHON_CURE = "for a local run, you can also choose another Python with --python"
 RANDOMNESS_CURE = (
     "draw random numbers from torch, random, np.random or a generator made in __init__, not from a "
     "new default_rng(), the clock or the pid"
@@ -126,6 +130,9 @@ KNOWN_ERRORS = {
     "LimitHit": Note(
         "torch.compile hit its recompile limit",
         ['pass dynamic=True to torch.compile, or set training.reproducibility = "fast"'],
+    ),
+    "initialize the default process group twice": Note(
+        "Convoy creates the process group itself", ["delete the call of init_process_group()"]
     ),
     "BdbQuit": Note(hints=["remove breakpoint(), since a worker has no terminal"]),
 }
@@ -270,14 +277,10 @@ def explain(error: BaseException, message: str) -> Note | None:
     if missing := explain_missing(error):
         return Note(missing.cause, [missing.cure])
     if isinstance(error, ModuleNotFoundError):
-        cure = f"install it for {sys.executable}, or choose another Python with --python"
-        return Note(hints=[cure])
-    if isinstance(error, SystemExit) and ran_as_main(error):
-        cure = "pass the script's arguments to `convoy new` after --, or set python.arguments"
-        return Note(hints=[cure])
+        cure = f"install it for {sys.executable}, or declare the job's packages in packages.file"
+        return Note(hints=[cure, LOCAL_PYTHON_CURE])
     if isinstance(error, SystemExit):
-        cure = 'put code that parses arguments or trains below `if __name__ == "__main__":`'
-        return Note(hints=[cure])
+        return Note(hints=[ARGUMENTS_CURE] if ran_as_main(error) else [ARGUMENTS_CURE, EXIT_CURE])
     if NO_GPU_ERROR.search(message):
         return NO_GPU_NOTE
     return next((note for part, note in KNOWN_ERRORS.items() if part in message), None)

@@ -1,5 +1,6 @@
 """Tells the job's own code, Convoy's code and libraries apart in the traceback of an exception."""
 
+import argparse
 import ast
 import contextlib
 import enum
@@ -122,7 +123,10 @@ def format_traceback(error: BaseException, origin: Origin) -> str:
     """Includes Convoy's frames only if they may be at fault, or if nothing else shows a place."""
     report = traceback.TracebackException.from_exception(error)
     if origin in (Origin.SCRIPT, Origin.SIGNATURE):
-        hidden_files = (CONVOY_FILE_PREFIX, *INFRASTRUCTURE_FILES)
+        hidden_files: tuple[str, ...] = (CONVOY_FILE_PREFIX, *INFRASTRUCTURE_FILES)
+        # argparse has already printed why it exits.
+        if isinstance(error, SystemExit):
+            hidden_files += (argparse.__file__,)
         shown = [frame for frame in report.stack if not frame.filename.startswith(hidden_files)]
         names_its_place = origin is Origin.SIGNATURE or isinstance(error, SyntaxError)
         if shown or names_its_place:

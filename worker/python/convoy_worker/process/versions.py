@@ -8,7 +8,7 @@ import re
 import sys
 from typing import NamedTuple
 
-from convoy_worker.process.errors import Code, NodeError
+from convoy_worker.process.errors import LOCAL_PYTHON_CURE, Code, NodeError
 
 # The major and the minor number.
 Version = tuple[int, int]
@@ -56,8 +56,9 @@ TORCHVISION = Library("torchvision", (0, 20), (0, 29))
 def or_other_python(cure: str) -> list[str]:
     """The hints for a Python that lacks something, which `cure` would add."""
     return [
-        f"{cure}, or choose another Python with --python",
-        "on a cluster node, set `python` in the agent's configuration instead",
+        cure,
+        LOCAL_PYTHON_CURE,
+        "on a cluster node, you can also set `python` in the agent's configuration",
     ]
 
 

@@ -302,7 +302,15 @@ class Script:
                     break
             if self.may_need_main():
                 cure = "to use its Trainer instead, set python.main = true"
-            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}", hint=cure)
+            error = ScriptError(f"{self.path.name} must define {', '.join(missing)}", hint=cure)
+            members = vars(self.module)
+            taken = [name for name in required if name in members and name not in self.functions]
+            # A script that has not been ported has such variables too, but needs the other cure.
+            if len(taken) == len(missing) < len(required) and not self.may_need_main():
+                kind = type(members[taken[0]]).__name__
+                error.causes = [f"`{taken[0]}` is a variable of type {kind}, not a function"]
+                error.hints = [f"rename the variable, so that it does not hide {taken[0]}()"]
+            raise error
         data_functions = [name for name in self.functions if name.endswith(("dataset", "collate"))]
         if self.has_data and data_functions:
             raise ScriptError(
