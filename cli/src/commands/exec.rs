@@ -1,5 +1,8 @@
 //! `convoy exec`: submits a command as a job, follows its output and returns its exit code.
 
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -24,6 +27,10 @@ use crate::job_locator::LocatedJob;
 
 /// The length limit of a job name that is derived from the command, to keep job lists readable.
 const MAX_NAME_BYTES: usize = 40;
+/// The exit codes of a program that is not executable, and of one that was not found.
+const CANNOT_START_CODES: [u8; 2] = [126, 127];
+/// Linux reads this much of a file to find its `#!` line.
+const FILE_START_BYTES: u64 = 256;
 
 pub(super) struct CommandSubmission<'a> {
     pub(super) spec: JobSpec,
@@ -106,10 +113,75 @@ fn default_name(words: &[String]) -> &str {
         .unwrap_or("command")
 }
 
+/// The likeliest fix if `program` can't be started. `folder` is the local original of the folder in
+/// which it runs.
+fn start_hint(program: &str, folder: &Path) -> String {
+    let path = folder.join(program);
+    let first_word = program.split(' ').next().unwrap_or(program);
+    if !path.is_file() {
+        return if first_word.contains('=') {
+            format!("{first_word:?} is not a program; set variables with `--env {first_word}`")
+        } else if first_word != program {
+            format!("{program:?} was taken as the name of one program; remove the quotes around it")
+        } else if program.contains('/') {
+            format!("check the path {program:?}: there is no such file on this machine")
+        } else {
+            install_hint(program)
+        };
+    }
+    if program.contains('/') {
+        script_hint(program, &path).unwrap_or_else(|| install_hint(program))
+    } else if path.extension().is_some_and(|extension| extension == "py") {
+        format!("{program} is not on the PATH; run it as `python {program}`")
+    } else {
+        format!("{program} is not on the PATH; run it as `./{program}`")
+    }
+}
+
+/// Shells exit with the same codes if they can't start a program, so `program` may have run.
+fn install_hint(program: &str) -> String {
+    format!(
+        "check that {program} and the programs that it starts are installed on the nodes, or add \
+         them with --packages"
+    )
+}
+
+/// The fix for a file that can't be executed as it is.
+fn script_hint(program: &str, path: &Path) -> Option<String> {
+    let file = File::open(path).ok()?;
+    if file.metadata().ok()?.permissions().mode() & 0o111 == 0 {
+        return Some(format!(
+            "{program} is not executable; run `chmod +x {program}`"
+        ));
+    }
+    let mut start = Vec::new();
+    file.take(FILE_START_BYTES).read_to_end(&mut start).ok()?;
+    let first_line = start.split(|byte| *byte == b'\n').next()?;
+    let is_binary = start.contains(&0);
+    if is_binary {
+        None
+    } else if !first_line.starts_with(b"#!") {
+        Some(format!(
+            "{program} does not name its interpreter; add a first line such as `#!/bin/sh`"
+        ))
+    } else if first_line.ends_with(b"\r") {
+        Some(format!(
+            "{program} has Windows line endings; convert them with `sed -i 's/\\r$//' {program}`"
+        ))
+    } else {
+        None
+    }
+}
+
 impl CommandSubmission<'_> {
     pub(super) async fn submit(mut self, jobs: JobsClient) -> anyhow::Result<ExitCode> {
         // An older cluster reports unsupported features here, before anything is uploaded.
         jobs.limits().await?;
+        // Look at the program now, while the spec still names the local folder.
+        let start_hint = self.spec.command.as_ref().and_then(|command| {
+            let folder = self.folder.join(&command.folder);
+            Some(start_hint(command.arguments.first()?, &folder))
+        });
         let uploader = InputUploader {
             caller: jobs.caller(),
             folder: self.folder,
@@ -142,6 +214,7 @@ impl CommandSubmission<'_> {
                     work_dir: None,
                 },
                 interrupts,
+                start_hint,
             )
             .await
         };
@@ -161,10 +234,14 @@ fn stopped_following(id: &JobId, error: &anyhow::Error) -> Diagnostic {
         ))
 }
 
-async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<ExitCode> {
+async fn follow(
+    job: &LocatedJob,
+    mut interrupts: Interrupts,
+    start_hint: Option<String>,
+) -> anyhow::Result<ExitCode> {
     let mut output = std::pin::pin!(logs::follow_command(job));
     let interrupt = tokio::select! {
-        view = &mut output => return Ok(report_end(&view?)),
+        view = &mut output => return Ok(report_end(&view?, start_hint)),
         interrupt = interrupts.next() => interrupt,
     };
     // Losing the terminal must not cancel the job.
@@ -184,7 +261,8 @@ async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<
     Ok(interrupt.exit_code().into())
 }
 
-fn report_end(view: &v1::JobView) -> ExitCode {
+/// `start_hint` is shown if the program could not be started.
+fn report_end(view: &v1::JobView, start_hint: Option<String>) -> ExitCode {
     let id = &view.job_id;
     if view.state() == v1::JobState::Finished {
         eprint_line(format_args!(
@@ -197,16 +275,49 @@ fn report_end(view: &v1::JobView) -> ExitCode {
     if view.workers.iter().all(|worker| worker.pid != 0) {
         failure.place_mut().trace = None;
     }
-    emit(&about_job(id, failure));
     let code = view.command.and_then(|command| command.exit_code);
-    code.and_then(|code| u8::try_from(code).ok())
-        .unwrap_or(EXIT_FAILURE)
-        .into()
+    let code = code.and_then(|code| u8::try_from(code).ok());
+    let code = code.unwrap_or(EXIT_FAILURE);
+    if let Some(hint) = start_hint.filter(|_| CANNOT_START_CODES.contains(&code)) {
+        failure.hints.insert(0, hint);
+    }
+    emit(&about_job(id, failure));
+    code.into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn program_that_cannot_start_gets_the_hint_for_its_mistake() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text, mode) in [
+            ("hi.py", "print()\n", 0o644),
+            ("crlf.sh", "#!/bin/sh\r\nls\r\n", 0o755),
+            ("bare.sh", "ls\n", 0o755),
+            ("good.sh", "#!/bin/sh\nls\n", 0o755),
+        ] {
+            let path = folder.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+        }
+        for (program, expected) in [
+            ("hi.py", "`python hi.py`"),
+            ("good.sh", "`./good.sh`"),
+            ("python hi.py", "remove the quotes"),
+            ("FOO=1", "`--env FOO=1`"),
+            ("./hi.py", "`chmod +x ./hi.py`"),
+            ("./crlf.sh", "Windows line endings"),
+            ("./bare.sh", "`#!/bin/sh`"),
+            ("./none.sh", "no such file"),
+            ("./good.sh", "installed on the nodes"),
+            ("nvcc", "installed on the nodes"),
+        ] {
+            let hint = start_hint(program, folder.path());
+            assert!(hint.contains(expected), "{program}: {hint}");
+        }
+    }
 
     #[test]
     fn job_is_named_after_its_script_or_program() {

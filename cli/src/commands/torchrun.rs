@@ -1,13 +1,14 @@
 //! `convoy torchrun`: accepts the command line of PyTorch's `torchrun`, and submits it to the
 //! cluster as a command job (a job that runs an arbitrary program on each node).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::count;
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::nearest;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::CommandSpec;
 
@@ -59,18 +60,43 @@ fn check(arguments: &TorchrunArguments) -> Result<(), UsageError> {
     let is_file = !arguments.module && !arguments.no_python;
     let script = Path::new(&arguments.script[0]);
     if is_file && script.is_relative() && (!script.exists() || script.starts_with("..")) {
-        return Err(UsageError(
-            Diagnostic::error(
-                Code::FILE_NOT_FOUND,
-                format!(
-                    "{script:?} is not in the current folder, and only that folder is copied to \
-                     the nodes"
-                ),
-            )
-            .hint("run this command from the project's folder"),
-        ));
+        return Err(UsageError(missing_script(script)));
     }
     Ok(())
+}
+
+fn missing_script(script: &Path) -> Diagnostic {
+    let error = |headline: String| Diagnostic::error(Code::FILE_NOT_FOUND, headline);
+    let change_folder = "run this command from the project's folder";
+    if script.starts_with("..") {
+        return error(format!(
+            "{script:?} is not in the current folder, and only that folder is copied to the nodes"
+        ))
+        .hint(change_folder);
+    }
+    let name = script.to_string_lossy();
+    if name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') == "python" {
+        return error(format!("expected a script, but got {script:?}")).hint(format!(
+            "omit `{name}`, since `convoy torchrun` starts Python itself"
+        ));
+    }
+    let missing = error(format!("there is no file {script:?} in the current folder"));
+    match similar_file(script) {
+        Some(similar) => missing.hint(format!("did you mean {similar:?}?")),
+        None => missing.hint(format!("check the path, or {change_folder}")),
+    }
+}
+
+/// A file in the folder of `path` whose name is nearly the same.
+fn similar_file(path: &Path) -> Option<PathBuf> {
+    let entries = Path::new(".").join(path.parent()?).read_dir().ok()?;
+    let files = entries.flatten().filter(|entry| entry.path().is_file());
+    let names = Vec::from_iter(files.filter_map(|file| file.file_name().into_string().ok()));
+    let name = nearest(
+        path.file_name()?.to_str()?,
+        names.iter().map(String::as_str),
+    )?;
+    Some(path.with_file_name(name))
 }
 
 fn print_notes(arguments: &TorchrunArguments) {
@@ -132,4 +158,24 @@ async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyh
         smallest.slots
     )));
     Ok(smallest.slots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_script_gets_the_hint_for_its_mistake() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("train.py"), "").unwrap();
+        for (script, hint) in [
+            ("python3.12".into(), "omit `python3.12`"),
+            ("../train.py".into(), "from the project's folder"),
+            (folder.path().join("trian.py"), "train.py\"?"),
+            (folder.path().join("other.sh"), "check the path"),
+        ] {
+            let error = missing_script(&script);
+            assert!(error.hints[0].contains(hint), "{error}");
+        }
+    }
 }

@@ -44,7 +44,7 @@ impl WaitReason {
             } if largest < slots_per_worker => {
                 let setting = match job.kind() {
                     JobKind::Training => "training.gpus_per_worker",
-                    JobKind::Command(_) => "--slots or command.slots",
+                    JobKind::Command(_) => "--nproc-per-node, --slots or command.slots",
                 };
                 warning(Code::NO_MATCHING_NODE).hint(format!(
                     "submit the job again with at most {largest} in {setting}, or add a larger node"
