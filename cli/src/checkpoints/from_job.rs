@@ -38,6 +38,11 @@ pub(crate) async fn read(
     check: impl Fn(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checkpoint> {
     job.require_steps()?;
+    // A local run that was interrupted is only paused, but nothing will save a checkpoint for it.
+    if job.view.checkpoints.is_empty() && job.has_stopped() {
+        check_not_lost(&job.view, choice)?;
+        bail!(no_checkpoint_error(&job.view, true));
+    }
     let (mut view, mut attempts) = (job.view.clone(), 1);
     loop {
         let committed = select_checkpoint(&view, choice)?;
@@ -145,16 +150,7 @@ fn select_checkpoint(
     check_not_lost(view, choice)?;
     let Some(newest) = view.checkpoints.last() else {
         let is_over = convoy_status::JobState::from(view.state()).has_ended();
-        let yet = if is_over { "" } else { " yet" };
-        let reason = one_line(&job_diagnostic(view).summary());
-        let headline = format!("job {job} has no checkpoint{yet}: {reason}");
-        bail!(
-            Diagnostic::error(Code::JOB_STATE, headline).hint(if is_over {
-                format!("run `convoy describe {job}` for details")
-            } else {
-                "try again after it has saved a checkpoint".to_owned()
-            })
-        );
+        bail!(no_checkpoint_error(view, is_over));
     };
     if choice.best {
         let best = checkpoints.clone().find(|checkpoint| checkpoint.best);
@@ -182,6 +178,18 @@ fn select_checkpoint(
         )
         .hint(format!("available steps: {retained}"))
         .into()
+    })
+}
+
+fn no_checkpoint_error(view: &v1::JobView, is_over: bool) -> Diagnostic {
+    let job = &view.job_id;
+    let yet = if is_over { "" } else { " yet" };
+    let reason = one_line(&job_diagnostic(view).summary());
+    let headline = format!("job {job} has no checkpoint{yet}: {reason}");
+    Diagnostic::error(Code::JOB_STATE, headline).hint(if is_over {
+        format!("run `convoy describe {job}` for details")
+    } else {
+        "try again after it has saved a checkpoint".to_owned()
     })
 }
 

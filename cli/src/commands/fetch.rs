@@ -6,12 +6,15 @@ mod layout;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use convoy_checkpoint::CheckpointError;
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::formatting::count;
 use convoy_cli::result_file;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::job_kind::JobKind;
+use convoy_common::spec::PORTING_HINT;
 use convoy_output::print_line;
 use convoy_status::JobViewKind;
 
@@ -29,12 +32,39 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
                 .hint("specify the job by its id, or omit --files")
         );
     }
-    let fetch = async |job: &LocatedJob| match job.view.kind() {
-        JobKind::Training if !arguments.files => fetch_model(job, arguments).await,
-        JobKind::Training | JobKind::Command(_) => files::fetch(job, arguments).await,
+    let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
+    let fetch = async |job: &LocatedJob| {
+        match job.view.kind() {
+            JobKind::Training if !arguments.files => fetch_model(job, arguments).await?,
+            JobKind::Command(_) if is_chosen => bail!(no_checkpoints_error(&job.id)),
+            JobKind::Training | JobKind::Command(_) => files::fetch(job, arguments).await?,
+        }
+        warn_about_skipped_steps(job);
+        Ok(())
     };
     block_on(arguments.locator.with_source(&arguments.job, fetch))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn no_checkpoints_error(job: &JobId) -> Diagnostic {
+    let headline = format!(
+        "job {job} is a plain command, but --best and --step only work when Convoy runs the \
+         training loop"
+    );
+    Diagnostic::error(Code::WRONG_JOB_KIND, headline)
+        .hint("omit the flag to get the command's files")
+        .hint(PORTING_HINT)
+}
+
+fn warn_about_skipped_steps(job: &LocatedJob) {
+    let (id, progress) = (&job.id, job.view.progress.as_ref());
+    let skipped = progress.map_or(0, |progress| progress.skipped);
+    if skipped > 0 {
+        let steps = count(skipped, "step");
+        let headline = format!("job {id} skipped {steps} with NaN or infinite values");
+        let warning = Diagnostic::warning(Code::NOT_FINITE, headline);
+        emit(&warning.hint(format!("run `convoy describe {id}` for details")));
+    }
 }
 
 async fn fetch_model(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {

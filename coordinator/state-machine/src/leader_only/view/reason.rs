@@ -209,7 +209,7 @@ fn paused_reason(job: &Job, cause: &str) -> Diagnostic {
         .hint(format!(
             "{verb} with the original command plus --resume={id}"
         ))
-        .hint("for a sweep, rerun the original command without --halving")
+        .hint("if it is part of a sweep, rerun that without --halving")
 }
 
 fn saved_step(job: &Job) -> String {
