@@ -146,7 +146,7 @@ impl<'a> UploadNodes<'a> {
                 format!("not every node can be reached ({reason})"),
             ),
             (None, None) => Diagnostic::error(Code::NO_NODES, "the cluster has no live node")
-                .hint("start an agent"),
+                .hint("add a node with `convoy join`, or start the agent of one that has joined"),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::inputs::InputSource;
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{MissingFiles, PinnedFiles, Progress};
@@ -21,6 +21,7 @@ use crate::interrupt::{Interrupt, before_signal_exit};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Whether a node may hold a part of the current upload.
 static IS_UPLOADING: AtomicBool = AtomicBool::new(false);
 
 pub(super) struct UploadResult {
@@ -43,7 +44,7 @@ struct Upload<'a> {
     sent_bytes: u64,
 }
 
-/// If Ctrl-C is pressed while `work` runs, prints how to resume or discard the upload.
+/// If Ctrl-C is pressed after `work` has begun to upload, prints how to resume or discard that.
 pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
     before_signal_exit(|interrupt: Interrupt| {
         if IS_UPLOADING.load(Ordering::SeqCst) {
@@ -54,7 +55,6 @@ pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
             ));
         }
     });
-    IS_UPLOADING.store(true, Ordering::SeqCst);
     let result = work.await;
     IS_UPLOADING.store(false, Ordering::SeqCst);
     result
@@ -75,9 +75,13 @@ pub(super) async fn upload(
     };
     // `progress.ticks()` changes whenever the transfer advances.
     let (mut last_ticks, mut last_progress) = (0, Instant::now());
+    let mut has_warned = false;
     loop {
         let attempt = match nodes.all_accept_uploads() {
-            true => upload.attempt(nodes.stores()).await,
+            true => {
+                IS_UPLOADING.store(true, Ordering::SeqCst);
+                upload.attempt(nodes.stores()).await
+            }
             false => Err(AttemptError::Transient(nodes.unavailable_reason())),
         };
         let reason = match attempt {
@@ -103,7 +107,11 @@ pub(super) async fn upload(
             SETTLE_TIMEOUT
         };
         if last_progress.elapsed() > timeout {
-            bail!(reason.hint("run the same command to resume the upload"));
+            bail!(reason.hints(has_started.then_some("run the same command to resume the upload")));
+        }
+        if reason.code == Code::NO_NODES && !has_warned {
+            emit(&reason.clone().with_severity(Severity::Warning));
+            has_warned = true;
         }
         progress.start_stage(format!("retrying ({})", reason.summary()), 0);
         sleep(RETRY_DELAY).await;
