@@ -8,7 +8,6 @@ mod unused;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +26,7 @@ use convoy_data::{DataError, Files, ImagesError, Split, Splits};
 use self::class_lists::LocalClasses;
 use crate::masks::MaskEncoding;
 use crate::pixels::lost_data_warnings;
+use crate::warning::warning;
 use crate::{box_format, stray_masks};
 
 /// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
@@ -184,6 +184,10 @@ impl Record {
         {
             self.add(box_format::check_default(request.files, list));
         }
+        if layout == DataLayout::Table && request.task.is_classifier && request.key == "data.train"
+        {
+            self.add(unique_labels_warning(list));
+        }
         (0..list.images.len()).for_each(|index| self.mark_used(&list.images.path(index)));
         for cell in &list.cells {
             if let Cell::File(name) = cell {
@@ -218,8 +222,20 @@ impl Record {
     }
 }
 
-pub(crate) fn warning(headline: impl Display) -> Diagnostic {
-    Diagnostic::warning(Code::DATA_QUALITY, headline)
+/// Warns if nearly every sample has its own class, as when a column holds measurements or ids.
+fn unique_labels_warning(list: &SampleList) -> Option<Diagnostic> {
+    /// With fewer samples, this may be chance.
+    const MIN_SAMPLES: usize = 20;
+    let (classes, samples) = (list.labels.texts().count(), list.images.len());
+    (samples >= MIN_SAMPLES && 10 * classes >= 9 * samples).then(|| {
+        warning(format!(
+            "nearly every class has only one image: {samples} images have {classes} different labels"
+        ))
+        .hint("if this is the wrong column, choose another with `convoy new --column`")
+        .hint(
+            "to predict a number (regression), write a training script and pass it to `convoy new`",
+        )
+    })
 }
 
 fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -8,8 +8,8 @@ use convoy_data::images::decode;
 use convoy_data::images::samples::SampleList;
 use convoy_data::images::samples::boxes::CoordinateUnit;
 
-use crate::audit::warning;
 use crate::sampling::spread_indexes;
+use crate::warning::warning;
 
 /// The maximum number of images that are decoded to get their sizes.
 pub(crate) const MAX_IMAGES_MEASURED: usize = 32;

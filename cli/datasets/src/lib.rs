@@ -24,6 +24,7 @@ mod stray_masks;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod warning;
 
 pub use audit::{inspect, warnings};
 pub use choices::LayoutChoices;

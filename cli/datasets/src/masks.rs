@@ -14,7 +14,7 @@ use convoy_common::spec::{Colour, MasksSpec};
 use convoy_data::images::tasks::masks::MaskHistogram;
 use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE, colour_distance, format_list};
 
-use crate::audit::warning;
+use crate::warning::warning;
 
 /// Grey values closer together than this may be class indexes, some of them out of range.
 pub(crate) const MIN_GAP: u16 = 16;

@@ -4,12 +4,14 @@
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
 use convoy_data::Files;
+use convoy_data::images::decode::check_format;
 use convoy_data::images::listing::Listing;
+use convoy_data::images::lookup::file_name;
 use convoy_data::images::pixel_stats::PixelStats;
 use convoy_data::images::raster::Depth;
 
-use crate::audit::warning;
 use crate::sampling::spread_indexes;
+use crate::warning::warning;
 
 /// Number of files inspected whenever a command opens a dataset.
 const FILES_CHECKED: usize = 8;
@@ -30,9 +32,8 @@ pub(crate) fn lost_data_warnings(
     images: &Listing,
     spec: &PixelsSpec,
 ) -> Vec<Diagnostic> {
-    let mut warnings = Vec::new();
-    let sampled = spread_indexes(files.example_span(images.len()), FILES_CHECKED);
-    let stats = &PixelStats::new(sampled.filter_map(|index| images.read(files, index).ok()));
+    let (stats, unreadable) = &sample_stats(files, images);
+    let mut warnings = Vec::from_iter(unreadable.clone());
     if let Some(range) = value_range(stats).filter(|_| spec.value_range.is_none()) {
         let loss = match spec.has_floats() {
             true => "are scaled by the full range of their data type and may lose contrast",
@@ -69,6 +70,37 @@ pub(crate) fn lost_data_warnings(
         warnings.push(warning(headline).hint(format!("set data.pixels.background = {colour}")));
     }
     warnings
+}
+
+/// Measures a few of the images. Also returns a warning if none of them can be read.
+fn sample_stats(files: &Files, images: &Listing) -> (PixelStats, Option<Diagnostic>) {
+    let sampled = spread_indexes(files.example_span(images.len()), FILES_CHECKED);
+    let (mut any_readable, mut first_problem) = (false, None);
+    let stats = PixelStats::new(sampled.filter_map(|index| {
+        let bytes = images.read(files, index);
+        let problem = match &bytes {
+            Ok(bytes) => check_format(bytes).err(),
+            Err(_) if images.path(index).is_symlink() && !images.path(index).exists() => {
+                Some("it is a link to a missing file".to_owned())
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        any_readable |= problem.is_none();
+        first_problem = first_problem
+            .take()
+            .or(problem.map(|problem| (index, problem)));
+        bytes.ok()
+    }));
+    let unreadable = first_problem
+        .filter(|_| !any_readable)
+        .map(|(index, problem)| {
+            let headline = format!(
+                "none of the sampled images can be read, such as {:?}",
+                file_name(&images.path(index))
+            );
+            warning(headline).cause(problem)
+        });
+    (stats, unreadable)
 }
 
 /// Returns the settings for a network with `channels` channels, adding a note for each guess.

@@ -12,6 +12,7 @@ mod class_names;
 mod conversion;
 mod interpretations;
 mod not_found;
+mod other_files;
 mod task;
 
 use std::collections::BTreeSet;
@@ -107,18 +108,6 @@ pub fn recognise(
 ) -> Result<RecognisedDataset, RecognitionError> {
     let local = &ensure_local(files, path)?;
     let files = &files.clone().with_archives(true).strict(true);
-    let single_split = |layout, evidence: &str| RecognisedDataset {
-        images: ImagesSpec {
-            layout: Some(layout),
-            stream: files.is_streamed(),
-            ..ImagesSpec::new(path.to_path_buf(), None)
-        },
-        evidence: evidence.to_owned(),
-        notes: Vec::new(),
-        conversion_notes: Vec::new(),
-        is_training_split: false,
-        mask_count: None,
-    };
     // Shards and Parquet files hold their own labels, so no folder needs to be listed.
     if let Some(layout) = packed_layout(files, local)?
         .filter(|layout| choices.layout.is_none_or(|chosen| chosen == *layout))
@@ -129,9 +118,17 @@ pub fn recognise(
         {
             return recognise_parquet(files, path, local, &tables, task, choices);
         }
-        return Ok(single_split(layout, "it contains images with their labels"));
+        return Ok(single_split(
+            files,
+            path,
+            layout,
+            "it contains images with their labels",
+        ));
     }
     files.check_archive(local)?;
+    if let Some(reason) = other_files::known_kind(files, local) {
+        return Err(ChoiceError::Fatal(reason).into_error(path));
+    }
     // Try each possible root, and report the nearest one's reason if none has labels.
     let mut first_reason = None;
     for root in candidate_roots(files, local, is_remote(path)) {
@@ -166,10 +163,32 @@ pub fn recognise(
     // Fall back to a list of images whose labels are in their conventional location.
     if files.is_file(local) && !task.is_classifier && has_extension(local, &["txt"]) {
         let (layout, _) = implied_layout(files, "the data", local, task)?;
-        return Ok(single_split(layout, "it lists images"));
+        return Ok(single_split(files, path, layout, "it lists images"));
     }
-    let reason = first_reason.unwrap_or_else(|| invalid("no labels were found"));
+    let reason = other_files::unknown_kind(files, local).or(first_reason);
+    let reason = reason.unwrap_or_else(|| invalid("no labels were found"));
     Err(ChoiceError::NotFound(reason).into_error(path))
+}
+
+/// A dataset that is read from `path` alone, without further settings.
+fn single_split(
+    files: &Files,
+    path: &Path,
+    layout: DataLayout,
+    evidence: &str,
+) -> RecognisedDataset {
+    RecognisedDataset {
+        images: ImagesSpec {
+            layout: Some(layout),
+            stream: files.is_streamed(),
+            ..ImagesSpec::new(path.to_path_buf(), None)
+        },
+        evidence: evidence.to_owned(),
+        notes: Vec::new(),
+        conversion_notes: Vec::new(),
+        is_training_split: false,
+        mask_count: None,
+    }
 }
 
 /// Recognises a Parquet file with embedded images, or a pattern that matches several.

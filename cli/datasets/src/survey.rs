@@ -6,7 +6,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::DataLayout;
+use convoy_common::spec::{DataLayout, is_remote};
 use convoy_common::task::Task;
 use convoy_data::files::archive::{Format, normalised};
 use convoy_data::images::folders::{all_files, has_extension, is_image};
@@ -33,6 +33,10 @@ const PREDICTION_WORDS: [&str; 6] = [
     "prediction",
     "predictions",
 ];
+
+/// What to do with labels that refer to their images by URL.
+pub(crate) const DOWNLOAD_HINT: &str =
+    "download the images into the dataset's folder first, and list their file names instead";
 
 pub(crate) struct Survey<'a> {
     pub(crate) files: &'a Files,
@@ -247,8 +251,12 @@ impl<'a> Survey<'a> {
                 part.path,
                 names.first()?
             );
+            let hint = Some(match is_remote(Path::new(&names[0])) {
+                true => DOWNLOAD_HINT.to_owned(),
+                false => "move the images there, or correct the names in the file".to_owned(),
+            });
             return Some(DatasetPart {
-                fit: TaskFit::Unusable { reason, hint: None },
+                fit: TaskFit::Unusable { reason, hint },
                 ..part
             });
         };

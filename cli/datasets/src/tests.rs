@@ -2,6 +2,7 @@
 
 mod layouts;
 mod masks;
+mod mistakes;
 mod packing;
 mod pixels;
 mod placement;

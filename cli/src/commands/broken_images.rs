@@ -179,9 +179,10 @@ impl BrokenSamples {
                 *hint = Some("repair or replace each such file".to_owned());
             }
         }
-        if !self.unreadable.is_empty() {
+        if let Some(first) = self.unreadable.first() {
             let files = self.unreadable.len() as u64;
-            kinds.insert(("file", "can't be read"), (files, None));
+            let hint = Diagnostic::from_error(first).hints.first().cloned();
+            kinds.insert(("file", "can't be read"), (files, hint));
         }
         let errors = kinds.into_iter().map(|((noun, cause), (files, hint))| {
             let headline = format!("{} {cause}", count(files, noun));

@@ -117,7 +117,7 @@ pub(super) fn choose(
         }
         ([], Some(other)) => Err(other_task_error(survey, other, None)),
         ([], None) if has_user_choice && !candidates.is_empty() => {
-            Err(flags_mismatch_error(&candidates))
+            Err(flags_mismatch_error(survey, &candidates))
         }
         ([], None) => Err(ChoiceError::NotFound(
             unusable.unwrap_or_else(|| not_found_message(survey)),
@@ -148,7 +148,7 @@ fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpret
     interpretation
 }
 
-fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
+fn flags_mismatch_error(survey: &Survey<'_>, candidates: &[Interpretation]) -> ChoiceError {
     let describe = |candidate: &Interpretation| {
         format!(
             "{} ({})",
@@ -156,10 +156,17 @@ fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
             candidate.train.evidence
         )
     };
-    ChoiceError::Fatal(invalid(format!(
-        "the dataset has no labels that match both the model and the given flags; found: {}",
+    let flags = [
+        survey.choices.layout.map(|_| "--layout"),
+        survey.choices.labels.as_ref().map(|_| "--labels"),
+        survey.choices.columns.first().map(|_| "--column"),
+    ];
+    let flags = Vec::from_iter(flags.into_iter().flatten()).join(" and ");
+    let reason = invalid(format!(
+        "the dataset has no labels that match {flags}; found: {}",
         Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
-    )))
+    ));
+    ChoiceError::Fatal(reason.hint(format!("omit {flags} to use what was found")))
 }
 
 /// Rejects class folders if at least half of the images have label files and those do not match the

@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use convoy_common::diagnostic::Diagnostic;
-use convoy_data::images::error::{CLASSES_HINT, invalid};
-use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension};
+use convoy_data::images::error::{CLASSES_HINT, invalid, quote_truncated};
+use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension, is_image};
 use convoy_data::images::layouts::takes_only_classes;
 use convoy_data::images::{sheet, unsupported};
 
 use crate::names::{is_documentation, is_label_file_name, quote_path};
-use crate::survey::Survey;
+use crate::survey::{DOWNLOAD_HINT, Survey};
 
+const TABLE_EXTENSIONS: [&str; 5] = ["csv", "tsv", "jsonl", "ndjson", "parquet"];
 const NO_ROWS: &str = "has no rows";
 
 pub(super) fn not_found_message(survey: &Survey<'_>) -> Diagnostic {
@@ -30,6 +31,9 @@ pub(super) fn not_found_message(survey: &Survey<'_>) -> Diagnostic {
         .iter()
         .filter(may_be_labels)
         .min_by_key(|file| !is_label_file_name(file));
+    if let Some(error) = unknown_file.and_then(|file| unmatched_names_message(survey, file)) {
+        return error;
+    }
     let unknown_file =
         unknown_file.map(|file| format!(", and {} {}", quote_path(file), why_unused(survey, file)));
     let plural = if survey.images.len() == 1 { "" } else { "s" };
@@ -48,6 +52,13 @@ fn no_images_message(survey: &Survey<'_>) -> Diagnostic {
     }
     let message = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
     // A table may name images that are stored elsewhere.
+    let tables = survey.documents(&TABLE_EXTENSIONS);
+    if let Some(error) = tables
+        .first()
+        .and_then(|file| unmatched_names_message(survey, file))
+    {
+        return error;
+    }
     match &survey.other_files[..] {
         [file] if why_unused(survey, file) == NO_ROWS => {
             invalid(format!("{message}, and {} {NO_ROWS}", quote_path(file)))
@@ -57,10 +68,50 @@ fn no_images_message(survey: &Survey<'_>) -> Diagnostic {
     }
 }
 
+/// The error for a table whose first row has a URL, or the name of an image that does not exist.
+fn unmatched_names_message(survey: &Survey<'_>, table: &Path) -> Option<Diagnostic> {
+    let is_url = |cell: &str| cell.starts_with("http://") || cell.starts_with("https://");
+    let mut cells = first_row(survey, table)?.into_iter();
+    let cell = cells.find(|cell| is_url(cell) || is_image(Path::new(cell)))?;
+    let (table, example) = (quote_path(table), quote_truncated(&cell));
+    if is_url(&cell) {
+        let headline = format!("{table} lists URLs such as {example}, not image files");
+        return Some(invalid(headline).hint(DOWNLOAD_HINT));
+    }
+    let image = quote_path(survey.images.first()?);
+    let headline = format!(
+        "{table} has no column with the images' file names: it has names such as {example}, but \
+         the files have names such as {image}"
+    );
+    let hint = "correct the names in the table, or rename the files";
+    let is_unmatched = survey.index().matches(&cell).is_empty();
+    is_unmatched.then(|| invalid(headline).hint(hint))
+}
+
+fn first_row(survey: &Survey<'_>, table: &Path) -> Option<Vec<String>> {
+    if !has_extension(table, &TABLE_EXTENSIONS) {
+        return None;
+    }
+    let sheet = sheet::Sheet::open(survey.files, &survey.root.join(table), true).ok()?;
+    let mut first = None;
+    let result = sheet.for_each_row(&mut |_, row| {
+        first.get_or_insert_with(|| row.clone());
+        Ok(())
+    });
+    result.ok()?;
+    Some(
+        first?
+            .as_object()?
+            .values()
+            .filter_map(sheet::scalar)
+            .collect(),
+    )
+}
+
 /// Why a file that may hold labels gave none.
 fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
     const UNKNOWN: &str = "is not in a supported format";
-    if !has_extension(file, &["csv", "tsv", "jsonl", "ndjson", "parquet"]) {
+    if !has_extension(file, &TABLE_EXTENSIONS) {
         return UNKNOWN;
     }
     let Ok(sheet) = sheet::Sheet::open(survey.files, &survey.root.join(file), true) else {

@@ -220,7 +220,7 @@ fn outliers_and_extra_pages_cause_warnings() {
     multi_page[next] = 8;
     let levels = [100, 200, 250, 300, 65_535].map(png16);
     for (files, warning) in [
-        (&levels[..], "Set the range to [200, 300]"),
+        (&levels[..], "set the range to [200, 300]"),
         (&[multi_page.clone(), multi_page], "several pages"),
     ] {
         let (_folder, data, _) = recognise_files(files, 3);

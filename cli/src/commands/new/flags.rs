@@ -20,9 +20,17 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
         || arguments.no_stream
         || arguments.reading.is_set();
     let (headline, hint) = match is_script {
-        false if has_script_flags || !arguments.settings.is_empty() => (
-            "--data, --python and --set are for a script",
+        false if has_script_flags && path.extension().is_some_and(|ending| ending == "ipynb") => (
+            "a notebook can't be run as a job",
+            "convert it with `jupyter nbconvert --to script`, and pass the .py file",
+        ),
+        false if has_script_flags => (
+            "--data and --python are for a script",
             "pass a .py file, or remove these flags",
+        ),
+        false if !arguments.settings.is_empty() => (
+            "`convoy new` takes --set only for a script",
+            "remove --set, then edit the spec that it writes, or pass --set to `convoy run`",
         ),
         false if !arguments.script_arguments.is_empty() => (
             "the arguments after -- are for a script",

@@ -104,6 +104,11 @@ pub(super) fn is_plain(bytes: &[u8]) -> bool {
     is_plain.unwrap_or(true)
 }
 
+/// Checks that the bytes look like an image file, without decoding them.
+pub fn check_format(bytes: &[u8]) -> Result<(), String> {
+    run_decoder(bytes, |_| Ok(()))
+}
+
 /// Runs a decoder on untrusted bytes. A panic becomes an error and is not printed.
 pub(super) fn run_decoder<T>(
     bytes: &[u8],
@@ -188,11 +193,21 @@ fn flatten_alpha(image: DynamicImage, background: Option<[u8; 3]>) -> RgbImage {
     })
 }
 
+fn is_heic(bytes: &[u8]) -> bool {
+    matches!(
+        bytes.get(4..12),
+        Some(b"ftypheic" | b"ftypheix" | b"ftyphevc" | b"ftypmif1" | b"ftypmsf1")
+    )
+}
+
 fn describe_unknown_format(bytes: &[u8]) -> String {
     let prefix = &bytes[..bytes.len().min(SNIFF_BYTES)];
     match (bytes, PlaceholderFile::detect(prefix)) {
         ([], _) => "the file is empty".to_owned(),
         (_, Some(wrong_format)) => wrong_format.to_string(),
+        (_, None) if is_heic(bytes) => {
+            "it is a HEIC image, which is not supported: convert it to JPEG".to_owned()
+        }
         (_, None) => {
             "it is not an image of a known format (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned()
         }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::DocumentErrors;
+use convoy_common::nearest;
 use convoy_common::redaction::redacted_path;
 use convoy_files::{FileError, io_diagnostic};
 use convoy_inputs::InputError;
@@ -106,35 +107,53 @@ impl ImagesError {
     /// Returns a closure for `map_err` that adds `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
-        |source| Self::Io {
-            path,
-            reason: io_diagnostic(&source).into(),
+        |source| {
+            let is_missing = source.kind() == io::ErrorKind::NotFound;
+            let reason = match is_missing.then(|| path.read_link()) {
+                Some(Ok(target)) => {
+                    let headline = format!("it is a link to {target:?}, which is missing");
+                    Diagnostic::error(Code::FILE_NOT_FOUND, headline)
+                        .hint("restore the files that the links point to, or delete the links")
+                }
+                Some(Err(_)) | None => io_diagnostic(&source),
+            };
+            let reason = reason.into();
+            Self::Io { path, reason }
         }
     }
 
     /// `key` is the spec key that names the path, here and in the next constructors.
     pub(crate) fn missing(key: &str, path: &Path) -> Self {
-        let headline = format!("{key} = {path:?}: there is no such file or folder");
+        let headline = format!("{}: there is no such file or folder", subject(key, path));
+        let hint = match similar_name(path) {
+            Some(name) => format!("did you mean {name:?}?"),
+            None => "correct the path".to_owned(),
+        };
         Diagnostic::error(Code::FILE_NOT_FOUND, headline)
-            .hint("correct the path")
+            .hint(hint)
             .into()
     }
 
     pub(crate) fn no_images(key: &str, path: &Path) -> Self {
-        invalid(format!("{key} = {path:?}: there are no images in it"))
+        invalid(format!("{}: there are no images in it", subject(key, path)))
             .hint("the supported formats are JPEG, PNG, WebP, BMP, TIFF and GIF")
             .into()
     }
 
     pub(crate) fn no_classes(key: &str, path: &Path) -> Self {
-        let headline = format!("{key} = {path:?}: its images are not in class folders");
+        let headline = format!(
+            "{}: its images are not in class folders",
+            subject(key, path)
+        );
         Self::NoClasses(invalid(headline).hint(CLASSES_HINT).into())
     }
 
     /// `splits` lists the names of the subfolders.
     pub(crate) fn holds_splits(key: &str, path: &Path, splits: &str) -> Self {
-        let headline =
-            format!("{key} = {path:?}: this folder holds the splits {splits}, not classes");
+        let headline = format!(
+            "{}: this folder holds the splits {splits}, not classes",
+            subject(key, path)
+        );
         invalid(headline).hint("use the path of one split").into()
     }
 
@@ -158,6 +177,27 @@ impl ImagesError {
             .hint("a classifier needs two or more classes")
             .into()
     }
+}
+
+/// How a message refers to `path`. A `key` of several words is a description, not a spec key.
+fn subject(key: &str, path: &Path) -> String {
+    match key.contains(' ') {
+        true => format!("{path:?}"),
+        false => format!("{key} = {path:?}"),
+    }
+}
+
+/// The name in the folder of the missing `path` that the user may have meant.
+fn similar_name(path: &Path) -> Option<String> {
+    const MAX_ENTRIES: usize = 1_000;
+    let missing = path.file_name()?.to_str()?;
+    let entries = path.parent()?.read_dir().ok()?.take(MAX_ENTRIES).flatten();
+    let names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
+    let others = names
+        .iter()
+        .map(String::as_str)
+        .filter(|name| *name != missing);
+    nearest(missing, others).map(str::to_owned)
 }
 
 /// Formats the first few `names` for a message, followed by "and N more".

@@ -127,7 +127,7 @@ impl LabelInterner {
         new_indexes
     }
 
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> + Clone {
+    pub fn texts(&self) -> impl Iterator<Item = &str> + Clone {
         self.entries.iter().map(|(text, _)| text.as_str())
     }
 }

@@ -281,7 +281,8 @@ fn invalid_class_folders_are_rejected_with_a_hint() {
 fn decode_error_describes_what_the_file_contains() {
     let jpeg = encode_image(&solid_image(RED), ImageFormat::Jpeg);
     let truncated = &jpeg[..jpeg.len() - 20];
-    let cases: [(&[u8], &str); 5] = [
+    let cases: [(&[u8], &str); 6] = [
+        (b"\0\0\0\x18ftypheic\0\0\0\0", "convert it to JPEG"),
         (b"", "the file is empty"),
         (b"<html><title>Sign in</title></html>", "Sign in"),
         (

@@ -14,7 +14,7 @@ use convoy_inputs::parallel_map;
 use super::{SplitRequest, paired};
 use crate::files::Files;
 use crate::images::error::{ImagesError, format_names, invalid, unusable};
-use crate::images::folders::{Entries, entries, images_within, is_split};
+use crate::images::folders::{Entries, entries, images_within, is_junk_name, is_split};
 use crate::images::lookup::file_name;
 use crate::images::names::{are_splits, has_label_word};
 use crate::images::samples::{SampleList, classes};
@@ -70,7 +70,17 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
     let (key, path) = (request.key, request.path.to_path_buf());
     let (root, classes) = find_classes(files, key, &path)?;
     let images = list_images_by_class(files, &root, &classes)?;
-    // A folder without images is not a class.
+    // A folder without images is not a class. If it has other files, those are reported as unused.
+    for (class, images) in classes.iter().zip(&images) {
+        let folder = root.join(class);
+        let keep = |name: &Path, _| !is_junk_name(&name.to_string_lossy());
+        if images.is_empty() && files.entries(&folder, keep).is_ok_and(|all| all.is_empty()) {
+            let example = || format!("{:?}", Path::new(&*file_name(&root)).join(class));
+            files
+                .audit
+                .count("class folder", "skipped (empty)", example);
+        }
+    }
     let non_empty = classes
         .into_iter()
         .zip(images)

@@ -23,6 +23,20 @@ pub(super) fn no_column_fit(
         let hint = Some("fill in the labels, or name another column with --column".to_owned());
         return TaskFit::Unusable { reason, hint };
     }
+    let is_missing = |chosen: &&String| {
+        let mut columns = table.header.iter();
+        !columns.any(|column| column_name(column) == column_name(chosen))
+    };
+    if let Some(missing) = survey.choices.columns.iter().find(is_missing) {
+        let reason = format!(
+            "{} has no column {}; its columns are {}",
+            quote_path(&table.path),
+            quote_truncated(missing),
+            format_names(&table.header)
+        );
+        let hint = Some("pass one of these to --column".to_owned());
+        return TaskFit::Unusable { reason, hint };
+    }
     let reason = format!(
         "{} has no column for {:?}; its columns are {}",
         quote_path(&table.path),

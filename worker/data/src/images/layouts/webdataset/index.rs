@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::CLASSES_FILE;
 use crate::files::Files;
 use crate::files::archive::for_each_tar_file;
-use crate::images::error::{ImagesError, unusable};
+use crate::images::error::{ImagesError, invalid, unusable};
 use crate::images::folders::{is_image, is_junk_name};
 use crate::images::sheet::{LABEL_COLUMNS, non_empty_lines, scalar};
 
@@ -127,7 +127,8 @@ fn checked_length(mut file: impl Read + Seek, path: &Path) -> Result<u64, Images
     let read = file.read(&mut magic).map_err(ImagesError::io(path))?;
     if magic[..read] == GZIP_MAGIC {
         let reason =
-            "it is compressed, but shards must be uncompressed for random access: gunzip it first";
+            invalid("it is compressed, but archives must be uncompressed for random access")
+                .hint("gunzip it first, or unpack it into a folder");
         return Err(unusable(path, reason));
     }
     file.seek(SeekFrom::End(0)).map_err(ImagesError::io(path))
