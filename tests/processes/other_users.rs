@@ -216,7 +216,11 @@ fn unlisted_operator_of_another_user_runs_only_with_trust() {
         expect(arguments, 1, refusal);
     }
     // It can still rank the samples, without their files and pictures.
-    expect("samples tiny-1", 0, refusal);
+    expect(
+        "samples tiny-1",
+        0,
+        "with your permissions\n  hint: add --trust",
+    );
     expect("evaluate tiny-1 --data photos --trust", 0, "accuracy");
     expect(&format!("fork tiny-1 {fork} --trust"), 0, "finished");
 }

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use convoy_cli::failure::{emit, error_line};
-use convoy_cli::formatting::{count, one_line, percent_roughly, relative_to};
+use convoy_cli::failure::{diagnose, emit};
+use convoy_cli::formatting::{count, percent_roughly, relative_to};
 use convoy_cli::result_file;
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
@@ -134,11 +134,11 @@ fn skipped_steps_warning(job: &JobId, skipped: u64) -> Diagnostic {
 }
 
 fn unreadable_data_note(error: &anyhow::Error) -> Diagnostic {
-    let note = Diagnostic::note(
+    let note = diagnose(error).context(
         "samples are shown by index only, because their names and pictures could not be read \
          from the job's data",
     );
-    note.cause(one_line(&error_line(error)))
+    note.with_severity(Severity::Note)
 }
 
 /// Returns an entry for each sample of the training split.
