@@ -91,7 +91,7 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
     let dataset_output = shell(&folder, &format!("{evaluate} 2>&1"));
     let test_split_output = shell(&folder, &format!("{evaluate}/test 2>/dev/null"));
     assert!(
-        dataset_output.contains("evaluating data/test;"),
+        dataset_output.contains("evaluating data/test\n"),
         "{dataset_output}"
     );
     assert!(

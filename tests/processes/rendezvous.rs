@@ -102,7 +102,7 @@ fn multi_node_run_is_encrypted_matches_a_single_machine_and_rejects_mismatched_n
         "{first}"
     );
     assert!(first.contains("starting to train with 3 workers") && !second.contains("generation 1"));
-    assert!(capture.contains(RING_HELLO) && capture.contains(b"convoyR3"));
+    assert!(capture.contains(RING_HELLO) && capture.contains(b"convoyR4"));
     // Of the ring, of the rendezvous in both directions, and of any gRPC connection.
     for plaintext in [RING_SUM_HEADER, b"purpose", b"PRIVATE KEY", b"PRI * HTTP/2"] {
         assert!(!capture.contains(plaintext), "{}", plaintext.escape_ascii());
