@@ -13,6 +13,7 @@ use convoy_common::bucket::is_bucket;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{InvalidId, JobId};
 use convoy_common::job_kind::JobKind;
+use convoy_common::nearest;
 use convoy_common::spec::{JobSpec, PORTING_HINT};
 use convoy_launch::archive::{self, Archive};
 use convoy_launch::live::{self, LiveRun};
@@ -197,10 +198,15 @@ impl JobLocator {
                 let headline = format!(
                     "there is no run {id} in {DEFAULT_WORK_DIR}, and no cluster is reachable"
                 );
-                let mut diagnostic = error.diagnostic().context(headline);
-                diagnostic
-                    .hints
-                    .insert(0, "`convoy runs` lists the local runs".to_owned());
+                let runs = self.ended_runs();
+                let run_hint = match nearest(id.as_str(), runs.iter().map(JobId::as_str)) {
+                    Some(run) => format!("did you mean {run}?"),
+                    None => "`convoy runs` lists the local runs".to_owned(),
+                };
+                let diagnostic = Diagnostic::error(Code::UNKNOWN_JOB, headline)
+                    .cause(error.diagnostic().summary())
+                    .hint(run_hint)
+                    .hint("for a job in a cluster, give its address with --coordinator");
                 Err(diagnostic.into())
             }
             (Err(error), _) => explain_job_error(&jobs, id, Err(error)).await,
@@ -209,10 +215,12 @@ impl JobLocator {
 
     /// Whether [`JobLocator::runs_dir`] contains any ended run.
     pub(crate) fn has_runs(&self) -> bool {
-        let listed = self
-            .runs_dir()
-            .and_then(|work_dir| archive::list(work_dir).ok());
-        listed.is_some_and(|runs| !runs.is_empty())
+        !self.ended_runs().is_empty()
+    }
+
+    fn ended_runs(&self) -> Vec<JobId> {
+        let listed = self.runs_dir().map(archive::list);
+        listed.and_then(Result::ok).unwrap_or_default()
     }
 }
 

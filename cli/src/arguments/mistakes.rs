@@ -4,6 +4,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::document::find_key;
+use convoy_common::released_text::ERROR_PREFIX;
 use convoy_common::spec::JobSpec;
 
 use super::Arguments;
@@ -34,7 +35,7 @@ fn explain(error: &clap::Error, words: &[String]) -> Option<Diagnostic> {
         return None;
     };
     let text = error.to_string();
-    let headline = text.lines().next()?.trim_start_matches("error: ");
+    let headline = text.lines().next()?.trim_start_matches(ERROR_PREFIX);
     Some(Diagnostic::error(Code::INVALID_USAGE, headline).hint(hint))
 }
 

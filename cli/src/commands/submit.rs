@@ -23,7 +23,7 @@ use super::exec::CommandSubmission;
 use super::submission::{Wait, check_range, submit_job};
 use super::track::background::Exporter;
 use crate::arguments::SubmitArguments;
-use crate::job_locator::JobLocator;
+use crate::job_locator::{JobLocator, is_unreachable};
 use crate::shards::{self, ShardContext, TargetWorkers};
 
 /// Validates the spec as far as is possible locally, uploads the inputs that only this machine has,
@@ -44,7 +44,13 @@ fn submit_training(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     if let Some(exporter) = exporter.filter(|_| arguments.wait) {
         exporter.finish();
     }
-    result
+    result.map_err(|error| {
+        if error.downcast_ref().is_some_and(is_unreachable) {
+            let hint = "to train on this machine, use `convoy run`";
+            return diagnose(&error).hint(hint).into();
+        }
+        error
+    })
 }
 
 fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<ExitCode> {
