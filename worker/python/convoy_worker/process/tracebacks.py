@@ -18,6 +18,7 @@ CONVOY_FILE_PREFIX = "<convoy_worker"
 INFRASTRUCTURE_FILES = ("<frozen", contextlib.__file__)
 # Python raises these TypeErrors in the calling frame, although the called function may be at fault.
 WRONG_ARGUMENTS = re.compile(r"[\w.<>]+\(\) (missing|takes|got) ")
+FRAME_PATH = re.compile(r'(?<=  File ")[^"]+(?=", line )')
 
 
 class Origin(enum.Enum):
@@ -131,4 +132,9 @@ def format_traceback(error: BaseException, origin: Origin) -> str:
         names_its_place = origin is Origin.SIGNATURE or isinstance(error, SyntaxError)
         if shown or names_its_place:
             report.stack[:] = shown
-    return "".join(report.format()).rstrip()
+    return FRAME_PATH.sub(shorten_job_path, "".join(report.format()).rstrip())
+
+
+def shorten_job_path(path: re.Match[str]) -> str:
+    """The job's files run from a copy, which the user doesn't know and which may be gone."""
+    return job_file(path[0]) or path[0]
