@@ -222,7 +222,7 @@ fn missing_data_file_is_named_with_its_key() {
         1,
         &format!(
             "error: data.train_labels = {file:?}: the file does not exist [file-not-found]\n  \
-             hint: run `cargo xtask quickstart` to download the example dataset, or correct the path"
+             hint: correct the path; for the examples, `cargo xtask quickstart` downloads the dataset"
         ),
     );
 }

@@ -218,7 +218,7 @@ impl FileProblem {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Missing => {
-                "run `cargo xtask quickstart` to download the example dataset, or correct the path"
+                "correct the path; for the examples, `cargo xtask quickstart` downloads the dataset"
             }
             Self::MissingInFolder { archive, unpacked } => {
                 &format!("data.folder must be the folder {unpacked}, extracted from {archive}")

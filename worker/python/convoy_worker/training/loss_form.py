@@ -94,6 +94,7 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
             description = type(loss).__name__
         raise ScriptError(
             "the loss must be a scalar tensor (the batch mean) or one loss per sample, not "
-            f"{description}"
+            f"{description}",
+            hint="return the tensor itself, without .item()" if isinstance(loss, float) else (),
         )
     return loss.float().reshape(()), None
