@@ -175,7 +175,7 @@ fn misspelt_key_is_underlined_with_a_suggestion() {
     assert!(
         text.starts_with(
             "error: agent.toml:3:1: slot: unknown key; did you mean `slots`? [unknown-key]\n  \
-             3 | slot = 2\n    | ^^^^\n"
+             3 | slot = 2\n    | ^^^^"
         ),
         "{text}"
     );
