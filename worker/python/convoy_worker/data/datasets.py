@@ -22,6 +22,7 @@ from convoy_worker.process.errors import (
     explaining_sizes,
     list_names,
     requiring,
+    return_cures,
 )
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
@@ -72,7 +73,7 @@ class Datasets:
         ):
             raise ScriptError(
                 f"{subject} is of type {type(dataset).__name__}, but workers load samples by index",
-                hint="use a Dataset with __getitem__ and __len__",
+                hint=return_cures(dataset) or "use a Dataset with __getitem__ and __len__",
                 code=Code.UNSUPPORTED_FEATURE,
             )
         with requiring(f"__len__ of {subject} must return its number of samples, as an int"):

@@ -27,11 +27,11 @@ from convoy_worker.process.errors import (
     NODE_ERRORS,
     RANDOMNESS_CURE,
     Code,
-    Note,
     ScriptError,
     classify,
     list_names,
 )
+from convoy_worker.process.known_errors import Note
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Snapshot
 

@@ -13,13 +13,12 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 
-from convoy_worker.process.pins import explain_missing
+from convoy_worker.process.known_errors import DEVICE_ASSERT, NO_GPU_ERROR, Note, explain
 from convoy_worker.process.tracebacks import (
     Origin,
     find_job_line,
     format_traceback,
     origin_of,
-    ran_as_main,
 )
 
 # The message is stored in the coordinators' state, so its size is limited. The worker's log gets
@@ -47,12 +46,8 @@ DEVICE_ERROR = re.compile(
     r" memory|DefaultCPUAllocator"
 )
 MEMORY_ERROR = re.compile("^MemoryError|out of memory|DefaultCPUAllocator")
-NO_GPU_ERROR = re.compile("not compiled with CUDA|Found no NVIDIA driver|No CUDA GPUs")
 # These library errors may be only a consequence of a kernel that failed earlier.
 LIBRARY_ERROR = re.compile("CUDNN_STATUS|CUBLAS_STATUS")
-# A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
-DEVICE_ASSERT = "device-side assert triggered"
-NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
 # Matches exceptions that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
@@ -61,10 +56,6 @@ DATASET_CURE = (
     "a sample must depend only on its index, the latest set_epoch() and seeded generators: sort "
     "file lists, and keep no state between reads"
 )
-ARGUMENTS_CURE = "pass the script's arguments to `convoy new` after --, or set python.arguments"
-EXIT_CURE = 'or put code that parses arguments or trains below `if __name__ == "__main__":`'
-# A worker does not know whether it is part of a local run or of a cluster.
-LOCAL_PYTHON_CURE = "for a local run, you can also choose another Python with --python"
 RANDOMNESS_CURE = (
     "draw random numbers from torch, random, np.random or a generator made in __init__, not from a "
     "new default_rng(), the clock or the pid"
@@ -107,42 +98,6 @@ class Place:
     # Whole sentences on what was being done.
     context: list[str] = dataclasses.field(default_factory=list)
     trace: str | None = None
-
-
-@dataclasses.dataclass
-class Note:
-    """What is known about an exception besides its own message."""
-
-    cause: str | None = None
-    hints: Sequence[str] = ()
-
-
-# Keyed by a substring of the exception's type or message.
-KNOWN_ERRORS = {
-    DEVICE_ASSERT: Note(
-        "a label or an index is probably out of range, and the traceback may show a later line",
-        ["run on the CPU to see the invalid value"],
-    ),
-    NONDETERMINISTIC_OPERATOR: Note(
-        "this operator is nondeterministic, and the startup check did not reach it",
-        ['avoid it, or set training.reproducibility = "fast"'],
-    ),
-    "LimitHit": Note(
-        "torch.compile hit its recompile limit",
-        ['pass dynamic=True to torch.compile, or set training.reproducibility = "fast"'],
-    ),
-    "initialize the default process group twice": Note(
-        "Convoy creates the process group itself", ["delete the call of init_process_group()"]
-    ),
-    "BdbQuit": Note(hints=["remove breakpoint(), since a worker has no terminal"]),
-}
-NO_GPU_NOTE = Note(
-    "the script uses a GPU, but this worker has none",
-    [
-        'remove .cuda() and "cuda" from the script, or use them only if torch.cuda.is_available()',
-        "to train on GPUs, pass --gpus to `convoy run`",
-    ],
-)
 
 
 class ConvoyError(Exception):
@@ -272,20 +227,6 @@ def code_of(error: BaseException, message: str) -> Code:
     return Code.NO_GPU if NO_GPU_ERROR.search(message) else Code.SCRIPT_EXCEPTION
 
 
-def explain(error: BaseException, message: str) -> Note | None:
-    """The cause and the cure of an exception that is known by its type or its `message`."""
-    if missing := explain_missing(error):
-        return Note(missing.cause, [missing.cure])
-    if isinstance(error, ModuleNotFoundError):
-        cure = f"install it for {sys.executable}, or declare the job's packages in packages.file"
-        return Note(hints=[cure, LOCAL_PYTHON_CURE])
-    if isinstance(error, SystemExit):
-        return Note(hints=[ARGUMENTS_CURE] if ran_as_main(error) else [ARGUMENTS_CURE, EXIT_CURE])
-    if NO_GPU_ERROR.search(message):
-        return NO_GPU_NOTE
-    return next((note for part, note in KNOWN_ERRORS.items() if part in message), None)
-
-
 def explain_origin(origin: Origin) -> Note | None:
     """Asks for a bug report, if Convoy may be at fault."""
     torch_version = getattr(sys.modules.get("torch"), "__version__", "not imported")
@@ -365,7 +306,8 @@ def explaining_sizes(hint: str | None) -> Iterator[None]:
     try:
         yield
     except (AssertionError, IndexError, RuntimeError, ValueError) as error:
-        if hint and SIZE_ERROR.search(f"{type(error).__name__}: {error}"):
+        message = f"{type(error).__name__}: {error}"
+        if hint and SIZE_ERROR.search(message) and not explain(error, message):
             raise classify(error, Note(hints=[hint])) from None
         raise
 
@@ -376,3 +318,8 @@ def list_names(names: Iterable[str]) -> str:
     rest = len(unique) - MAX_LISTED_NAMES
     listed = ", ".join(unique[:MAX_LISTED_NAMES])
     return f"{listed} and {rest} more" if rest > 0 else listed
+
+
+def return_cures(result: object) -> list[str]:
+    """The hints for a function of the script that gave this unusable result."""
+    return ["add a return statement"] if result is None else []

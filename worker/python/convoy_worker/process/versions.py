@@ -8,7 +8,8 @@ import re
 import sys
 from typing import NamedTuple
 
-from convoy_worker.process.errors import LOCAL_PYTHON_CURE, Code, NodeError
+from convoy_worker.process.errors import Code, NodeError
+from convoy_worker.process.known_errors import LOCAL_PYTHON_CURE
 
 # The major and the minor number.
 Version = tuple[int, int]

@@ -20,7 +20,8 @@ from convoy_worker.diagnostics.checks import GPU_CURE, VARYING_VALUES, Checks, P
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
-from convoy_worker.process.errors import Code, ConvoyError, Note, ScriptError, list_names, noting
+from convoy_worker.process.errors import Code, ConvoyError, ScriptError, list_names, noting
+from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.cures import (
     EQUAL_WEIGHTS_CURES,
     GLOBAL_CURE,

@@ -23,7 +23,8 @@ from torch.overrides import TorchFunctionMode
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import Note, ScriptError, noting
+from convoy_worker.process.errors import ScriptError, noting
+from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState

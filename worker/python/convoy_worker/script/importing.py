@@ -4,6 +4,7 @@ only if the spec sets `python.main`.
 `START_FOLDER` is the working directory in which the worker started.
 """
 
+import ast
 import functools
 import importlib.util
 import os
@@ -18,9 +19,13 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.job_code import Job, calling_line, code_folder, is_code_in, is_job_code
 from convoy_worker.process.lifecycle import START_FOLDER
-from convoy_worker.script.takeover import Takeover, TrainerCall
+from convoy_worker.script.contract import PORTED_FUNCTIONS, is_function
+from convoy_worker.script.takeover import Takeover, TrainerCall, has_trainer_call
 
 MAIN_BLOCK_CURE = 'move its training loop under `if __name__ == "__main__":`'
+PORTING_CURE = (
+    "see docs/how-to/port-a-ddp-script.md, or run the script unchanged with `convoy torchrun`"
+)
 
 
 class JobCodeLoader(machinery.SourceFileLoader):
@@ -49,7 +54,7 @@ def import_script(
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
     # Any optimizer step during the import is an error.
-    reject_step = functools.partial(reject_optimizer_step, path, is_main)
+    reject_step = functools.partial(reject_optimizer_step, path, module, is_main)
     with register_optimizer_step_pre_hook(reject_step), takeover.intercepting():
         loader.exec_module(module)
     return module, takeover.call
@@ -91,7 +96,16 @@ def redirect_to_code_folder(entry: str, script: Path) -> str:
     return str(code_folder(script) / absolute.relative_to(START_FOLDER))
 
 
-def reject_optimizer_step(script: Path, is_main: bool, *_hook_arguments: Any) -> None:
+def reject_optimizer_step(
+    script: Path, module: types.ModuleType, is_main: bool, *_hook_arguments: Any
+) -> None:
+    if not is_main and is_plain_script(script, module):
+        raise ScriptError(
+            f"{script.name} trains while it is imported",
+            cause="Convoy runs the training loop itself, and needs the script to define model(), "
+            "dataset(), loss() and optimizer()",
+            hint=PORTING_CURE,
+        )
     if not is_main:
         raise trains_at_import(script)
     raise ScriptError(
@@ -99,6 +113,17 @@ def reject_optimizer_step(script: Path, is_main: bool, *_hook_arguments: Any) ->
         "Face or Lightning Trainer",
         hint="port the training loop to Convoy, and remove python.main",
     )
+
+
+def is_plain_script(script: Path, module: types.ModuleType) -> bool:
+    """Whether the partly imported script has none of Convoy's functions, and no Trainer or
+    LightningModule that could supply them.
+    """
+    source = script.read_bytes()
+    names = {node.name for node in ast.parse(source).body if isinstance(node, ast.FunctionDef)}
+    names |= {name for name, value in vars(module).items() if is_function(value)}
+    has_framework = b"LightningModule" in source or has_trainer_call([source])
+    return names.isdisjoint(PORTED_FUNCTIONS) and not has_framework
 
 
 def trains_at_import(path: Path, *other_cures: str) -> ScriptError:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.process.job_code import code_folder, is_code_in
+from convoy_worker.process.job_code import Job, code_folder, is_code_in
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.command_line import CommandLine, with_hydra_folder
@@ -36,7 +36,7 @@ from convoy_worker.script.contract import (
     contract_for,
     is_function,
 )
-from convoy_worker.script.importing import import_script, trains_at_import
+from convoy_worker.script.importing import PORTING_CURE, import_script, trains_at_import
 from convoy_worker.script.takeover import starts_a_trainer
 from convoy_worker.script.terms import terms_for
 
@@ -97,6 +97,7 @@ class Script:
         self.check_trainer()
         self.note_unused_functions()
         adapt(self)
+        Job.collate_cures = (self.terms.padding_cure,)
         self.check_functions()
         # The same functions, wrapped by `bind` to need only their positional arguments.
         self.bound = {
@@ -154,7 +155,10 @@ class Script:
         elif self.is_main:
             raise ScriptError(
                 f"{self.path.name} ended without calling train() or fit() of a Trainer",
-                hint="check python.arguments for a flag such as --do_train",
+                hint=[
+                    "check that the script calls the function that trains, such as main()",
+                    "check python.arguments for a flag such as --do_train",
+                ],
             )
         elif self.may_need_main():
             need("python.main", True)
@@ -166,10 +170,12 @@ class Script:
             or self.parameters
             or any(self.defines([name]) for name in PORTED_FUNCTIONS)
         )
-        if is_ported:
-            return False
+        return not is_ported and starts_a_trainer(self.sources())
+
+    def sources(self) -> list[bytes]:
+        """The source of each of `modules`."""
         files = [Path(str(module.__file__)) for module in self.modules()]
-        return starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
+        return [file.read_bytes() for file in files if file.suffix == ".py"]
 
     def warn_of(
         self, problem: str, subjects: list[str], *hints: str, code: Code = Code.CHANGED_TRAINING
@@ -290,10 +296,7 @@ class Script:
             if name not in self.functions
         ]
         if missing:
-            cure = (
-                "see docs/how-to/port-a-ddp-script.md, or run the script unchanged with "
-                "`convoy torchrun`"
-            )
+            cure = PORTING_CURE
             for form, functions in TRAINING_FUNCTIONS.items():
                 if form != self.form and self.defines(functions):
                     cure = (
@@ -309,7 +312,9 @@ class Script:
             if len(taken) == len(missing) < len(required) and not self.may_need_main():
                 kind = type(members[taken[0]]).__name__
                 error.causes = [f"`{taken[0]}` is a variable of type {kind}, not a function"]
-                error.hints = [f"rename the variable, so that it does not hide {taken[0]}()"]
+                error.hints = [
+                    f"move its code into `def {missing[0]}:`, or rename it if that function exists"
+                ]
             raise error
         data_functions = [name for name in self.functions if name.endswith(("dataset", "collate"))]
         if self.has_data and data_functions:

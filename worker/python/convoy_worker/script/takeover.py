@@ -192,8 +192,11 @@ def starts_a_trainer(sources: list[bytes]) -> bool:
     """Guesses whether the script's `__main__` block starts a Trainer. `sources` holds the job's
     source files, with the script first.
     """
-    if b"__main__" not in sources[0]:
-        return False
+    return b"__main__" in sources[0] and has_trainer_call(sources)
+
+
+def has_trainer_call(sources: list[bytes]) -> bool:
+    """Guesses whether the files have a call that starts a Trainer, even one that never runs."""
     nodes = [node for source in sources for node in ast.walk(ast.parse(source))]
     imported = {
         alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names

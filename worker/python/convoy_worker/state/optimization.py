@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.errors import Code, ScriptError, return_cures
 from convoy_worker.script.script import Script
 from convoy_worker.state.schedules import parse_schedule
 from convoy_worker.tensors.packing import storage_address
@@ -31,7 +31,8 @@ class Optimization:
         if not hasattr(self.optimizer, "param_groups"):
             raise ScriptError(
                 "optimizer() must return an optimizer, or an optimizer and a scheduler, not "
-                f"{type(self.optimizer).__name__}"
+                f"{type(self.optimizer).__name__}",
+                hint=return_cures(result),
             )
         closure = inspect.signature(type(self.optimizer).step).parameters.get("closure")
         if closure and closure.default is closure.empty:
@@ -53,6 +54,15 @@ class Optimization:
         ]
         self.clip_norm = clip_norm
         names = {id(parameter): name for name, parameter in model.named_parameters()}
+        if self.parameters() and names.keys().isdisjoint(map(id, self.parameters())):
+            raise ScriptError(
+                "none of the optimizer's parameters belongs to the model that is trained",
+                hint=[
+                    script.terms.other_model_cure,
+                    "to train a separate tensor, make it an nn.Parameter of the model",
+                ],
+                code=Code.UNSAVED_STATE,
+            )
         if any(id(parameter) not in names for parameter in self.parameters()):
             raise ScriptError(
                 "the optimizer has a parameter that the model lacks",

@@ -16,7 +16,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from convoy_worker.process.errors import NONDETERMINISTIC_OPERATOR, Code
+from convoy_worker.process.errors import Code
+from convoy_worker.process.known_errors import NONDETERMINISTIC_OPERATOR
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.autograd_graph import graph_nodes, is_opaque
 

@@ -10,7 +10,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from convoy_worker.data.samples import SampleResults, sample_results
-from convoy_worker.process.errors import Code, ScriptError, list_names
+from convoy_worker.process.errors import Code, ScriptError, list_names, return_cures
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
@@ -21,7 +21,10 @@ def build_model(script: Script) -> nn.Module:
     if isinstance(model, nn.parallel.DistributedDataParallel | nn.DataParallel):
         model = model.module
     if not isinstance(model, nn.Module):
-        raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
+        raise ScriptError(
+            f"model() must return a torch.nn.Module, not {type(model).__name__}",
+            hint=return_cures(model),
+        )
     lazy = [name for name, value in model.named_parameters() if nn.parameter.is_lazy(value)]
     if lazy:
         raise ScriptError(
@@ -95,6 +98,8 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
         raise ScriptError(
             "the loss must be a scalar tensor (the batch mean) or one loss per sample, not "
             f"{description}",
-            hint="return the tensor itself, without .item()" if isinstance(loss, float) else (),
+            hint="return the tensor itself, without .item()"
+            if isinstance(loss, float)
+            else return_cures(loss),
         )
     return loss.float().reshape(()), None

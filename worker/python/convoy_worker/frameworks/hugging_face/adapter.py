@@ -23,6 +23,7 @@ from torch.utils import data
 from transformers.trainer_pt_utils import EvalLoopContainer
 
 from convoy_worker import patches
+from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
 from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, metric_name
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
@@ -187,7 +188,11 @@ class Adapter:
         if sums_accumulated_losses(trainer, items):
             scale = trainer.args.gradient_accumulation_steps
         scaled_items = None if items is None else items * scale
-        with self.in_full_precision(), trainer.compute_loss_context_manager():
+        with (
+            self.in_full_precision(),
+            trainer.compute_loss_context_manager(),
+            explaining_missing_loss(trainer, inputs),
+        ):
             loss = trainer.compute_loss(model, inputs, num_items_in_batch=scaled_items)
         return self.logged | {"loss": loss * scale}
 

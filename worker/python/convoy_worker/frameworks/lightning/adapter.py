@@ -151,8 +151,10 @@ class Adapter:
 
     def check_training_step(self, module: Any) -> None:
         name = type(module).__name__
-        takes_iterator = hooks.takes(module.training_step, "dataloader_iter")
-        if not overrides(module, "training_step") or takes_iterator:
+        if not overrides(module, "training_step"):
+            cure = "define training_step(self, batch, batch_idx), which returns the loss"
+            raise ScriptError(f"{name} has no training_step()", hint=cure)
+        if hooks.takes(module.training_step, "dataloader_iter"):
             raise ScriptError(f"{name} needs a training_step(batch, batch_idx)")
         # In the "loss" form Convoy updates the weights, and in the "step" form the script does.
         form = "loss" if module.automatic_optimization else "step"
@@ -212,10 +214,7 @@ class Adapter:
     def training_split(self) -> Split:
         split = self.find_split(self.source, TRAINING_HOOK)
         if split is None:
-            raise ScriptError(
-                "the script has no data",
-                hint=[loaders.DATA_MODULE_CURE, self.script.terms.no_data_cure],
-            )
+            raise loaders.no_data_error(self.script)
         return split
 
     @cached_property
@@ -251,7 +250,7 @@ class Adapter:
         )
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
-        optimizer, schedulers = parse_automatic(self.script, model.configure_optimizers())
+        optimizer, schedulers = parse_automatic(self.script, model)
         # The module's `self.optimizers()` and `self.lr_schedulers()` read these attributes.
         model.trainer.optimizers = [optimizer]
         model.trainer.strategy._lightning_optimizers = model.trainer.optimizers

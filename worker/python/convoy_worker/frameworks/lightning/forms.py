@@ -9,12 +9,18 @@ from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
+from convoy_worker.script.terms import LIGHTNING
 
 
 def adapt(script: Script) -> None:
     """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
     adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
     functions = script.functions
+    # Even without a Trainer, the module's hooks may supply the data and the optimizer.
+    if "dataset" not in functions:
+        script.terms = script.terms._replace(padding_cure=LIGHTNING.padding_cure)
+    if "optimizer" not in functions:
+        script.terms = script.terms._replace(other_model_cure=LIGHTNING.other_model_cure)
     # With ranks, pass the module to `evaluate`, and not the whole state dict of the rank.
     script.select_evaluated = lambda state: state["model"]
     if script.form == "step":

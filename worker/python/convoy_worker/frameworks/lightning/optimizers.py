@@ -4,7 +4,7 @@ from typing import Any
 
 import torch
 
-from convoy_worker.frameworks.lightning.hooks import as_list
+from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
@@ -13,9 +13,15 @@ from convoy_worker.state.schedules import follows_metric
 ENTRY_KEYS = {"optimizer", "lr_scheduler", "monitor"}
 
 
-def parse_automatic(script: Script, configured: Any) -> tuple[Any, list[dict[str, Any]]]:
+def parse_automatic(script: Script, module: Any) -> tuple[Any, list[dict[str, Any]]]:
     """Returns the one optimizer and its schedulers, as a script's `optimizer()` does."""
-    entries = as_list(configured)
+    entries = as_list(module.configure_optimizers())
+    if not entries and not overrides(module, "configure_optimizers"):
+        raise ScriptError(
+            f"{type(module).__name__} has no configure_optimizers()",
+            hint="define configure_optimizers(self), which returns an optimizer such as "
+            "torch.optim.Adam(self.parameters())",
+        )
     if is_pair_of_lists(entries):
         optimizers, schedulers = entries
         entries = [{"optimizer": optimizer, "lr_scheduler": schedulers} for optimizer in optimizers]
