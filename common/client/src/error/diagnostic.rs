@@ -12,6 +12,8 @@ use super::{
 };
 use crate::DEFAULT_ADDRESS;
 
+const HTTPS_PORT: u16 = 443;
+
 impl ClientError {
     /// The error as users see it, with a code and hints.
     #[must_use]
@@ -56,11 +58,27 @@ impl UnreachableError {
             diagnostic.headline += MAY_HAVE_RUN;
         }
         diagnostic.causes = Vec::from_iter(self.failures.iter().map(ToString::to_string));
-        diagnostic.hint(if self.is_leaderless {
-            "make sure that a majority of the coordinators is running, and try again"
-        } else {
-            "check the addresses, and that the coordinators are running and reachable from here"
-        })
+        if self.is_leaderless {
+            return diagnostic
+                .hint("make sure that a majority of the coordinators is running, and try again");
+        }
+        let check =
+            "check the addresses, and that the coordinators are running and reachable from here";
+        diagnostic.hints(scheme_hint(&self.endpoints)).hint(check)
+    }
+}
+
+/// Suggests the other scheme if the port of the first address makes a mix-up likely.
+fn scheme_hint(endpoints: &str) -> Option<String> {
+    let (scheme, rest) = endpoints.split(',').next()?.split_once("://")?;
+    // An address without a port, or with a path, is that of a proxy.
+    let port: u16 = rest.rsplit_once(':')?.1.parse().ok()?;
+    match (scheme, port) {
+        ("http", HTTPS_PORT) => Some(format!("if the server uses TLS, write https://{rest}")),
+        ("http", _) | (_, HTTPS_PORT) => None,
+        (_, _) => Some(format!(
+            "if the cluster does not use TLS, write http://{rest}"
+        )),
     }
 }
 
@@ -127,6 +145,21 @@ mod tests {
     fn refused(code: Code, reason: &str) -> Diagnostic {
         let headline = format!("the coordinator at http://a:1 refused to list the jobs: {reason}");
         Diagnostic::error(code, headline)
+    }
+
+    #[test]
+    fn other_scheme_is_suggested_only_if_the_port_fits_it() {
+        let hint = |endpoints| scheme_hint(endpoints).unwrap_or_default();
+        assert!(hint("https://a:7700,https://b:7700").ends_with(" http://a:7700"));
+        assert!(hint("http://a:443").ends_with(" https://a:443"));
+        for address in [
+            "http://a:7700",
+            "https://a",
+            "https://a:443",
+            "https://a:1/x",
+        ] {
+            assert_eq!(hint(address), "");
+        }
     }
 
     #[test]
