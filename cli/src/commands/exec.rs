@@ -1,8 +1,7 @@
 //! `convoy exec`: submits a command as a job, follows its output and returns its exit code.
 
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
+mod hints;
+
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -20,6 +19,7 @@ use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use convoy_status::job_diagnostic;
 
+use self::hints::LocalCommand;
 use super::submission::{about_job, check_size, warn_if_too_large};
 use super::{block_on, logs};
 use crate::arguments::{CommandFlags, ExecArguments};
@@ -27,10 +27,6 @@ use crate::job_locator::LocatedJob;
 
 /// The length limit of a job name that is derived from the command, to keep job lists readable.
 const MAX_NAME_BYTES: usize = 40;
-/// The exit codes of a program that is not executable, and of one that was not found.
-const CANNOT_START_CODES: [u8; 2] = [126, 127];
-/// Linux reads this much of a file to find its `#!` line.
-const FILE_START_BYTES: u64 = 256;
 
 pub(super) struct CommandSubmission<'a> {
     pub(super) spec: JobSpec,
@@ -39,6 +35,8 @@ pub(super) struct CommandSubmission<'a> {
     pub(super) workers: WorkerRange,
     pub(super) request: JobRequest,
     pub(super) is_detached: bool,
+    /// The subcommand whose flags describe the job, or `None` if a spec file does.
+    pub(super) subcommand: Option<&'static str>,
 }
 
 pub(crate) fn exec(arguments: &ExecArguments) -> anyhow::Result<ExitCode> {
@@ -65,6 +63,7 @@ pub(super) async fn run_command(
     command.max_restarts = flags.max_restarts;
     command.resumable = flags.resumable;
     command.restart_arguments.clone_from(&flags.restart_arg);
+    let subcommand = if command.torchrun { "torchrun" } else { "exec" };
     let name = flags
         .name
         .as_deref()
@@ -73,6 +72,9 @@ pub(super) async fn run_command(
     let json = serde_json::json!({"name": name, "command": command});
     let mut spec: JobSpec = serde_json::from_value(json)?;
     spec.env.extend(flags.env.iter().cloned());
+    if let Some(file) = &flags.packages {
+        hints::check_packages_file(file)?;
+    }
     let packages = PackagesSpec {
         file: flags.packages.clone(),
         python_version: flags.python_version.clone(),
@@ -96,6 +98,7 @@ pub(super) async fn run_command(
         workers: WorkerRange::exactly(workers),
         request: flags.scheduling.request()?,
         is_detached: flags.detach,
+        subcommand: Some(subcommand),
     };
     submission.submit(jobs).await
 }
@@ -113,75 +116,12 @@ fn default_name(words: &[String]) -> &str {
         .unwrap_or("command")
 }
 
-/// The likeliest fix if `program` can't be started. `folder` is the local original of the folder in
-/// which it runs.
-fn start_hint(program: &str, folder: &Path) -> String {
-    let path = folder.join(program);
-    let first_word = program.split(' ').next().unwrap_or(program);
-    if !path.is_file() {
-        return if first_word.contains('=') {
-            format!("{first_word:?} is not a program; set variables with `--env {first_word}`")
-        } else if first_word != program {
-            format!("{program:?} was taken as the name of one program; remove the quotes around it")
-        } else if program.contains('/') {
-            format!("check the path {program:?}: there is no such file on this machine")
-        } else {
-            install_hint(program)
-        };
-    }
-    if program.contains('/') {
-        script_hint(program, &path).unwrap_or_else(|| install_hint(program))
-    } else if path.extension().is_some_and(|extension| extension == "py") {
-        format!("{program} is not on the PATH; run it as `python {program}`")
-    } else {
-        format!("{program} is not on the PATH; run it as `./{program}`")
-    }
-}
-
-/// Shells exit with the same codes if they can't start a program, so `program` may have run.
-fn install_hint(program: &str) -> String {
-    format!(
-        "check that {program} and the programs that it starts are installed on the nodes, or add \
-         them with --packages"
-    )
-}
-
-/// The fix for a file that can't be executed as it is.
-fn script_hint(program: &str, path: &Path) -> Option<String> {
-    let file = File::open(path).ok()?;
-    if file.metadata().ok()?.permissions().mode() & 0o111 == 0 {
-        return Some(format!(
-            "{program} is not executable; run `chmod +x {program}`"
-        ));
-    }
-    let mut start = Vec::new();
-    file.take(FILE_START_BYTES).read_to_end(&mut start).ok()?;
-    let first_line = start.split(|byte| *byte == b'\n').next()?;
-    let is_binary = start.contains(&0);
-    if is_binary {
-        None
-    } else if !first_line.starts_with(b"#!") {
-        Some(format!(
-            "{program} does not name its interpreter; add a first line such as `#!/bin/sh`"
-        ))
-    } else if first_line.ends_with(b"\r") {
-        Some(format!(
-            "{program} has Windows line endings; convert them with `sed -i 's/\\r$//' {program}`"
-        ))
-    } else {
-        None
-    }
-}
-
 impl CommandSubmission<'_> {
     pub(super) async fn submit(mut self, jobs: JobsClient) -> anyhow::Result<ExitCode> {
         // An older cluster reports unsupported features here, before anything is uploaded.
         jobs.limits().await?;
-        // Look at the program now, while the spec still names the local folder.
-        let start_hint = self.spec.command.as_ref().and_then(|command| {
-            let folder = self.folder.join(&command.folder);
-            Some(start_hint(command.arguments.first()?, &folder))
-        });
+        // The upload replaces the local folder in the spec.
+        let local = LocalCommand::new(self.spec.clone(), self.folder, self.subcommand);
         let uploader = InputUploader {
             caller: jobs.caller(),
             folder: self.folder,
@@ -214,7 +154,7 @@ impl CommandSubmission<'_> {
                     work_dir: None,
                 },
                 interrupts,
-                start_hint,
+                &local,
             )
             .await
         };
@@ -237,11 +177,11 @@ fn stopped_following(id: &JobId, error: &anyhow::Error) -> Diagnostic {
 async fn follow(
     job: &LocatedJob,
     mut interrupts: Interrupts,
-    start_hint: Option<String>,
+    local: &LocalCommand,
 ) -> anyhow::Result<ExitCode> {
     let mut output = std::pin::pin!(logs::follow_command(job));
     let interrupt = tokio::select! {
-        view = &mut output => return Ok(report_end(&view?, start_hint)),
+        view = &mut output => return Ok(report_end(&view?, local)),
         interrupt = interrupts.next() => interrupt,
     };
     // Losing the terminal must not cancel the job.
@@ -261,8 +201,7 @@ async fn follow(
     Ok(interrupt.exit_code().into())
 }
 
-/// `start_hint` is shown if the program could not be started.
-fn report_end(view: &v1::JobView, start_hint: Option<String>) -> ExitCode {
+fn report_end(view: &v1::JobView, local: &LocalCommand) -> ExitCode {
     let id = &view.job_id;
     if view.state() == v1::JobState::Finished {
         eprint_line(format_args!(
@@ -271,15 +210,15 @@ fn report_end(view: &v1::JobView, start_hint: Option<String>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut failure = job_diagnostic(view).with_severity(Severity::Error);
-    // A worker's last lines were just shown, unless it never started, which a pid of 0 means.
-    if view.workers.iter().all(|worker| worker.pid != 0) {
-        failure.place_mut().trace = None;
-    }
     let code = view.command.and_then(|command| command.exit_code);
     let code = code.and_then(|code| u8::try_from(code).ok());
     let code = code.unwrap_or(EXIT_FAILURE);
-    if let Some(hint) = start_hint.filter(|_| CANNOT_START_CODES.contains(&code)) {
+    if let Some(hint) = local.hint(&failure, code) {
         failure.hints.insert(0, hint);
+    }
+    // A worker's last lines were just shown, unless it never started, which a pid of 0 means.
+    if view.workers.iter().all(|worker| worker.pid != 0) {
+        failure.place_mut().trace = None;
     }
     emit(&about_job(id, failure));
     code.into()
@@ -288,36 +227,6 @@ fn report_end(view: &v1::JobView, start_hint: Option<String>) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn program_that_cannot_start_gets_the_hint_for_its_mistake() {
-        let folder = tempfile::tempdir().unwrap();
-        for (name, text, mode) in [
-            ("hi.py", "print()\n", 0o644),
-            ("crlf.sh", "#!/bin/sh\r\nls\r\n", 0o755),
-            ("bare.sh", "ls\n", 0o755),
-            ("good.sh", "#!/bin/sh\nls\n", 0o755),
-        ] {
-            let path = folder.path().join(name);
-            std::fs::write(&path, text).unwrap();
-            std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
-        }
-        for (program, expected) in [
-            ("hi.py", "`python hi.py`"),
-            ("good.sh", "`./good.sh`"),
-            ("python hi.py", "remove the quotes"),
-            ("FOO=1", "`--env FOO=1`"),
-            ("./hi.py", "`chmod +x ./hi.py`"),
-            ("./crlf.sh", "Windows line endings"),
-            ("./bare.sh", "`#!/bin/sh`"),
-            ("./none.sh", "no such file"),
-            ("./good.sh", "installed on the nodes"),
-            ("nvcc", "installed on the nodes"),
-        ] {
-            let hint = start_hint(program, folder.path());
-            assert!(hint.contains(expected), "{program}: {hint}");
-        }
-    }
 
     #[test]
     fn job_is_named_after_its_script_or_program() {

@@ -67,6 +67,7 @@ fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<
         workers: arguments.workers,
         request: arguments.scheduling.request()?,
         is_detached: !arguments.wait,
+        subcommand: None,
     };
     block_on(submission.submit(JobsClient::new(arguments.coordinators.caller()?)))
 }
