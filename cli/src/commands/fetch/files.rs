@@ -68,7 +68,8 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         Err(error) if is_chosen => return Err(error),
         result => result,
     };
-    let mut folder = Destination::create(out, arguments.force)?;
+    let is_new = !out.exists();
+    let mut folder = Destination::create(out.clone(), arguments.force)?;
     // Without a chosen checkpoint, a missing model is a failure only if the job had a checkpoint.
     match checkpoint {
         Ok(checkpoint) => {
@@ -91,7 +92,24 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         folder.fail(error);
     }
     folder.save_all(job, &planned).await?;
-    folder.finish(&listing)
+    let result = folder.finish(&listing);
+    if let Some(warning) = failed_job_warning(&job.view) {
+        emit(&warning);
+        if is_new {
+            // This removes only an empty folder.
+            let _ = fs::remove_dir(out);
+        }
+    }
+    result
+}
+
+fn failed_job_warning(view: &v1::JobView) -> Option<Diagnostic> {
+    let id = &view.job_id;
+    (view.state() == v1::JobState::Failed).then(|| {
+        let headline = format!("job {id} failed, so its files may be missing or incomplete");
+        Diagnostic::warning(Code::INCOMPLETE_FILES, headline)
+            .hint(format!("`convoy describe {id}` shows why it failed"))
+    })
 }
 
 /// Strips the working folder from the paths of a command's files, so that they are the paths that
@@ -326,6 +344,15 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn only_a_failed_job_gets_a_warning() {
+        let mut view = v1::JobView::default();
+        view.set_state(v1::JobState::Finished);
+        assert!(failed_job_warning(&view).is_none());
+        view.set_state(v1::JobState::Failed);
+        assert!(failed_job_warning(&view).is_some());
+    }
 
     #[test]
     fn forced_write_follows_no_link_out_of_the_folder() {
