@@ -4,6 +4,8 @@
 //! against the struct's derived JSON schema, and cross-field rules by [`Document::check_rules`].
 //! All problems are reported at once, each with line, column, reason and the closest valid name.
 
+mod advice;
+mod describe;
 mod encoding;
 mod errors;
 mod finding;

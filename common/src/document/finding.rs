@@ -107,6 +107,10 @@ impl Finding {
         self
     }
 
+    pub(super) fn notes(self, notes: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        notes.into_iter().fold(self, Self::note)
+    }
+
     /// Adds a fallback key to point at if the document omits the first.
     pub fn or_at(mut self, path: KeyPath) -> Self {
         self.paths.push(path);

@@ -16,6 +16,7 @@ const NAMES: &[(&str, &[&str])] = &[
         "epochs",
         &["num_epochs", "max_epochs", "n_epochs", "num_train_epochs"],
     ),
+    ("folder", &["output_dir", "save_dir"]),
     (
         "global_batch",
         &["batch_size", "batch", "bs", "train_batch_size"],
@@ -23,8 +24,12 @@ const NAMES: &[(&str, &[&str])] = &[
     ("image_size", &["img_size", "imgsz", "input_size"]),
     ("init", &["pretrained", "weights"]),
     ("learning_rate", &["lr", "base_lr"]),
+    ("model", &["network", "net"]),
+    ("root", &["data_dir", "data_root"]),
     ("steps", &["max_steps", "num_steps", "max_iters"]),
+    ("test_share", &["test_size"]),
     ("validation", &["val", "valid"]),
+    ("validation_share", &["val_split", "validation_split"]),
     ("weight_decay", &["wd"]),
 ];
 

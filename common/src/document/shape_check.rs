@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml::de::{DeInteger, DeTable, DeValue};
 
+use super::advice::{missing_hint, unknown_key_hint, unknown_name_hint, wrong_type_hint};
+use super::describe::{describe_shape, describe_value};
 use super::finding::{Finding, Findings, quoted};
 use super::key_path::KeyPath;
 use super::other_tools::{own_name, pixel_scale_hint};
@@ -78,10 +80,9 @@ impl ShapeCheck<'_> {
                 } else {
                     "this key is missing"
                 };
-                self.missing.push(
-                    Finding::value(path.key(key), reason)
-                        .note(format!("add it; the manual says: {}", field.description)),
-                );
+                let hint = missing_hint(&path.key(key), field);
+                self.missing
+                    .push(Finding::value(path.key(key), reason).note(hint));
             }
         }
     }
@@ -110,7 +111,7 @@ impl ShapeCheck<'_> {
     }
 
     /// Reports an unknown key of the table at `path`. An exact name, even in another table, is a
-    /// better suggestion than a similar one.
+    /// better suggestion than a similar one, unless a table resembles one that is absent here.
     fn report_unknown_key(
         &mut self,
         path: &KeyPath,
@@ -118,6 +119,11 @@ impl ShapeCheck<'_> {
         table: &DeTable<'_>,
         fields: &BTreeMap<String, Field>,
     ) {
+        if let Some(hint) = unknown_key_hint(&path.key(key)) {
+            self.findings
+                .push(Finding::key(path.key(key), "unknown key").note(hint));
+            return;
+        }
         let valid = allowed_keys(table, fields);
         let here = |name: &str| (name.to_owned(), path.key(name));
         let exact = |name: &str| {
@@ -128,16 +134,27 @@ impl ShapeCheck<'_> {
             Some((dotted.clone(), KeyPath::parse(&dotted)))
         };
         let absent = valid.iter().filter(|name| !table.contains_key(**name));
-        let suggestion = exact(key)
+        let is_table = table
+            .get(key)
+            .is_some_and(|value| value.get_ref().is_table());
+        let absent_tables = absent
+            .clone()
+            .copied()
+            .filter(|name| is_table && has_table(fields, name));
+        let suggestion = nearest(key, absent_tables)
+            .map(here)
+            .or_else(|| exact(key))
             .or_else(|| exact(own_name(key)?))
             .or_else(|| nearest(key, absent.copied()).map(here));
         self.findings.push(match suggestion {
             Some((name, suggested)) => {
+                let needs_table = !is_table
+                    && suggested.segments().len() == 1
+                    && matches!(self.root, Shape::Table(top) if has_table(top, &name));
                 self.suggested.insert(suggested);
-                Finding::key(
-                    path.key(key),
-                    format!("unknown key; did you mean `{name}`?"),
-                )
+                let reason = format!("unknown key; did you mean `{name}`?");
+                let hint = format!("`{name}` is a table: write its keys below a line [{name}]");
+                Finding::key(path.key(key), reason).notes(needs_table.then_some(hint))
             }
             None => Finding::key(path.key(key), "unknown key")
                 .note(format!("valid keys here: {}", valid.join(", "))),
@@ -174,16 +191,22 @@ impl ShapeCheck<'_> {
             }
             (shape, value) => {
                 if let Err((reason, note)) = check_scalar(shape, value) {
-                    let finding = Finding::value(path.clone(), reason);
+                    let note = note
+                        .or_else(|| pixel_scale_hint(path, value))
+                        .or_else(|| wrong_type_hint(path, shape, value));
+                    let finding = Finding::value(path.clone(), reason).notes(note);
                     self.findings
-                        .push(match note.or_else(|| pixel_scale_hint(path, value)) {
-                            Some(note) => finding.note(note),
-                            None => finding,
-                        });
+                        .push(finding.notes(unknown_name_hint(path, value)));
                 }
             }
         }
     }
+}
+
+fn has_table(fields: &BTreeMap<String, Field>, name: &str) -> bool {
+    fields
+        .get(name)
+        .is_some_and(|field| matches!(field.shape, Shape::Table(_)))
 }
 
 /// Whether a key is allowed, given the value of its selector.
@@ -352,33 +375,5 @@ fn parses_as(shape: &Shape, text: &str) -> bool {
         | Shape::Table(_)
         | Shape::Any
         | Shape::Unsupported => false,
-    }
-}
-
-fn describe_shape(shape: &Shape) -> String {
-    match shape {
-        Shape::Bool => "true or false".to_owned(),
-        Shape::Text => "a string".to_owned(),
-        Shape::Formatted(format) => format.description().to_owned(),
-        Shape::Enum(names) => format!("a string, one of {}", names.join(", ")),
-        Shape::Integer(..) => "a whole number".to_owned(),
-        Shape::Number(..) => "a number".to_owned(),
-        Shape::List(element, ..) => {
-            format!("a list in which each item is {}", describe_shape(element))
-        }
-        Shape::Map(_) | Shape::Table(_) => "a table".to_owned(),
-        Shape::Any | Shape::Unsupported => "something else".to_owned(),
-    }
-}
-
-fn describe_value(value: &DeValue<'_>) -> &'static str {
-    match value {
-        DeValue::String(_) => "a string",
-        DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a floating-point number",
-        DeValue::Boolean(_) => "true or false",
-        DeValue::Datetime(_) => "a date or time",
-        DeValue::Array(_) => "a list",
-        DeValue::Table(_) => "a table",
     }
 }

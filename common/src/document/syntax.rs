@@ -30,6 +30,7 @@ pub(super) fn syntax_errors(
         let place = place_of_span(source, span.clone());
         let line = line_around(source, span.start);
         match detect_decimal_comma(source, line.clone())
+            .or_else(|| detect_colon(source, line.clone()))
             .or_else(|| detect_windows_path(source, line.clone()))
             .or_else(|| detect_unquoted_string(source, line.clone()))
             .or_else(|| detect_leading_point(source, line))
@@ -78,6 +79,16 @@ fn detect_carriage_return(source: &str) -> Option<Diagnostic> {
         "lines end with a carriage return (CR) alone",
         "save the file with LF or CRLF line endings".to_owned(),
     ))
+}
+
+/// Detects a line such as `epochs: 10`.
+fn detect_colon(source: &str, line: Range<usize>) -> Option<Diagnostic> {
+    let text = source.get(line.clone())?;
+    let colon = line.start + text.find(':')?;
+    (starts_with_key(text.trim(), ':') && !text.contains('=')).then(|| {
+        let hint = "write `=` instead of `:`".to_owned();
+        problem(source, colon..colon + 1, "a colon can't follow a key", hint)
+    })
 }
 
 fn detect_code_fence(source: &str) -> Option<Diagnostic> {

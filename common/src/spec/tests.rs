@@ -4,6 +4,7 @@ mod checkpoints;
 mod command;
 mod files;
 mod logging;
+mod mistakes;
 mod optimizer;
 mod python;
 mod schema;
