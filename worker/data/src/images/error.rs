@@ -1,6 +1,7 @@
 //! Errors for datasets of image files, and helpers that format their messages.
 
 mod defect;
+mod missing;
 
 use std::error::Error;
 use std::fmt::Display;
@@ -125,12 +126,8 @@ impl ImagesError {
     /// `key` is the spec key that names the path, here and in the next constructors.
     pub(crate) fn missing(key: &str, path: &Path) -> Self {
         let headline = format!("{}: there is no such file or folder", subject(key, path));
-        let hint = match similar_name(path) {
-            Some(name) => format!("did you mean {name:?}?"),
-            None => "correct the path".to_owned(),
-        };
         Diagnostic::error(Code::FILE_NOT_FOUND, headline)
-            .hint(hint)
+            .hint(missing::hint(key, path))
             .into()
     }
 
@@ -191,7 +188,12 @@ fn subject(key: &str, path: &Path) -> String {
 fn similar_name(path: &Path) -> Option<String> {
     const MAX_ENTRIES: usize = 1_000;
     let missing = path.file_name()?.to_str()?;
-    let entries = path.parent()?.read_dir().ok()?.take(MAX_ENTRIES).flatten();
+    let entries = Path::new(".")
+        .join(path.parent()?)
+        .read_dir()
+        .ok()?
+        .take(MAX_ENTRIES)
+        .flatten();
     let names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
     let others = names
         .iter()
