@@ -11,6 +11,7 @@ mod choice;
 mod class_names;
 mod conversion;
 mod interpretations;
+mod labels_flag;
 mod not_found;
 mod other_files;
 mod task;

@@ -15,6 +15,7 @@ use convoy_data::images::sheet;
 
 use super::RecognitionError;
 use super::interpretations::{self, Interpretation};
+use super::labels_flag;
 use super::not_found::not_found_message;
 use crate::names::{is_label_file_name, quote_path};
 use crate::part::{DatasetPart, LabelKind, TaskFit};
@@ -120,7 +121,9 @@ pub(super) fn choose(
             Err(flags_mismatch_error(survey, &candidates))
         }
         ([], None) => Err(ChoiceError::NotFound(
-            unusable.unwrap_or_else(|| not_found_message(survey)),
+            labels_flag::path_error(survey)
+                .or(unusable)
+                .unwrap_or_else(|| not_found_message(survey)),
         )),
         (several, _) => Err(ambiguity_error(survey, several)),
     }
@@ -149,6 +152,9 @@ fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpret
 }
 
 fn flags_mismatch_error(survey: &Survey<'_>, candidates: &[Interpretation]) -> ChoiceError {
+    if let Some(error) = labels_flag::path_error(survey) {
+        return ChoiceError::Fatal(error);
+    }
     let describe = |candidate: &Interpretation| {
         format!(
             "{} ({})",

@@ -53,10 +53,12 @@ fn no_images_message(survey: &Survey<'_>) -> Diagnostic {
     let message = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
     // A table may name images that are stored elsewhere.
     let tables = survey.documents(&TABLE_EXTENSIONS);
-    if let Some(error) = tables
-        .first()
-        .and_then(|file| unmatched_names_message(survey, file))
-    {
+    let named = survey
+        .named_path
+        .as_deref()
+        .filter(|path| has_extension(path, &TABLE_EXTENSIONS));
+    let table = named.or_else(|| tables.first().copied());
+    if let Some(error) = table.and_then(|file| unmatched_names_message(survey, file)) {
         return error;
     }
     match &survey.other_files[..] {
@@ -78,7 +80,13 @@ fn unmatched_names_message(survey: &Survey<'_>, table: &Path) -> Option<Diagnost
         let headline = format!("{table} lists URLs such as {example}, not image files");
         return Some(invalid(headline).hint(DOWNLOAD_HINT));
     }
-    let image = quote_path(survey.images.first()?);
+    let Some(image) = survey.images.first() else {
+        let headline =
+            format!("{table} names images such as {example}, but there are no images beside it");
+        let hint = "put the images in the table's folder, or pass a folder that holds both";
+        return Some(invalid(headline).hint(hint));
+    };
+    let image = quote_path(image);
     let headline = format!(
         "{table} has no column with the images' file names: it has names such as {example}, but \
          the files have names such as {image}"

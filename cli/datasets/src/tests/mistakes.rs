@@ -37,3 +37,31 @@ fn table_of_urls_asks_for_a_download() {
     let error = error(folder.path(), &LayoutChoices::default());
     assert!(error.contains("download the images"), "{error}");
 }
+
+#[test]
+fn table_without_its_images_names_one() {
+    let folder = TempDir::new().unwrap();
+    write(
+        folder.path(),
+        "a/b/c/train.csv",
+        b"image,label\n1.jpg,cat\n",
+    );
+    let table = folder.path().join("a/b/c/train.csv");
+    let error = error(&table, &LayoutChoices::default());
+    assert!(error.contains("names images such as \"1.jpg\""), "{error}");
+}
+
+#[test]
+fn labels_that_are_not_in_the_dataset_are_named() {
+    let folder = TempDir::new().unwrap();
+    write_two_classes(&folder.path().join("flowers"));
+    write(folder.path(), "a.csv", b"image,label\n1.jpg,cat\n");
+    for (name, expected) in [("a.csv", "is outside"), ("b.csv", "does not exist")] {
+        let choices = LayoutChoices {
+            labels: Some(folder.path().join(name)),
+            ..LayoutChoices::default()
+        };
+        let error = error(&folder.path().join("flowers"), &choices);
+        assert!(error.contains(expected), "{error}");
+    }
+}
