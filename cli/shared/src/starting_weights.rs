@@ -12,7 +12,8 @@ use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
-    BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility, WeightsSource,
+    BestIs, Freeze, JobSpec, MemoryFormat, ModelName, ModelSpec, NetworkSource, Reproducibility,
+    WeightsSource,
 };
 use convoy_common::task::Task;
 use convoy_network::{
@@ -21,7 +22,7 @@ use convoy_network::{
 };
 
 use crate::display::TransferBar;
-use crate::failure::UsageError;
+use crate::failure::{UsageError, diagnose};
 use crate::formatting::printable;
 use crate::spec_file::Workload;
 
@@ -215,7 +216,12 @@ fn check_init(
             .download(address, &mut |_| ControlFlow::Continue(()))
             .context(unusable)?,
     };
-    let mut file = WeightsFile::open(&path).context(unusable)?;
+    let mut file = match WeightsFile::open(&path).context(unusable) {
+        Err(error) if !path.exists() && !has_weights_extension(&path) => {
+            bail!(diagnose(&error).hint(pretrained_hint(model.name)))
+        }
+        result => result?,
+    };
     let is_from_script = file.metadata(SCRIPT_KEY).is_some();
     let mut weight_mapping = match WeightMapping::new(model, images, &file) {
         Err(error) if is_from_script => bail!(script_weights_error(&error)),
@@ -233,6 +239,34 @@ fn check_init(
     Ok(Some(format!(
         "weights: starting from {source}, {weight_mapping}"
     )))
+}
+
+fn has_weights_extension(path: &Path) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    matches!(
+        extension,
+        Some("safetensors" | "pt" | "pth" | "bin" | "ckpt")
+    )
+}
+
+/// The address of a built-in network's ImageNet weights, if it has any.
+#[must_use]
+pub fn pretrained_address(name: ModelName) -> Option<String> {
+    (name != ModelName::SmallCnn).then(|| format!("hf://timm/{}.a1_in1k", name.as_str()))
+}
+
+/// The hint for a `model.init` such as "imagenet", which may not be meant as a path.
+fn pretrained_hint(name: Option<ModelName>) -> String {
+    match name.map(pretrained_address) {
+        Some(Some(address)) => {
+            format!("correct the path, or for ImageNet weights set model.init = \"{address}\"")
+        }
+        Some(None) => "correct the path, or remove model.init: only the ResNets have pretrained \
+                       weights"
+            .to_owned(),
+        None => "correct the path, or write hf://OWNER/NAME for weights on the Hugging Face Hub"
+            .to_owned(),
+    }
 }
 
 fn script_weights_error(mismatch: &(dyn std::error::Error + 'static)) -> Diagnostic {
@@ -261,6 +295,13 @@ fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pretrained_hint_fits_the_network() {
+        let hint = pretrained_hint(Some(ModelName::Resnet50));
+        assert!(hint.contains("hf://timm/resnet50.a1_in1k"), "{hint}");
+        assert!(!pretrained_hint(Some(ModelName::SmallCnn)).contains("hf://"));
+    }
 
     #[test]
     fn infinite_and_nan_weights_are_detected() {

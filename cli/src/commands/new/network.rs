@@ -4,8 +4,10 @@
 use std::fmt::Write;
 use std::path::Path;
 
+use convoy_cli::failure::diagnose;
+use convoy_cli::starting_weights::pretrained_address;
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
+use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, ModelName, TaskName};
 use convoy_common::task::Task;
 use convoy_datasets::TaskStats;
 use convoy_network::{BackboneSplit, NetworkFile, Preprocessing};
@@ -96,7 +98,7 @@ impl NetworkTemplate {
         is_spec_in_cwd: bool,
         all_layers: bool,
     ) -> anyhow::Result<Self> {
-        let network = NetworkFile::open(file)?.network;
+        let network = open_exported(file)?.network;
         let path = match is_spec_in_cwd {
             true => file.to_path_buf(),
             false => std::path::absolute(file)?,
@@ -162,6 +164,33 @@ impl NetworkTemplate {
             task: Some(Task::classifier(network.images, 0)),
         })
     }
+}
+
+fn open_exported(file: &Path) -> anyhow::Result<NetworkFile> {
+    match NetworkFile::open(file) {
+        Err(error) if !file.exists() => anyhow::bail!(
+            diagnose(&error.into())
+                .hint("--network takes a file that `convoy model export` has written")
+                .hints(built_in_hint(file))
+        ),
+        result => Ok(result?),
+    }
+}
+
+/// How to get the built-in network, if `argument` is the name of one.
+fn built_in_hint(argument: &Path) -> Option<String> {
+    let argument = argument.to_str()?.to_lowercase().replace(['-', '_'], "");
+    let mut names = ModelName::ALL.into_iter();
+    let name = names.find(|name| name.as_str().replace('_', "") == argument)?;
+    let weights = match pretrained_address(name) {
+        Some(address) => format!("init = \"{address}\""),
+        None => "remove init and freeze".to_owned(),
+    };
+    Some(format!(
+        "for the built-in network, omit --network; then, in the spec's [model], set name = \
+         \"{}\" and {weights}",
+        name.as_str()
+    ))
 }
 
 /// Returns the freeze settings and the recipe for a pretrained classifier. `all_layers` is the
