@@ -1,7 +1,7 @@
 //! Suggests `[data.pixels]` settings that preserve what 8-bit RGB would lose: bit depth, extra
 //! bands and transparency.
 
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
 use convoy_data::Files;
 use convoy_data::images::decode::check_format;
@@ -98,7 +98,7 @@ fn sample_stats(files: &Files, images: &Listing) -> (PixelStats, Option<Diagnost
                 "none of the sampled images can be read, such as {:?}",
                 file_name(&images.path(index))
             );
-            warning(headline).cause(problem)
+            Diagnostic::warning(Code::INVALID_DATA, headline).cause(problem)
         });
     (stats, unreadable)
 }

@@ -1,4 +1,4 @@
-//! The form of all warnings about a dataset.
+//! The form of warnings about a dataset that can be read.
 
 use std::fmt::Display;
 

@@ -100,7 +100,14 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         let warning = error.diagnostic().with_severity(Severity::Warning);
         emit(&warning.context("could not download the initial weights (model.init)"));
     }
-    print_line(next_steps(&out, &spec, workers, arguments));
+    let is_unreadable = |note: &Diagnostic| note.code == Code::INVALID_DATA;
+    print_line(match workload.notes.iter().any(is_unreadable) {
+        true => format!(
+            "next: replace the images that can't be read; `convoy data check {}` finds them",
+            redacted_path(folder).display()
+        ),
+        false => next_steps(&out, &spec, workers, arguments),
+    });
     Ok(ExitCode::SUCCESS)
 }
 
