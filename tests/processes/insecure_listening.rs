@@ -53,8 +53,8 @@ fn config_error(value: &str) -> String {
          authentication [invalid-value]\n  \
          2 | listen = \"{value}\"\n    |          {underlined}\n  \
          hint: set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \
-         \"FILE\" (the same file on every node); to allow access without a key, set insecure = \
-         true\n"
+         \"FILE\" (the same file on every node)\n  \
+         hint: to allow access without a key, set insecure = true\n"
     )
 }
 
