@@ -470,6 +470,20 @@ async fn listening_beyond_loopback_requires_a_key_or_insecure_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn https_address_never_falls_back_to_plaintext() {
+    let (mut keyed, _folder) = settings();
+    keyed.access = Access::Keyed(cluster_key());
+    let coordinator = Coordinator::start(keyed).await.unwrap();
+    let address = format!("https://{}", coordinator.address());
+    let address: CoordinatorAddress = address.parse().unwrap();
+    let endpoints = Endpoints::from(address).with_key(Some(cluster_key()));
+    let session = AgentSession::open(&endpoints, agent_hello(PROTOCOL_VERSION), TIMEOUT).await;
+    let error = session.unwrap_err().to_string();
+    assert!(error.contains("TLS"), "{error}");
+    coordinator.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn peer_without_the_cluster_key_is_rejected() {
     let (mut keyed, _folder) = settings();
     keyed.access = Access::Keyed(cluster_key());

@@ -184,8 +184,9 @@ impl Credentials {
                     Some(HandshakeError::Untrusted(reason)) => {
                         return Err(ConnectError::Untrusted(reason.clone()));
                     }
-                    // The server has no certificate yet: fall back to plaintext below.
-                    Some(HandshakeError::Plaintext) if self.key.is_some() => {}
+                    // The server has no certificate yet: fall back to plaintext below, unless the
+                    // address itself demands TLS.
+                    Some(HandshakeError::Plaintext) if self.key.is_some() && proxy.is_none() => {}
                     Some(HandshakeError::Plaintext | HandshakeError::Io(_)) | None => {
                         return Err(error.into());
                     }
