@@ -33,6 +33,7 @@ pub(super) fn syntax_errors(
             .or_else(|| detect_colon(source, line.clone()))
             .or_else(|| detect_windows_path(source, line.clone()))
             .or_else(|| detect_unquoted_string(source, line.clone()))
+            .or_else(|| detect_repeated_table(source, line.clone()))
             .or_else(|| detect_leading_point(source, line))
         {
             Some(cause) => {
@@ -170,6 +171,18 @@ fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str
         // `value` runs to the end of the line, so its length gives its offset.
         (line.end - value.len(), value)
     })
+}
+
+/// Detects the header of a table that an earlier line has opened.
+fn detect_repeated_table(source: &str, line: Range<usize>) -> Option<Diagnostic> {
+    let header = source[line.clone()].trim();
+    if !header.starts_with('[') || header.starts_with("[[") || !header.ends_with(']') {
+        return None;
+    }
+    let mut earlier_lines = source[..line.start].lines();
+    let first = earlier_lines.position(|earlier| earlier.trim() == header)? + 1;
+    let hint = format!("move its keys to the table on line {first}, and delete this line");
+    Some(problem(source, line, "this table appears twice", hint))
 }
 
 /// Detects a value such as `0,001` or `-1,5`.
@@ -310,6 +323,7 @@ mod tests {
             ("[optimizer]\nnesterov = True\n", 2, "write true"),
             ("name: a\nmodel:\n  name: x\n", 1, "looks like YAML"),
             ("{\n  \"name\": \"a\"\n}\n", 1, "looks like JSON"),
+            ("[data]\na = 1\n[model]\n[data]\n", 4, "table on line 1"),
             ("Here it is:\n```toml\nname = \"a\"\n```\n", 2, "Markdown"),
             ("name = \"a\"\r[training]\repochs = 1\r", 1, "(CR)"),
             ("name = \"a\"\r\nepochs = # was = 0,5\r\n", 2, "string"),

@@ -85,6 +85,7 @@ impl LocalCommand {
             known_error_hint(error)
                 .or_else(|| self.module_hint(error, &command.folder))
                 .or_else(|| self.path_hint(missing_path(error)?, &command.folder))
+                .or_else(|| missing_script_hint(error, &command.folder))
                 .or_else(|| self.flag_hint(error, arguments))
         })
     }
@@ -182,6 +183,16 @@ pub(super) fn check_packages_file(file: &Path) -> Result<(), Diagnostic> {
     let headline = format!("the packages file {} does not exist", file.display());
     Err(Diagnostic::error(Code::FILE_NOT_FOUND, headline)
         .hint("--packages takes a file: list the packages in a requirements.txt, and pass that"))
+}
+
+/// The fix if Python did not find its script in the copy of `folder`.
+fn missing_script_hint(error: &str, folder: &Path) -> Option<String> {
+    let (_, error) = error.split_once("can't open file ")?;
+    let (_, name) = missing_path(error)?.split_once(&format!("/{WORKING_FOLDER}/"))?;
+    Some(format!(
+        "there is no {name} in {folder:?}, and the command runs in a copy of that folder: give the \
+         script's path from there"
+    ))
 }
 
 fn known_error_hint(error: &str) -> Option<String> {
@@ -295,6 +306,10 @@ mod tests {
             ("unrecognized arguments: --slots 2", "--slots was passed"),
             ("[Errno 2] No such file: '../far.csv'", "is outside"),
             ("cat: data/a.csv: No such file or directory", "!data to"),
+            (
+                "can't open file '/n/working-folder/b.py': [Errno 2]",
+                "no b.py in",
+            ),
             ("No module named 'timm'", "--packages"),
             ("ProcessGroupNCCL is only supported with GPUs", "gloo"),
             ("[Errno 98] Address already in use", "another port"),

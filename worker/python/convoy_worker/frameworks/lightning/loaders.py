@@ -16,7 +16,6 @@ from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
-from convoy_worker.script.takeover import has_trainer_call
 
 DATA_MODULE_CURE = "define a LightningDataModule, or train_dataloader() in the module"
 TRAINING_HOOK = "train_dataloader"
@@ -132,9 +131,10 @@ def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
 def no_data_error(script: Script) -> ScriptError:
     cures = [DATA_MODULE_CURE, script.terms.no_data_cure]
     cause = None
-    if not script.trainer_call and has_trainer_call(script.sources()):
+    has_trainer = any(b"Trainer(" in source for source in script.sources())
+    if has_trainer and not script.trainer_call:
         cause = "it never called Trainer.fit()"
         cures.insert(
-            0, "make the script reach fit(), as by calling main(), and set python.main = true"
+            0, "call trainer.fit(model, loader), as by calling main(), and set python.main = true"
         )
     return ScriptError("the script has no data", cause=cause, hint=cures)
