@@ -94,7 +94,10 @@ impl Shell<'_> {
         // Python versions underline the lines of a traceback differently. This also drops empty
         // lines.
         let is_underline = |line: &str| line.trim_matches([' ', '^', '~']).is_empty();
-        let lines = outcome.text.lines().filter(|line| !is_underline(line));
+        // Whether a job is seen in the queue, and its status printed, depends on timing.
+        let is_status = |line: &str| line.starts_with("job ");
+        let lines = outcome.text.lines();
+        let lines = lines.filter(|line| !is_underline(line) && !is_status(line));
         let mut lines = Vec::from_iter(lines.map(|line| line.trim_end().replace(folder, "$PWD")));
         match outcome.code.unwrap() {
             0 => {}
