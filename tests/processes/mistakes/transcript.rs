@@ -42,7 +42,9 @@ pub(super) fn check_transcript(name: &str, coordinators: &str, project: fn() -> 
             is_recording || actual == expected,
             "expected:\n{expected}\n\nactual:\n{actual}\n\n{WRITE_VARIABLE}=1 records this"
         );
-        assert!(expected.contains(FIX_PREFIX), "no fix:\n{expected}");
+        let is_reported = actual.contains("\nerror: ") || actual.contains("\nwarning: ");
+        assert!(is_reported, "this is no mistake:\n{actual}");
+        assert!(actual.contains(FIX_PREFIX), "it has no fix:\n{actual}");
         recorded.push(actual + "\n");
     }
     if is_recording {

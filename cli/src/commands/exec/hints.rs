@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
@@ -247,14 +246,10 @@ fn install_hint(program: &str) -> String {
     )
 }
 
-/// The fix for a file that can't be executed as it is.
+/// The fix for a file that can't be executed as it is. Its permissions don't matter: on a node, a
+/// file is executable if it is a binary or starts with `#!`.
 fn script_hint(program: &str, path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
-    if file.metadata().ok()?.permissions().mode() & 0o111 == 0 {
-        return Some(format!(
-            "{program} is not executable; run `chmod +x {program}`"
-        ));
-    }
     let mut start = Vec::new();
     file.take(FILE_START_BYTES).read_to_end(&mut start).ok()?;
     let first_line = start.split(|byte| *byte == b'\n').next()?;
@@ -263,7 +258,8 @@ fn script_hint(program: &str, path: &Path) -> Option<String> {
         None
     } else if !first_line.starts_with(b"#!") {
         Some(format!(
-            "{program} does not name its interpreter; add a first line such as `#!/bin/sh`"
+            "{program} does not name its interpreter; add a first line such as `#!/bin/sh` or \
+             `#!/usr/bin/env python3`"
         ))
     } else if first_line.ends_with(b"\r") {
         Some(format!(
@@ -276,6 +272,8 @@ fn script_hint(program: &str, path: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use convoy_common::spec::CommandSpec;
 
     use super::*;
@@ -347,7 +345,7 @@ mod tests {
             ("python hi.py", "remove the quotes"),
             ("cd", "`bash -c"),
             ("FOO=1", "`--env FOO=1`"),
-            ("./hi.py", "`chmod +x ./hi.py`"),
+            ("./hi.py", "python3"),
             ("./crlf.sh", "Windows line endings"),
             ("./bare.sh", "`#!/bin/sh`"),
             ("./none.sh", "no such file"),
