@@ -9,7 +9,10 @@ const INTRO: &str = "# Errors
 An error or a warning says what happened, and ends its first line with a code. Its causes, its place and
 hints follow on lines of their own:
 
-    error: tiny.toml:14:1: training.epochs: must be at least 1 (got 0) [invalid-value]
+    error: tiny.toml:19:17: a number can't contain a comma [invalid-syntax]
+      19 | learning_rate = 0,05
+         |                 ^^^^
+      hint: write 0.05
 
 An error with the code `internal-error` is a bug in Convoy. Please [report it](../how-to/troubleshoot.md#report-a-bug).
 
