@@ -26,8 +26,9 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from convoy_worker.distributed.call import Call, contributing
 from convoy_worker.distributed.peers import MissingRank, Peers
-from convoy_worker.distributed.rank import Call, Rank, contributing
+from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.tensors.bucket_sums import ABSENT, magnitudes_of
 from convoy_worker.tensors.gpu import digest_on

@@ -30,11 +30,12 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
+from convoy_worker.distributed.call import Call, contributing
 from convoy_worker.distributed.exchanges import Broadcast
 from convoy_worker.distributed.lockstep import MAX_MAGNITUDES
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.pending_gradients import unmark_cleared
-from convoy_worker.distributed.rank import Call, Rank, contributing
+from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.tensors.bucket_sums import (

@@ -26,8 +26,9 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
+from convoy_worker.distributed.call import Call
 from convoy_worker.distributed.peers import Peers
-from convoy_worker.distributed.rank import Call, Rank
+from convoy_worker.distributed.rank import Rank
 from convoy_worker.distributed.rank_threads import RankThread, idle_threads
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.seeding import Seeder
