@@ -206,6 +206,69 @@ ACCELERATE_RANK = Patch(
     ("accelerate.state",),
     ("PartialState._shared_state", "AcceleratorState._shared_state"),
 )
+ACCELERATE_ACCUMULATION = Patch(
+    versions.ACCELERATE,
+    "In the step form, each rank needs its own record of whether gradients are synchronised.",
+    ("accelerate.state",),
+    ("GradientState._shared_state",),
+)
+ACCELERATE_HARDWARE = Patch(
+    versions.ACCELERATE,
+    "In the step form, selects the CPU if the worker uses it. accelerate would ignore the ranks.",
+    ("accelerate.state",),
+    ("PartialState.__init__",),
+)
+ACCELERATE_NCCL_CHECK = Patch(
+    versions.ACCELERATE,
+    "In the step form, accelerate must not demand settings of NCCL, which only Convoy uses.",
+    ("accelerate.state",),
+    ("check_cuda_p2p_ib_support",),
+)
+ACCELERATOR = ("accelerate.accelerator",)
+ACCELERATOR_CREATION = Patch(
+    versions.ACCELERATE,
+    "In the step form, adds the step count and the GradScaler to the rank's state.",
+    ACCELERATOR,
+    ("Accelerator.__init__",),
+)
+ACCELERATOR_USE = Patch(
+    versions.ACCELERATE,
+    "In the step form, reports an Accelerator that several ranks share.",
+    ACCELERATOR,
+    ("Accelerator.prepare", "Accelerator.accumulate"),
+)
+ACCELERATOR_METRICS = Patch(
+    versions.ACCELERATE,
+    "In an evaluation of the step form, returns the rank's own samples, which Convoy merges.",
+    ACCELERATOR,
+    ("Accelerator.gather_for_metrics",),
+)
+
+LIGHTNING_RANK = Patch(
+    versions.LIGHTNING,
+    "Lightning reads the rank once per process, but a worker switches between ranks.",
+    ("lightning.fabric.utilities.rank_zero", "lightning_fabric.utilities.rank_zero"),
+    ("rank_zero_only.rank",),
+)
+FABRIC_CREATION = Patch(
+    versions.LIGHTNING,
+    "In the step form, selects this worker's device and ranks, and saves the GradScaler.",
+    ("lightning.fabric.fabric", "lightning_fabric.fabric"),
+    ("Fabric.__init__",),
+)
+FABRIC_DATA_PARALLEL = Patch(
+    versions.LIGHTNING,
+    "Fabric imports DDP by name, so it has torch's class if it was imported before the script.",
+    ("lightning.fabric.strategies.ddp", "lightning_fabric.strategies.ddp"),
+    ("DistributedDataParallel",),
+)
+FABRIC_BACKWARD = Patch(
+    versions.LIGHTNING,
+    "In the step form, each rank needs its own record of whether `Fabric.backward` is running.",
+    ("lightning.fabric.wrappers", "lightning_fabric.wrappers"),
+    ("_in_fabric_backward",),
+    is_optional=True,
+)
 
 HUGGING_FACE_TRAINER = ("transformers.trainer",)
 HUGGING_FACE_TRAINING = Patch(
