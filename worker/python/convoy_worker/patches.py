@@ -193,6 +193,31 @@ SYNC_BATCH_NORM = Patch(
     ("torch.nn",),
     ("SyncBatchNorm.forward",),
 )
+CUDA_KERNELS = Patch(
+    versions.TORCH,
+    'In "bitwise" mode, the dispatcher gets deterministic CUDA kernels for these operators.',
+    ("torch.ops",),
+    (
+        "aten.grid_sampler_2d_backward",
+        "aten.grid_sampler_3d_backward",
+        "aten.cudnn_grid_sampler_backward",
+        "aten._adaptive_avg_pool2d_backward",
+        "aten._adaptive_avg_pool3d_backward",
+        "aten.upsample_linear1d_backward",
+        "aten.upsample_bilinear2d_backward",
+        "aten.upsample_trilinear3d_backward",
+        "aten.upsample_bicubic2d_backward",
+        "aten._upsample_bilinear2d_aa_backward",
+        "aten._upsample_bicubic2d_aa_backward",
+        "aten.reflection_pad1d_backward",
+        "aten.reflection_pad2d_backward",
+        "aten.reflection_pad3d_backward",
+        "aten.replication_pad1d_backward",
+        "aten.replication_pad2d_backward",
+        "aten.replication_pad3d_backward",
+        "aten.nll_loss2d_forward",
+    ),
+)
 ROI_ALIGN = Patch(
     versions.TORCHVISION,
     "The deterministic version needs hundreds of GB for Mask R-CNN's mask targets.",
