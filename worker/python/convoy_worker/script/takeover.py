@@ -7,15 +7,14 @@ import contextlib
 import functools
 import logging
 import sys
-import types
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from importlib import machinery
 from inspect import signature
 from typing import Any, NoReturn
 
 from convoy_worker import patches
 from convoy_worker.patches import Patch
+from convoy_worker.process.import_watch import ImportWatch
 
 PATCHED_MODULES = (
     *patches.HUGGING_FACE_TRAINING.modules,
@@ -57,7 +56,7 @@ class TakenOver(BaseException):
 
 
 class Takeover:
-    """Patches the Trainers while the script is imported. It is also a finder in `sys.meta_path`.
+    """Patches the Trainers while the script is imported.
 
     The call that starts training is always intercepted, so that a script without `python.main`
     (`is_main`) gets an error instead of training. The hardware is overridden only with `is_main`.
@@ -75,36 +74,17 @@ class Takeover:
     @contextlib.contextmanager
     def intercepting(self) -> Iterator[None]:
         """Patches the Trainers within the block. Afterwards, `call` is set if one was started."""
-        sys.meta_path.insert(0, self)
+        watch = ImportWatch(PATCHED_MODULES, self.patch)
         try:
             with self.undo:
-                for name in PATCHED_MODULES:
-                    if name in sys.modules:
-                        self.patch(name)
+                watch.start()
                 yield
         except BaseException:
             # The script may have caught `TakenOver`, and raised something else.
             if self.call is None:
                 raise
         finally:
-            sys.meta_path.remove(self)
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, _target: object = None, /
-    ) -> machinery.ModuleSpec | None:
-        """An import hook. A library takes seconds to import, so patch it only on demand."""
-        if name not in PATCHED_MODULES:
-            return None
-        spec = machinery.PathFinder.find_spec(name, path)
-        if spec and spec.loader:
-            execute = spec.loader.exec_module
-
-            def execute_and_patch(module: types.ModuleType) -> None:
-                execute(module)
-                self.patch(name)
-
-            vars(spec.loader)["exec_module"] = execute_and_patch
-        return spec
+            watch.stop()
 
     def patch(self, module: str) -> None:
         """Applies those patches that concern `module`."""
