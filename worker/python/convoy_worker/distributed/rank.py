@@ -8,16 +8,16 @@ run several of them.
 
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import torch
 from torch import Tensor
 
-from convoy_worker import patches
 from convoy_worker.distributed.rank_globals import RankGlobals
+from convoy_worker.process.errors import Code
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.bucket_sums import BucketSums
 
@@ -39,6 +39,21 @@ class World:
     # creation.
     sums: list[BucketSums] = field(default_factory=list)
     globals: RankGlobals = field(default_factory=RankGlobals)
+    # These switch the global variables of libraries. Each is called with the rank that is about to
+    # become current.
+    switch_hooks: list[Callable[["Rank"], None]] = field(default_factory=list)
+
+
+class LibraryPart(Protocol):
+    """Saves and restores an object of a library that has no `state_dict`."""
+
+    def objects(self) -> list[Any]:
+        """The objects in which the checks need not search for unsaved changes."""
+
+    def read(self) -> dict[str, Any]:
+        """Plain values without tensors, always under the same keys."""
+
+    def write(self, values: dict[str, Any]) -> None: ...
 
 
 class RankObserver:
@@ -74,6 +89,10 @@ class Rank:
         self.averages: list[GradientAverage] = []
         # This rank's copies of the globals that are part of its state.
         self.globals = Rank.world.globals.new_copies() if is_replica else {}
+        # One for each Accelerator or Fabric that this rank's `setup()` has created.
+        self.library_parts: list[LibraryPart] = []
+        # The name of the collective of objects that is running, such as "gather_object".
+        self.object_collective: str | None = None
         # The remaining attributes are for one step.
         # `Lockstep.run` sets this while the worker's ranks run together.
         self.lockstep: Lockstep | None = None
@@ -92,19 +111,34 @@ class Rank:
         """Whether the rank runs together with the others, as in a step or an evaluation."""
         return self.lockstep is not None
 
+    @property
+    def is_in_setup(self) -> bool:
+        """Of the script's functions, only `setup()` runs on a replica outside a step."""
+        return self.is_replica and not self.is_in_step
+
+    def warn_of_missed_broadcasts(self) -> None:
+        """Call this after `setup()`. Broadcasts are paired by their order, so a rank that leaves
+        one out receives the wrong values in all later ones.
+        """
+        if self.received_broadcasts < len(self.broadcasts):
+            Rank.world.warn(
+                Code.RANKS_DISAGREE,
+                "the ranks disagree: some make fewer broadcasts in setup() than rank 0, and may "
+                "receive the wrong values",
+                "make the same calls on all ranks",
+            )
+
     def note_learning_rate(self, optimizer: Any) -> None:
         if self.learning_rate is None:
             self.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
 
     def activate(self) -> None:
-        """Makes this the rank that `torch.distributed`, the script's globals and Accelerate see."""
+        """Makes this the rank that `torch.distributed`, the script's globals and libraries see."""
+        for hook in Rank.world.switch_hooks:
+            hook(self)
         Rank.current = self
         Rank.world.globals.bind(self.globals)
         os.environ["RANK"] = str(self.index)
-        for shared_state in patches.ACCELERATE_RANK.values():
-            # It is empty until the script creates an Accelerator.
-            if shared_state:
-                shared_state["process_index"] = self.index
 
     @contextlib.contextmanager
     def activated(self) -> Iterator["Rank"]:

@@ -38,6 +38,7 @@ from convoy_worker.process.heap import Heap
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import load_with_own_schedules
+from convoy_worker.ranks.libraries import installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update
@@ -64,6 +65,7 @@ class RankReplica(Replica):
         warn = self.warning_log.warn
         join_world(World(self.data_shards, self.device, self.is_bitwise, script, warn))
         data_parallel.install()
+        installation.install(has_own_loop=self.python.get("form") == "step")
 
     def adapt_script(self) -> None:
         # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.

@@ -19,6 +19,7 @@ from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
+from convoy_worker.ranks.libraries.state import LibraryState
 from convoy_worker.ranks.state_parts import StateParts, is_optimizer, is_scheduler, join
 from convoy_worker.ranks.state_values import StateValues, is_data
 from convoy_worker.script.attributes import differences
@@ -62,6 +63,7 @@ class RankState:
         classified = {*modules, *parameters, *self.optimizers, *self.schedulers}
         # The remaining objects with a `state_dict`, such as a GradScaler.
         self.others = {path: value for path, value in objects.items() if path not in classified}
+        self.libraries = LibraryState(rank, self.others)
         if not modules and not parameters:
             raise ScriptError(
                 "the dict that setup() returns has no torch.nn.Module", hint="add your models to it"
@@ -127,7 +129,7 @@ class RankState:
         """
         originals = self.values.originals.remaining()
         saved = [*originals, *self.schedulers.values(), *self.others.values()]
-        return {id(value) for value in saved}
+        return {id(value) for value in saved + self.libraries.objects()}
 
     def has_finite_buffers(self) -> bool:
         buffers = [
@@ -264,6 +266,7 @@ class RankState:
         for flags in self.flags.values():
             flags.save()
         parts = self.current_parts()
+        objects = {path: value.state_dict() for path, value in self.others.items()}
         private = {
             # The `state_dict` entries that are not tensors, such as a module's extra state.
             "extra": {
@@ -278,7 +281,7 @@ class RankState:
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
             # For each DDP module, whether its next forward pass copies the buffers from rank 0.
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
-            "objects": {path: value.state_dict() for path, value in self.others.items()},
+            "objects": objects | self.libraries.describe(),
             **self.values.describe(parts),
         }
         return Description(weights, buffers, private)
@@ -340,12 +343,15 @@ class RankState:
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])
+        self.libraries.restore(private["objects"])
         self.values.restore(self.current_parts(), private)
         decoder.load_object_states()
         self.restore_shared(state.shared)
 
     def decode_shared(self, shared: Tensors) -> Decoder:
-        return Decoder(shared, Rank.world.device, Encoder(self.describe_shared()).objects)
+        decoder = Decoder(shared, Rank.world.device, Encoder(self.describe_shared()).objects)
+        decoder.value = self.libraries.schedules | decoder.value
+        return decoder
 
     def restore_shared(self, shared: Tensors) -> None:
         decoder = self.decode_shared(shared)

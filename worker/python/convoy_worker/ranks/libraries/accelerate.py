@@ -1,0 +1,156 @@
+"""Supports the `Accelerator` of Hugging Face Accelerate in a script of the "step" form.
+
+Accelerate has three global states. `PartialState` and `AcceleratorState` hold settings, so all
+ranks share them, and only the rank's index in them is switched. Steps change `GradientState`, so
+each rank has its own.
+"""
+
+import functools
+import os
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch.utils._pytree import tree_map_only
+
+from convoy_worker import patches
+from convoy_worker.distributed.process_group import refuse
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.job_code import calling_line
+from convoy_worker.ranks.evaluation import EvaluationLockstep
+from convoy_worker.ranks.libraries.variables import keep_per_rank
+
+SUPPORTED_TYPES = ("NO", "MULTI_CPU", "MULTI_GPU")
+OWN_ACCELERATOR_CURE = "create the Accelerator in setup(), and add it to the dict that it returns"
+
+
+class Accelerator:
+    """The `LibraryPart` for one of Accelerate's Accelerators."""
+
+    def __init__(self, accelerator: Any) -> None:
+        self.accelerator = accelerator
+
+    def objects(self) -> list[Any]:
+        return [self.accelerator, self.accelerator.scaler]
+
+    def read(self) -> dict[str, Any]:
+        accelerator = self.accelerator
+        trigger = accelerator.flag_tensor
+        return {
+            "step": accelerator.step,
+            "sync_gradients": accelerator.gradient_state.sync_gradients,
+            "accumulation": dict(accelerator.gradient_state.plugin_kwargs),
+            "trigger": None if trigger is None else int(trigger),
+            "scaler": accelerator.scaler.state_dict() if accelerator.scaler else None,
+            "overflows": [optimizer._is_overflow for optimizer in accelerator._optimizers],
+        }
+
+    def write(self, values: dict[str, Any]) -> None:
+        accelerator = self.accelerator
+        accelerator.step = values["step"]
+        accelerator.gradient_state.sync_gradients = values["sync_gradients"]
+        accelerator.gradient_state.plugin_kwargs = values["accumulation"]
+        accelerator.flag_tensor = None
+        if values["trigger"] is not None:
+            accelerator.flag_tensor = torch.tensor(values["trigger"], device=accelerator.device)
+        if accelerator.scaler:
+            accelerator.scaler.load_state_dict(values["scaler"])
+        for optimizer, overflow in zip(accelerator._optimizers, values["overflows"], strict=True):
+            optimizer._is_overflow = overflow
+
+
+def follow_rank(_module: str) -> None:
+    shared_states = patches.ACCELERATE_RANK.values()
+
+    def switch_to(rank: Rank) -> None:
+        for shared_state in shared_states:
+            # It is empty until the script creates an Accelerator.
+            if shared_state:
+                shared_state["process_index"] = rank.index
+
+    Rank.world.switch_hooks.append(switch_to)
+
+
+def patch(_module: str) -> None:
+    for target in patches.ACCELERATE_ACCUMULATION.targets():
+        keep_per_rank(target, dict)
+    patches.ACCELERATE_NCCL_CHECK.replace(lambda: True)
+    patches.ACCELERATE_HARDWARE.wrap(lambda _name, original: on_own_device(original))
+    patches.ACCELERATOR_CREATION.wrap(lambda _name, original: registering(original))
+    patches.ACCELERATOR_USE.wrap(lambda _name, original: checking_owner(original))
+    patches.ACCELERATOR_METRICS.wrap(lambda _name, original: local_in_evaluations(original))
+
+
+def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
+    """Wraps `PartialState.__init__`. On CPUs, it looks for other ranks only if `cpu` is set."""
+
+    @functools.wraps(construct)
+    def construct_for_worker(state: Any, cpu: bool = False, **options: Any) -> None:
+        if not state.initialized:
+            # Otherwise Accelerate would choose the number of threads by the machine's cores.
+            os.environ.setdefault("OMP_NUM_THREADS", str(torch.get_num_threads()))
+            options.pop("backend", None)
+            if Rank.world.device.type == "cpu" and Rank.world.size > 1:
+                cpu = True
+        construct(state, cpu, **options)
+
+    return construct_for_worker
+
+
+def registering(construct: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(construct)
+    def construct_and_register(accelerator: Any, *arguments: Any, **options: Any) -> None:
+        construct(accelerator, *arguments, **options)
+        kind = accelerator.distributed_type.name
+        if kind not in SUPPORTED_TYPES:
+            refuse(f"Accelerate's {kind}", "remove its plugin, so that Accelerate uses DDP")
+        if Rank.current.is_in_setup:
+            Rank.current.library_parts.append(Accelerator(accelerator))
+
+    return construct_and_register
+
+
+def checking_owner(method: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def check_and_call(accelerator: Any, *arguments: Any, **options: Any) -> Any:
+        parts = Rank.current.library_parts
+        is_own = any(value is accelerator for part in parts for value in part.objects())
+        if Rank.current.is_replica and not is_own:
+            report_foreign(accelerator)
+        return method(accelerator, *arguments, **options)
+
+    return check_and_call
+
+
+def report_foreign(accelerator: Any) -> None:
+    """Reports an Accelerator that the current rank's `setup()` did not create."""
+    if accelerator.gradient_accumulation_steps > 1 or accelerator.scaler:
+        unsaved = "GradScaler" if accelerator.scaler else "count of accumulated steps"
+        raise ScriptError(
+            f"{calling_line(Rank.world.script)}: this rank's setup() did not create the "
+            f"Accelerator, so its {unsaved} can't be saved",
+            hint=OWN_ACCELERATOR_CURE,
+            code=Code.UNSAVED_STATE,
+        )
+    Rank.world.warn(
+        Code.UNSAVED_STATE,
+        "an Accelerator that setup() did not create is not saved, and keeps the models of all "
+        "ranks in memory",
+        OWN_ACCELERATOR_CURE,
+    )
+
+
+def local_in_evaluations(gather: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps `gather_for_metrics`. It promises each sample once, but a collective in an evaluation
+    would return a copy of this rank's samples for every rank.
+    """
+
+    @functools.wraps(gather)
+    def gather_for_metrics(accelerator: Any, input_data: Any, *rest: Any, **options: Any) -> Any:
+        if not isinstance(Rank.current.lockstep, EvaluationLockstep):
+            return gather(accelerator, input_data, *rest, **options)
+        # As in a real gather, a scalar becomes a vector.
+        return tree_map_only(torch.Tensor, torch.atleast_1d, input_data)
+
+    return gather_for_metrics
