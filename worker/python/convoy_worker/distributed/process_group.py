@@ -57,7 +57,8 @@ class ShardGroup(ProcessGroup):
         return deliver([], [])
 
     def broadcast(self, tensors: list[Tensor], opts: Any) -> Any:
-        received = [Broadcast("broadcast", tensor, opts.rootRank).send() for tensor in tensors]
+        name = called_name("broadcast")
+        received = [Broadcast(name, tensor, opts.rootRank).send() for tensor in tensors]
         return deliver(tensors, received)
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
@@ -74,8 +75,8 @@ class ShardGroup(ProcessGroup):
         return deliver(tensors, totals) if self.rank() == opts.rootRank else deliver([], [])
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> Any:
-        targets = one_for_each_rank("all_gather", outputs[0])
-        return deliver(targets, Gather("all_gather", inputs[0]).send())
+        parts = Gather(called_name("all_gather"), inputs[0]).send()
+        return deliver(one_for_each_rank("all_gather", outputs[0]), parts)
 
     def _allgather_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
         return deliver([output], [Gather("all_gather", tensor).send()])
@@ -86,7 +87,7 @@ class ShardGroup(ProcessGroup):
         return deliver(outputs, [Gather("all_gather", tensor).send() for tensor in inputs])
 
     def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> Any:
-        parts = Gather(f"gather to rank {opts.rootRank}", inputs[0]).send()
+        parts = Gather(f"{called_name('gather')} to rank {opts.rootRank}", inputs[0]).send()
         if self.rank() != opts.rootRank:
             return deliver([], [])
         return deliver(one_for_each_rank("gather", outputs[0]), parts)
@@ -101,7 +102,8 @@ class ShardGroup(ProcessGroup):
         # The source broadcasts all parts, and each rank keeps its own. Other ranks pass a
         # placeholder of the same shape.
         parts = inputs[0] if self.rank() == opts.rootRank else outputs * self.size()
-        received = Broadcast("scatter", stack("scatter", parts), opts.rootRank).send()
+        name = called_name("scatter")
+        received = Broadcast(name, stack(name, parts), opts.rootRank).send()
         return deliver(outputs, [received[self.rank()]])
 
     def reduce_scatter(
@@ -116,10 +118,10 @@ class ShardGroup(ProcessGroup):
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
     ) -> Any:
         totals = [
-            AllReduce("reduce_scatter", tensor.reshape(self.size(), -1), operation_of(opts)).send()
+            AllReduce("reduce_scatter", tensor.flatten(), operation_of(opts)).send()
             for tensor in inputs
         ]
-        return deliver(outputs, [total[self.rank()] for total in totals])
+        return deliver(outputs, [own_part(total) for total in totals])
 
     def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
         parts = Gather("all_to_all", stack("all_to_all", inputs)).send()
@@ -135,8 +137,8 @@ class ShardGroup(ProcessGroup):
     ) -> Any:
         if len({*output_sizes, *input_sizes}) > 1:
             refuse("all_to_all_single with parts of different sizes", "pad them to one size")
-        parts = Gather("all_to_all", tensor.reshape(self.size(), -1)).send()
-        return deliver([output], [parts[:, self.rank()]])
+        tensors = Gather("all_to_all", tensor.flatten()).send()
+        return deliver([output], [own_part(tensors)])
 
     # Since 2.13, torch calls these methods by other names.
     all_gather_single = _allgather_base
@@ -146,9 +148,36 @@ class ShardGroup(ProcessGroup):
     all_to_all_single = alltoall_base
 
 
+def called_name(collective: str) -> str:
+    """torch builds each collective of objects from several of tensors, the first of which sends
+    sizes. Their own name keeps a rank from taking another rank's tensor for a size.
+    """
+    return Rank.current.object_collective or collective
+
+
+def own_part(tensor: Tensor) -> Tensor:
+    """Splits the last dimension evenly among the ranks. Call this after the collective, so that
+    ranks with different sizes get the error that they disagree.
+    """
+    size = Rank.world.size
+    if tensor.shape[-1] % size:
+        raise ScriptError(
+            f"{calling_line(Rank.world.script)}: {tensor.shape[-1]} elements can't be split "
+            f"evenly among {size} ranks",
+            hint="pad the tensor to a multiple of get_world_size()",
+        )
+    return tensor.tensor_split(size, dim=-1)[Rank.current.index]
+
+
 def deliver(outputs: list[Tensor], values: Iterable[Tensor]) -> Any:
     """Copies `values` into `outputs`, and returns an already completed `Work`."""
     for output, value in zip(outputs, values, strict=True):
+        if output.numel() != value.numel():
+            raise ScriptError(
+                f"{calling_line(Rank.world.script)}: the collective's result has {value.numel()} "
+                f"elements, but its output has {output.numel()}",
+                hint="size the output by get_world_size(), which is training.data_shards",
+            )
         # Write through `.data`, so that the tensor's version and autograd graph stay unchanged, as
         # with Gloo and NCCL.
         output.data.copy_(value.reshape(output.shape))
@@ -241,7 +270,7 @@ def patch_functions(importing: Rank) -> None:
     def monitored_barrier(*_arguments: Any, **_options: Any) -> None:
         Barrier("barrier").send()
 
-    patches.COLLECTIVES.wrap(lambda _name, original: outside_graphs(original))
+    patches.COLLECTIVES.wrap(lambda name, original: outside_graphs(naming_objects(name, original)))
     patches.BARRIER.wrap(lambda _name, original: outside_graphs(original))
     patches.RANK.wrap(lambda _name, original: outside_graphs(watching_rank(original, importing)))
     patches.MONITORED_BARRIER.replace(outside_graphs(monitored_barrier))
@@ -249,6 +278,23 @@ def patch_functions(importing: Rank) -> None:
     patches.NEW_GROUP.replace(outside_graphs(new_group))
     patches.POINT_TO_POINT.wrap(refusing("use broadcast or all_gather"))
     patches.SUBGROUPS.wrap(refusing("every collective must include all ranks"))
+
+
+def naming_objects(name: str, collective: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a collective of objects for `called_name`. Returns any other unchanged."""
+    if "object" not in name:
+        return collective
+
+    @functools.wraps(collective)
+    def named(*arguments: Any, **options: Any) -> Any:
+        rank = Rank.current
+        rank.object_collective = name
+        try:
+            return collective(*arguments, **options)
+        finally:
+            rank.object_collective = None
+
+    return named
 
 
 def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callable[..., int]:

@@ -169,6 +169,7 @@ class LocalRanks:
         rank = Rank(index, self.broadcasts, is_replica=True)
         with rank.activated():
             root = self.run_setup()
+        rank.warn_of_missed_broadcasts()
         if not isinstance(root, dict):
             raise ScriptError(
                 "setup() must return a dict with its modules, optimizers and other state, not "
