@@ -15,6 +15,7 @@ from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.state import RankState
 from convoy_worker.ranks.step import RankProgress, StepResult
 from convoy_worker.state.optimization import Optimization
+from convoy_worker.state.schedule_free import check_needs_no_mode
 from convoy_worker.training.logged_values import ShardValues
 from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
 from convoy_worker.training.replica import Replica
@@ -35,6 +36,7 @@ class Shorthand:
         optimization = Optimization(
             replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm")
         )
+        check_needs_no_mode(replica.script, optimization.optimizer)
         self.monitors = optimization.monitors()
         self.optimizations[Rank.current] = optimization
         # This averages the gradients over all ranks, in place of DDP. The constructor adds it to

@@ -67,6 +67,8 @@ class Script:
         # rank's *state* is a dict of its model, its optimizer and the like.
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
         self.has_sampler: bool = python.get("sampler", False)
+        # Specs of edition 1 only get a warning for some scripts that later editions refuse.
+        self.edition: int = python.get("edition", 1)
         self.contract = contract_for(python)
         # Whether the spec has a [data] table, so that Convoy's readers supply the batches. Only
         # then is the number of classes provided.
@@ -75,6 +77,7 @@ class Script:
         self.defaults: dict[str, Any] = {}
         # Remarks for the report of `convoy new` and `convoy validate`. Workers log only warnings.
         self.notes: list[str] = []
+        self.warning_log = warning_log
         self.warn = warning_log.warn
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
@@ -183,6 +186,12 @@ class Script:
         """Warns once that these subjects have this problem, unless there are none."""
         if subjects:
             self.warn(code, f"{problem}: {', '.join(subjects)}", *hints)
+
+    def refuse_or_warn(self, error: ScriptError) -> None:
+        """For a fault that released versions accepted, so that their specs keep running."""
+        if self.edition > 1:
+            raise error
+        self.warning_log.add(error)
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
