@@ -18,6 +18,7 @@ from typing import Any
 import torch
 
 from convoy_worker.data.datasets import BatchSource, to_device
+from convoy_worker.diagnostics.comparisons import Probe, all_equal, differing, explaining
 from convoy_worker.diagnostics.inspection import Inspection
 from convoy_worker.diagnostics.kernel_probe import kernel_digest
 from convoy_worker.process.errors import (
@@ -35,8 +36,8 @@ from convoy_worker.tensors.kernel_settings import needs_unfused_attention
 from convoy_worker.training.replica import Replica
 from convoy_worker.training.reports import save_model_files
 
-# The digests "batch" and "result" of one shard. Some checks compare other digests in this form.
-Probe = dict[str, str]
+# A batch and its number of samples.
+ValidationBatch = tuple[BatchSource, int]
 
 GPU_CURE = 'if an operator has no deterministic GPU kernel, set training.reproducibility = "fast"'
 VARYING_VALUES = "these values vary but are not saved with the job's state"
@@ -71,6 +72,8 @@ class Checks(ABC):
         self.replica = replica
         self.attributes = replica.attributes
         self.terms = replica.script.terms
+        # Whether computing a batch again gives the same bits. In "fast" mode, a GPU may not.
+        self.is_repeatable = replica.is_bitwise or replica.device.type == "cpu"
         # The attributes that a warning has already named.
         self.named: set[str] = set()
         # Set by each probe, for `choose_attention`: whether its autograd graph may contain a fused
@@ -93,6 +96,16 @@ class Checks(ABC):
     def review_first_batches(self) -> None:
         """Called at startup, after two different batches have been probed."""
 
+    @abstractmethod
+    def has_new_drift(self) -> bool:
+        """Whether `check_drift` has anything to check."""
+
+    @abstractmethod
+    def check_drift(
+        self, source: BatchSource, step: int, validation: ValidationBatch | None
+    ) -> None:
+        """Checks that results don't depend on drift. Runs at a checkpoint and in a trial."""
+
     def part_digests(self) -> list[tuple[str, int]]:
         """The first 64 bits of each of `state_digests`, for Rust."""
         return [(name, int(digest[:16], 16)) for name, digest in self.state_digests().items()]
@@ -106,6 +119,17 @@ class Checks(ABC):
         if self.replica.device.type != "cpu":
             batch = to_device(batch, self.replica.device)
         return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
+
+    def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
+        """Digests the metrics of one batch, on rank 0 if there are ranks."""
+        source, samples = validation
+        replica = self.replica
+        replica.begin_evaluation(step + 1)
+        replica.evaluate(source, 0, 0, samples)
+        digests = replica.evaluation.digests()
+        # Begin again, to release the rank and the results.
+        replica.begin_evaluation(step + 1)
+        return digests
 
     def check_start(
         self, first: BatchSource, other: BatchSource, again: BatchSource
@@ -123,7 +147,7 @@ class Checks(ABC):
         self.review_first_batches()
         after_other = self.attribute_snapshot()
         repeated = self.probe(again, step, 0)
-        self.baseline = self.attribute_snapshot()
+        self.reset_baseline()
         self.require_unchanged(state, "loss")
         # Attributes that differ although the same batch was just computed, such as call counters.
         counters = differences(after_first, self.baseline)
@@ -265,6 +289,15 @@ class Checks(ABC):
             code=Code.UNSAVED_STATE if related else Code.NONDETERMINISTIC,
         )
 
+    def evaluation_fault(self, when: str, metrics: list[str], drift: list[str]) -> ScriptError:
+        return ScriptError(
+            f"the results of the evaluation differ {when}. The affected metrics are "
+            f"{list_names(metrics)}",
+            cause=f"{VARYING_VALUES}: {list_names(map(container_of, drift))}",
+            hint=self.terms.unsaved_evaluation_cure,
+            code=Code.UNSAVED_STATE,
+        )
+
     def drift(self) -> Snapshot:
         """The attributes that have changed since the start."""
         now = self.attribute_snapshot()
@@ -351,29 +384,3 @@ def batch_digest(batch: Any) -> str:
 
 def hash_of(value: object) -> str:
     return hashlib.blake2b(json.dumps(value).encode(), digest_size=16).hexdigest()
-
-
-def all_equal(values: Iterable[Any]) -> bool:
-    first, *others = values
-    return all(other == first for other in others)
-
-
-def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
-    """The attributes whose values split the workers into the same groups as their probes do. This
-    rules out an attribute such as a log, which differs on every worker.
-    """
-
-    def groups(values: list[Any]) -> list[int]:
-        # Labels each value with the index of its first occurrence: [a, b, a] gives [0, 1, 0].
-        return [values.index(value) for value in values]
-
-    return [
-        path
-        for path in dict.fromkeys(differing(drifts))
-        if groups([drift.get(path) for drift in drifts]) == groups(probes)
-    ]
-
-
-def differing(snapshots: list[Snapshot]) -> list[str]:
-    """The paths at which any snapshot differs from the first. A path may be listed repeatedly."""
-    return [path for other in snapshots[1:] for path in differences(snapshots[0], other)]

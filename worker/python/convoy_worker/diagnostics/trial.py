@@ -19,7 +19,8 @@ from convoy_worker.data.batch_file import read_batch, write_batch
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.data.loading import Request
 from convoy_worker.diagnostics.batch_advice import bytes_per_sample
-from convoy_worker.diagnostics.checks import Checks, Probe, batch_digest
+from convoy_worker.diagnostics.checks import Checks, batch_digest
+from convoy_worker.diagnostics.comparisons import Probe
 from convoy_worker.diagnostics.inspection import ShardInStep
 from convoy_worker.process.errors import RANDOMNESS_CURE, Code, ScriptError, list_names
 from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
@@ -114,9 +115,7 @@ class Trial:
         else:
             # With equal probes, this only warns that the attributes will differ between workers.
             self.checks.judge(WHEN, probes, drifted)
-            # In "fast", a GPU may give other gradients each time.
-            is_deterministic = self.replica.is_bitwise or self.replica.device.type == "cpu"
-            if is_deterministic and earlier["state"] != fresh["state"]:
+            if self.checks.is_repeatable and earlier["state"] != fresh["state"]:
                 # Given no batch and no result, `fault` blames the weights and the optimizer.
                 raise self.checks.fault(WHEN, [{}], suspects)
 

@@ -7,19 +7,23 @@ passes. `replica.keeping_state()` undoes a pass's effects on the buffers and gra
 
 import contextlib
 from collections import deque
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import convoy_native
 import torch
 
 from convoy_worker.data.datasets import BatchSource
-from convoy_worker.diagnostics.checks import Checks, hash_of
+from convoy_worker.diagnostics.checks import VARYING_VALUES, Checks, ValidationBatch, hash_of
+from convoy_worker.diagnostics.comparisons import stable_differences
 from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, ShardInStep
 from convoy_worker.diagnostics.observer import Observer, is_finite
 from convoy_worker.loss.replica import LossReplica
-from convoy_worker.process.errors import ScriptError
-from convoy_worker.script.attributes import Snapshot, differences
+from convoy_worker.loss.startup_values import StartupValues
+from convoy_worker.process.errors import Code, NodeError, ScriptError, classify, list_names
+from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.state.encoding import Encoder
+from convoy_worker.state.schedule_free import check_needs_no_mode
 from convoy_worker.tensors.compilation import without_compilation
 from convoy_worker.tensors.kernel_settings import may_have_fused_attention
 from convoy_worker.tensors.packing import digest
@@ -41,6 +45,9 @@ class LossChecks(Checks):
         self.result = f"the gradients of {self.function}"
         self.model_cures = [self.terms.unsaved_value_cure]
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
+        # Whether `check_drift` has warned, after which it has nothing to add.
+        self.has_blamed_drift = False
+        check_needs_no_mode(replica.script, replica.optimization.optimizer)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
         """Computes a batch without an update, and returns a digest of its gradients and buffers."""
@@ -79,6 +86,71 @@ class LossChecks(Checks):
                 "the loss has no gradient for any parameter of the optimizer",
                 hint=f"look for detach(), item() and no_grad() in {self.function}",
             )
+
+    def reset_baseline(self) -> None:
+        super().reset_baseline()
+        replica = self.loss_replica
+        self.startup_values = StartupValues(
+            uncompiled(replica.model), replica.optimization.optimizer, self.attributes
+        )
+
+    def has_new_drift(self) -> bool:
+        """Drift that was harmless at one checkpoint is checked again, since it may matter later."""
+        return not self.has_blamed_drift and bool(self.startup_values.changed_paths())
+
+    def check_drift(
+        self, source: BatchSource, step: int, validation: ValidationBatch | None
+    ) -> None:
+        """Compares this worker's results with those that a new worker would get."""
+        when = f"between a running worker and a new one with the same state after step {step + 1}"
+        drift = self.startup_values.changed_paths()
+        try:
+            if validation:
+                self.compare_evaluations(when, drift, validation, step)
+            # Edition 1 keeps to the warning that names the drift. Calling `loss` with old values
+            # could repeat something that it does only once, and so change a released job's results.
+            if self.replica.script.edition > 1 and self.is_repeatable:
+                self.compare_losses(when, drift, source, step)
+        except ScriptError as error:
+            self.replica.script.refuse_or_warn(error)
+            self.has_blamed_drift = True
+
+    def compare_evaluations(
+        self, when: str, drift: list[str], validation: ValidationBatch, step: int
+    ) -> None:
+        """A new worker may evaluate before it has computed any step."""
+        trained = self.probe_evaluation(validation, step)
+
+        def evaluate_as_new() -> Snapshot:
+            cure = self.terms.unsaved_evaluation_cure
+            with self.as_new_worker(self.terms.evaluate, drift, cure):
+                return self.probe_evaluation(validation, step)
+
+        if metrics := stable_differences(trained, evaluate_as_new(), evaluate_as_new):
+            raise self.evaluation_fault(when, metrics, drift)
+
+    def compare_losses(self, when: str, drift: list[str], source: BatchSource, step: int) -> None:
+        trained = self.probe(source, step, 0)
+        with self.as_new_worker(self.function, drift, self.terms.unsaved_value_cure):
+            new = self.probe(source, step, 0)
+        if new != trained:
+            raise self.fault(when, [trained, new], drift)
+
+    @contextlib.contextmanager
+    def as_new_worker(self, function: str, drift: list[str], cure: str) -> Iterator[None]:
+        """Blames `drift` for an exception in `function`, which has just run without one."""
+        with self.startup_values.reverted():
+            try:
+                yield
+            except Exception as error:
+                if isinstance(classify(error), NodeError):
+                    raise
+                raise ScriptError(
+                    f"{function} would fail on a new worker, with {error!r}",
+                    cause=f"{VARYING_VALUES}: {list_names(map(container_of, drift))}",
+                    hint=cure,
+                    code=Code.UNSAVED_STATE,
+                ) from error
 
     def backward_with_digests(
         self,

@@ -16,7 +16,8 @@ import re
 from typing import Any
 
 from convoy_worker.data.datasets import BatchSource
-from convoy_worker.diagnostics.checks import GPU_CURE, VARYING_VALUES, Checks, Probe, hash_of
+from convoy_worker.diagnostics.checks import GPU_CURE, Checks, ValidationBatch, hash_of
+from convoy_worker.diagnostics.comparisons import Probe, stable_differences
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
@@ -49,16 +50,12 @@ from convoy_worker.state.format import MODEL_PREFIX
 PAIR = (0, 1)
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
-# A batch and its number of samples.
-ValidationBatch = tuple[BatchSource, int]
-
 
 class RankChecks(Checks):
     """Besides the checks of the base class, `src/checks.rs` calls:
 
     - `plan_memory` and then `check_ranks` at startup, and `check_ranks` again if workers diverge;
-    - `compare_own_ranks` before the workers compare their states;
-    - `check_drift` at a checkpoint and in a trial, if `has_new_drift`.
+    - `compare_own_ranks` before the workers compare their states.
     """
 
     result = "the results of a step"
@@ -349,15 +346,12 @@ class RankChecks(Checks):
         self.ranks.build(0)
         rebuilt = self.probe(source, step, 0)
         if rebuilt != trained:
-            raise self.fault(when, [trained, rebuilt], drift)
+            fault = self.fault(when, [trained, rebuilt], drift)
+            if self.is_repeatable:
+                raise fault
+            self.replica.warning_log.add(fault)
         if changed_metrics:
-            raise ScriptError(
-                f"the results of the evaluation differ {when}. The affected metrics are "
-                f"{list_names(changed_metrics)}",
-                cause=f"{VARYING_VALUES}: {list_names(map(container_of, drift))}",
-                hint=self.terms.unsaved_evaluation_cure,
-                code=Code.UNSAVED_STATE,
-            )
+            raise self.evaluation_fault(when, changed_metrics, drift)
         self.harmless_drift.update(map(container_of, drift))
 
     def find_changed_metrics(self, validation: ValidationBatch, step: int) -> list[str]:
@@ -372,21 +366,7 @@ class RankChecks(Checks):
         )
         with noting(Note(cause, [self.terms.unsaved_evaluation_cure])):
             rebuilt = self.probe_evaluation(validation, step)
-        changed = differences(trained, rebuilt)
-        # Ignore results that differ on every run, such as timings.
-        unstable = differences(rebuilt, self.probe_evaluation(validation, step)) if changed else []
-        return [name for name in changed if name not in unstable]
-
-    def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
-        """Digests the metrics of rank 0 for one batch."""
-        source, samples = validation
-        replica = self.rank_replica
-        replica.begin_evaluation(step + 1)
-        replica.evaluate(source, 0, 0, samples)
-        digests = replica.evaluation.digests()
-        # Begin again, to release the rank and the results.
-        replica.begin_evaluation(step + 1)
-        return digests
+        return stable_differences(trained, rebuilt, lambda: self.probe_evaluation(validation, step))
 
 
 def model_attribute_of(path: str) -> str | None:

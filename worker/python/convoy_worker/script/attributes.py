@@ -20,6 +20,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.script.fingerprints import Fingerprint, is_iterator
 from convoy_worker.tensors.packing import digest
 
 # Datasets may hold millions of entries, or memory-mapped arrays, so only the first entries of a
@@ -176,6 +177,11 @@ def describe(value: Any, max_elements: int | None) -> str | None:
         return hashlib.sha256(value[:max_elements]).hexdigest()
     if isinstance(value, (dict, *COLLECTIONS)):
         return f"{len(value)} entries"
+    if is_iterator(value):
+        fingerprint = Fingerprint(value)
+        # The other contents may include addresses, which differ between workers.
+        counters = [item for item in fingerprint.contents if type(item) is int]
+        return repr([fingerprint.positions, counters])
     return repr(value) if isinstance(value, PLAIN) else None
 
 

@@ -1,0 +1,213 @@
+"""Without ranks, results must not depend on attributes that steps change. A new spec is refused for
+that, and one of edition 1 gets a warning.
+"""
+
+import json
+
+import pytest
+from convoy_worker import interface
+from convoy_worker.process.errors import ScriptError
+from support.projects import assert_contains
+
+STEPS_PER_EPOCH = 5
+# A case defines `factor`, which scales the loss, or `score`, which is a metric.
+SCRIPT = """
+import copy, itertools, types
+plain_loss, Network.gain = loss, 1.0
+def factor(model, progress):
+    return 1
+def score(model):
+    return 1
+def loss(model, batch, progress):
+    return plain_loss(model, batch, progress) * factor(model, progress)
+def evaluate(model, batch):
+    return {'score': score(model)}
+"""
+
+# In each case, the name is that of the value.
+READ_BY_EVALUATE = {
+    "model.gain": """
+def factor(model, progress):
+    model.gain = 1 + progress.epoch
+    return model.gain
+score = lambda model: model.gain""",
+    "model.latest": """
+def factor(model, progress):
+    model.latest = torch.rand(())
+    return 1
+score = lambda model: getattr(model, 'latest', 0)""",
+    "train.average.weight": """
+average = nn.Linear(100, 100)
+def after_step(model, progress):
+    average.weight.data += progress.epoch
+score = lambda model: average.weight.sum()""",
+    "train.history": """
+history = []
+def after_step(model, progress):
+    history.append(progress.step)
+score = lambda model: len(history)""",
+}
+READ_BY_LOSS = {
+    "model.gain": """
+def after_step(model, progress):
+    if progress.step == 11:
+        model.gain = 0.5
+factor = lambda model, progress: model.gain""",
+    "train.Network.gain": """
+def after_step(model, progress):
+    Network.gain = 1 + progress.epoch // 2
+factor = lambda model, progress: model.gain""",
+    "train.settings.scales": """
+settings = types.SimpleNamespace(scales=torch.ones(2))
+def after_step(model, progress):
+    settings.scales.fill_(1 + progress.epoch // 2)
+factor = lambda model, progress: settings.scales[0]""",
+    "train.factor.calls": """
+def counting():
+    calls = 0
+    def factor(model, progress):
+        nonlocal calls
+        calls += 1
+        return calls if progress.epoch >= 2 else 1
+    return factor
+factor = counting()""",
+    "train.gains": """
+gains = itertools.cycle(range(1, 100))
+factor = lambda model, progress: next(gains) if progress.epoch >= 2 else 1""",
+}
+HARMLESS = {
+    "value from progress": """
+def factor(model, progress):
+    model.gain = 1 + progress.epoch
+    return model.gain""",
+    "cache": """
+def table(model, size):
+    if getattr(model, 'size', None) != size:
+        model.size, model.table = size, torch.arange(size)
+    return model.table.sum()
+factor = lambda model, progress: table(model, 2 + progress.epoch)
+score = lambda model: table(model, 7)""",
+    "log": """
+import logging
+history, logger, calls = [], logging.getLogger('log'), itertools.count()
+def factor(model, progress):
+    history.append(next(calls))
+    logger.info('step')
+    return 1""",
+    "extra state": """
+Network.get_extra_state = lambda self: {'gain': self.gain}
+Network.set_extra_state = lambda self, state: vars(self).update(state)
+def after_step(model, progress):
+    model.gain *= 0.9
+factor = lambda model, progress: model.gain
+score = lambda model: model.gain""",
+    "saved values under other names": """
+plain_optimizer = optimizer
+def optimizer(model, steps):
+    global cosine, groups, weight
+    adamw, cosine = plain_optimizer(model, steps)
+    groups, weight = adamw.param_groups, model.rare.detach()
+    return adamw, cosine
+def after_step(model, progress):
+    model.rare.mul_(0.9)
+score = lambda model: cosine.last_epoch + groups[0]['lr'] + weight.sum()""",
+}
+
+SCHEDULE_FREE = """
+class ScheduleFree(torch.optim.SGD):
+    train = eval = lambda self: None
+optimizer = lambda model, steps: ScheduleFree(model.parameters())"""
+
+
+class Worker:
+    """Runs the steps without their updates, and the check of a checkpoint after each epoch."""
+
+    def __init__(self, project, code, edition):
+        project.tiny(SCRIPT, code).set(python={"edition": edition})
+        self.replica = interface.import_script(json.dumps(project.spec), False, False, None, 4)
+        self.replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
+        self.checks = interface.create_checks(self.replica)
+        self.checks.check_start(self.batch(), self.batch(), self.batch())
+        self.steps = 0
+
+    def batch(self, is_training=True):
+        return self.replica.request_batch(is_training, 0, [0, 1, 2, 3])
+
+    def train(self, epochs):
+        for _ in range(epochs * STEPS_PER_EPOCH):
+            self.checks.probe(self.batch(), self.steps, 0)
+            self.replica.apply(self.steps, None, 1.0)
+            self.steps += 1
+            if self.steps % STEPS_PER_EPOCH == 0 and self.checks.has_new_drift():
+                self.checks.check_drift(self.batch(), self.steps - 1, (self.batch(False), 4))
+        return self
+
+    def error(self):
+        with pytest.raises(ScriptError) as failure:
+            self.train(3)
+        return str(failure.value)
+
+    def warnings(self):
+        return "\n".join(self.checks.new_warnings())
+
+
+@pytest.mark.parametrize("name", READ_BY_EVALUATE)
+def test_evaluation_that_reads_what_steps_set_is_refused(project, name):
+    error = Worker(project, READ_BY_EVALUATE[name], edition=2).error()
+    assert_contains(error, "The affected metrics are score", name, "in evaluate() too")
+
+
+def test_evaluation_that_reads_what_steps_set_gets_one_warning_in_edition_1(project):
+    warnings = Worker(project, READ_BY_EVALUATE["model.gain"], edition=1).train(3).warnings()
+    assert warnings.count("The affected metrics are score") == 1
+
+
+def test_evaluation_that_fails_without_an_attribute_from_steps_is_refused(project):
+    code = """
+def after_step(model, progress):
+    model.threshold = 0.5
+score = lambda model: model.threshold"""
+    error = Worker(project, code, edition=2).error()
+    assert_contains(error, "evaluate() would fail on a new worker", "model.threshold")
+
+
+@pytest.mark.parametrize("name", READ_BY_LOSS)
+def test_loss_that_reads_an_unsaved_value_in_the_third_epoch_is_refused(project, name):
+    worker = Worker(project, READ_BY_LOSS[name], edition=2).train(2)
+    assert_contains(worker.error(), "the gradients of loss() differ", "after step 15", name)
+
+
+@pytest.mark.parametrize("name", ["model.gain", "train.gains"])
+def test_loss_that_reads_an_unsaved_value_gets_a_warning_in_edition_1(project, name):
+    warnings = Worker(project, READ_BY_LOSS[name], edition=1).train(3).warnings()
+    assert_contains(warnings, f"{name} changed, but is not saved")
+
+
+@pytest.mark.parametrize("case", HARMLESS)
+def test_values_that_results_do_not_depend_on_may_change(project, case):
+    Worker(project, HARMLESS[case], edition=2).train(3)
+
+
+def test_check_leaves_the_values_as_training_has_set_them(project):
+    code = """
+history, total = [], torch.zeros(())
+def after_step(model, progress):
+    history.append(progress.step)
+    total.add_(1)
+    model.latest = progress.step"""
+    replica = Worker(project, code, edition=2).train(2).replica
+    script = replica.script.module
+    assert (script.history, script.total, replica.model.latest) == (list(range(10)), 10, 9)
+
+
+@pytest.mark.parametrize("has_ranks", [False, True])
+def test_schedule_free_optimizer_is_refused_or_gets_a_warning(project, has_ranks):
+    project.tiny(SCHEDULE_FREE).set(python={"ranks": has_ranks})
+    phrases = ["does not call ScheduleFree.eval()", "define setup() and step()"]
+    assert_contains(project.warnings(), *phrases)
+    assert_contains(project.set(python={"edition": 2}).error(), *phrases)
+
+
+def test_trial_refuses_an_evaluation_that_reads_what_steps_set(project):
+    project.tiny(SCRIPT, READ_BY_EVALUATE["model.gain"]).set(python={"edition": 2})
+    assert_contains(project.error(), "The affected metrics are score", "model.gain")
