@@ -18,6 +18,7 @@ from convoy_worker.loss.buffers import FRACTION_BITS, Buffers, find_buffer
 from convoy_worker.process.errors import Code, list_names
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Snapshot
+from convoy_worker.state.quantizers import is_quantizer_statistic
 from convoy_worker.tensors.packing import digest
 
 STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
@@ -109,7 +110,11 @@ def has_inexact_mean(start: torch.Tensor, own: torch.Tensor) -> bool:
 
 
 def is_statistic(module: nn.Module, key: str) -> bool:
-    """Whether the buffer holds normalization statistics, which are safe to average."""
+    """Whether the buffer holds statistics of a normalization or a quantizer, which are safe to
+    average.
+    """
+    if is_quantizer_statistic(key, module._buffers):
+        return True
     return key in STATISTICS or any(
         kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d"))
         for kind in type(module).__mro__

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.state.quantizers import is_quantizer_statistic, size_weight_quantizers
 
 # The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
 # value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
@@ -35,6 +36,17 @@ def views_like(vector: Tensor, buffers: list[Tensor]) -> list[Tensor]:
     """Splits `vector` into views with the shapes of `buffers`."""
     parts = vector.split([buffer.numel() for buffer in buffers])
     return [part.view(buffer.shape) for part, buffer in zip(parts, buffers, strict=True)]
+
+
+def changed_buffer_error(name: str, module: nn.Module, key: str) -> ScriptError:
+    hint = "keep both fixed, or use a plain attribute for a cache"
+    if is_quantizer_statistic(key, module._buffers):
+        hint = "set python.ranks = true, which lets quantizers resize their buffers"
+    return ScriptError(
+        f"the buffer model.{name} changed its shape or type",
+        hint=hint,
+        code=Code.UNSUPPORTED_FEATURE,
+    )
 
 
 class BufferGroup:
@@ -67,11 +79,7 @@ class BufferGroup:
         for (name, (module, key)), view in zip(self.slots.items(), self.start_views, strict=True):
             buffer = find_buffer(module, key)
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
-                raise ScriptError(
-                    f"the buffer model.{name} changed its shape or type",
-                    hint="keep both fixed, or use a plain attribute for a cache",
-                    code=Code.UNSUPPORTED_FEATURE,
-                )
+                raise changed_buffer_error(name, module, key)
             buffers.append(buffer)
         return buffers
 
@@ -112,7 +120,10 @@ class BufferGroup:
         """Gives the model's buffers the values in `start`."""
         # Put the original tensor objects back first. A tensor that `forward` assigned may be in use
         # elsewhere, and must not be overwritten.
-        for (module, key), original in zip(self.slots.values(), self.originals, strict=True):
+        buffers = zip(self.slots.items(), self.originals, self.start_views, strict=True)
+        for (name, (module, key)), original, view in buffers:
+            if original.shape != view.shape:
+                raise changed_buffer_error(name, module, key)
             # A buffer that was updated in place from a value with a gradient would keep that pass's
             # autograd graph alive, so detach it.
             module._buffers[key] = original.detach() if original.grad_fn else original
@@ -133,6 +144,7 @@ class Buffers:
     """A model's buffers, grouped by dtype. Empty and complex ones are left out."""
 
     def __init__(self, model: nn.Module, device: torch.device) -> None:
+        size_weight_quantizers(model)
         slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
         for path, module in model.named_modules():
             for key, buffer in module._buffers.items():

@@ -26,12 +26,16 @@ def load_with_own_schedules(
         for path, scheduler in state.schedulers.items()
         if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)
     }
-    scheduled = {id(scheduler.optimizer) for scheduler in replayed.values()}
+    # Compare the groups, which a wrapper shares with its inner optimizer. A scheduler may control
+    # either of the two.
+    scheduled = {
+        id(group) for scheduler in replayed.values() for group in scheduler.optimizer.param_groups
+    }
     optimizer_states = {}
     for path, optimizer in state.optimizers.items():
         # If the optimizer's settings are unchanged and no scheduler controls it, keep the parent's
         # parameter groups, because a step may have changed the learning rate by hand.
-        if has_same_optimizers and id(optimizer) not in scheduled:
+        if has_same_optimizers and scheduled.isdisjoint(map(id, optimizer.param_groups)):
             optimizer_states[path] = stored[path]
         else:
             optimizer_states[path] = with_own_settings(optimizer, stored[path])

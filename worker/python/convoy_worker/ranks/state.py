@@ -20,13 +20,15 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
 from convoy_worker.ranks.libraries.state import LibraryState
-from convoy_worker.ranks.state_parts import StateParts, is_optimizer, is_scheduler, join
+from convoy_worker.ranks.state_parts import StateParts, is_scheduler, join
 from convoy_worker.ranks.state_values import StateValues, is_data
-from convoy_worker.script.attributes import differences
+from convoy_worker.ranks.structure import Structure, require_same_structure, structure_of
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
 from convoy_worker.state.optimization import load_optimizer, parameters_of
+from convoy_worker.state.optimizer_wrappers import is_optimizer
+from convoy_worker.state.quantizers import size_weight_quantizers
 from convoy_worker.tensors.packing import Tensors, is_expanded, storage_address
 
 
@@ -80,13 +82,12 @@ class RankState:
         self.modules = {
             "" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()
         }
+        for module in modules.values():
+            size_weight_quantizers(module)
         # The `training` and `requires_grad` flags within each module.
         self.flags = {path: Flags(module) for path, module in modules.items()}
         # `Snapshot` stores this list, and checks that a loaded state has the same one.
         self.order = self.list_optimized_parameters()
-        # Remember the `param_groups` lists. Optimizer wrappers share them with their inner
-        # optimizers, and `load_state_dict` would break that by replacing them.
-        self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
         # Saves and restores the entries without a `state_dict`, such as counters and tensors.
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
@@ -95,11 +96,11 @@ class RankState:
         self.constant_paths = set(RankEncoder(self.describe().private).objects)
         self.initial_structure = self.structure()
         # The buffers that must stay finite. Others, such as attention masks, contain infinities
-        # from the start.
+        # from the start, and an empty one may get them when a quantizer resizes it.
         self.finite_buffers = {
             name
             for name, buffer in self.named_buffers()
-            if buffer.is_floating_point() and buffer.isfinite().all()
+            if buffer.is_floating_point() and buffer.numel() and buffer.isfinite().all()
         }
 
     def refuse_views_of_modules(self) -> None:
@@ -190,7 +191,7 @@ class RankState:
 
     def capture(self, with_shared: bool = True) -> Captured:
         """Returns the state without copying its tensors."""
-        self.require_same_structure()
+        require_same_structure(self.initial_structure, self.structure())
         weights, buffers, private = self.describe()
         check_dtypes(weights | buffers)
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
@@ -210,33 +211,8 @@ class RankState:
             )
         return Captured(weights, shared, buffers | encoder.tensors)
 
-    def structure(self) -> dict[str, Any]:
-        """The sizes and types that must match between a rank that saves and one that loads."""
-        groups = {
-            path: [len(group["params"]) for group in optimizer.param_groups]
-            for path, optimizer in self.optimizers.items()
-        }
-        tensors = {
-            name: (tensor.shape, tensor.dtype)
-            for name, tensor in (*self.named_parameters(), *self.named_buffers())
-        }
-        return groups | tensors
-
-    def require_same_structure(self) -> None:
-        changed = differences(self.initial_structure, self.structure())
-        if changed:
-            raise ScriptError(
-                f"a step changes the size or type of {list_names(changed)}, so a new worker could "
-                "not load the state",
-                hint=[
-                    (
-                        "create all weights, buffers and parameter groups up front, at their final "
-                        "size"
-                    ),
-                    "to start training some of them later, toggle requires_grad",
-                ],
-                code=Code.UNSUPPORTED_FEATURE,
-            )
+    def structure(self) -> Structure:
+        return structure_of(self.optimizers, (*self.named_parameters(), *self.named_buffers()))
 
     def describe_shared(self) -> dict[str, Any]:
         schedulers = {
@@ -361,17 +337,8 @@ class RankState:
         decoder.load_object_states()
 
     def load_optimizers(self, states: dict[str, Any]) -> None:
-        loaded = {}
         for path, optimizer in self.optimizers.items():
             load_optimizer(optimizer, states[path])
-            # Copy the groups, since they may be the very dicts that are cleared below.
-            loaded[path] = [dict(group) for group in optimizer.param_groups]
-        # Move the loaded settings into the original `param_groups` lists; see `self.groups`.
-        for path, optimizer in self.optimizers.items():
-            optimizer.param_groups = self.groups[path]
-            for group, values in zip(optimizer.param_groups, loaded[path], strict=True):
-                group.clear()
-                group.update(values)
 
 
 def outermost(modules: dict[str, nn.Module]) -> dict[str, nn.Module]:

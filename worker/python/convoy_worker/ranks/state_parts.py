@@ -21,6 +21,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import short_name
 from convoy_worker.ranks.libraries.state import is_prepared_scheduler
 from convoy_worker.script.attributes import MAX_ENTRIES, MODULE_INTERNALS
+from convoy_worker.state.optimizer_wrappers import is_optimizer
 
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 TRAINING_TYPES = (torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler)
@@ -187,10 +188,6 @@ def holds_weights(value: Any) -> bool:
     if isinstance(value, nn.Module):
         return bool(value.state_dict())
     return isinstance(value, Tensor)
-
-
-def is_optimizer(value: Any) -> bool:
-    return hasattr(value, "param_groups") and not isinstance(value, nn.Module)
 
 
 def is_scheduler(value: Any) -> bool:

@@ -10,7 +10,9 @@ from typing import Any
 from torch import Tensor, nn
 
 from convoy_worker.process.errors import Code, ScriptError, StateMismatch, list_names
+from convoy_worker.state.derived_entries import load_state_dict
 from convoy_worker.state.encoding import JSON_NAME
+from convoy_worker.state.quantizers import is_quantizer_statistic
 from convoy_worker.tensors.packing import DTYPE_NAMES, Tensors, to_text
 
 # The format without ranks, which `loss.state` writes. Increment a version when its content changes;
@@ -35,7 +37,9 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
         if name.endswith("_extra_state"):
             # `load_state_dict` passes extra state to the module without copying it.
             entries[name] = entries[name].to(value.device, copy=True)
-    model.load_state_dict(entries)
+        elif entries[name].shape != value.shape and is_quantizer_statistic(name, entries):
+            model.state_dict(keep_vars=True)[name].resize_(entries[name].shape)
+    load_state_dict(model, entries, prefix)
 
 
 def check_version(tensors: Tensors, version: int) -> None:
@@ -74,15 +78,34 @@ def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> No
         raise StateMismatch(
             "state_dict keys differ between the saved state and the script's model "
             f"({list_names(names)})",
-            hint=f"create all parameters and buffers in {function}",
+            hint=cures_for_new_tensors(names) or f"create all parameters and buffers in {function}",
         )
     for name, tensor in own.items():
-        if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
+        if tensor.shape != stored[name].shape and not may_change_shape(name, own):
             raise StateMismatch(
                 f"{name} has the shape {list(stored[name].shape)} in the saved state, but "
                 f"{list(tensor.shape)} in the script's model",
                 hint="use the code and the parameters with which the state was saved",
             )
+
+
+def may_change_shape(name: str, tensors: Tensors) -> bool:
+    return name.endswith("_extra_state") or is_quantizer_statistic(name, tensors)
+
+
+def cures_for_new_tensors(names: list[str]) -> list[str]:
+    """The hints for tensors that training has added, if their names show which function did."""
+    # Pruning replaces `weight` by `weight_orig` and `weight_mask`.
+    if any(name.removesuffix("_orig") + "_mask" in names for name in names):
+        return [
+            (
+                "to start pruning during training, call torch.nn.utils.prune.identity() on each such "
+                "weight where you build the model, and call prune.remove() only after training"
+            )
+        ]
+    if any("parametrizations" in name.split(".") for name in names):
+        return ["register each parametrization where you build the model, and never remove it"]
+    return []
 
 
 def check_order(own: list[str], stored: list[str]) -> None:

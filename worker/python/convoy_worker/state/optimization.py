@@ -4,15 +4,22 @@
 A *fork* is a new job that starts from another job's checkpoint, possibly with different settings.
 """
 
+import contextlib
 import inspect
 import warnings
 from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.optim import Optimizer
 
 from convoy_worker.process.errors import Code, ScriptError, return_cures
 from convoy_worker.script.script import Script
+from convoy_worker.state.optimizer_wrappers import (
+    put_back_groups,
+    with_groups_of,
+    with_inner_optimizers,
+)
 from convoy_worker.state.schedules import parse_schedule
 from convoy_worker.tensors.packing import storage_address
 
@@ -34,7 +41,7 @@ class Optimization:
                 f"{type(self.optimizer).__name__}",
                 hint=return_cures(result),
             )
-        closure = inspect.signature(type(self.optimizer).step).parameters.get("closure")
+        closure = inspect.signature(self.optimizer.step).parameters.get("closure")
         if closure and closure.default is closure.empty:
             raise ScriptError(
                 f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss "
@@ -97,15 +104,16 @@ class Optimization:
         self.optimizer.step()
         # torch's own optimizers never keep a gradient, so they are spared the search.
         if not type(self.optimizer).__module__.startswith("torch."):
-            self.copy_gradients_in_state()
+            for optimizer in with_inner_optimizers(self.optimizer):
+                self.copy_gradients_in_state(optimizer)
 
-    def copy_gradients_in_state(self) -> None:
+    def copy_gradients_in_state(self, optimizer: Any) -> None:
         """An optimizer may keep a gradient for its next update, because a backward pass normally
         creates a new tensor. Convoy reuses the memory instead, so give the optimizer a copy.
         """
         gradients = [weight.grad for weight in self.trained.values() if weight.grad is not None]
         addresses = set(map(storage_address, gradients)) - {None}
-        for state in getattr(self.optimizer, "state", {}).values():
+        for state in getattr(optimizer, "state", {}).values():
             if not isinstance(state, dict):
                 continue
             for key, value in state.items():
@@ -162,23 +170,32 @@ class Optimization:
 
 
 def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
-    optimizer.load_state_dict(state)
-    if type(optimizer).load_state_dict is torch.optim.Optimizer.load_state_dict:
-        # PyTorch's `load_state_dict` casts each tensor to its parameter's dtype and device, which
-        # can change its value, so put the stored tensors back.
-        for index, parameter in enumerate(parameters_of(optimizer)):
-            if index in state["state"]:
-                optimizer.state[parameter] = state["state"][index]
+    members = with_inner_optimizers(optimizer)
+    original_groups = [member.param_groups for member in members]
+    # The state that each member receives, since a wrapper may store it in any layout.
+    received: list[tuple[Optimizer, dict[str, Any]]] = []
+
+    def record(member: Optimizer, member_state: dict[str, Any]) -> None:
+        received.append((member, member_state))
+
+    with contextlib.ExitStack() as hooks:
+        for member in members:
+            if getattr(type(member), "load_state_dict", None) is Optimizer.load_state_dict:
+                hooks.enter_context(member.register_load_state_dict_pre_hook(record))
+        optimizer.load_state_dict(state)
+    # PyTorch's `load_state_dict` casts each tensor to its parameter's dtype and device, which can
+    # change its value, so put the stored tensors back.
+    for member, member_state in received:
+        for index, parameter in enumerate(parameters_of(member)):
+            if index in member_state["state"]:
+                member.state[parameter] = member_state["state"][index]
+    for member, groups in zip(members, original_groups, strict=True):
+        put_back_groups(member, groups)
 
 
-def with_own_settings(optimizer: Any, stored: dict[str, Any]) -> dict[str, Any]:
+def with_own_settings(optimizer: Any, stored: Any) -> Any:
     """For a fork: the parent's `stored` state, with the hyperparameters of the new `optimizer`."""
-    groups = optimizer.state_dict()["param_groups"]
-    if len(groups) == len(stored["param_groups"]):
-        # Keep the entries that training adds to a group, such as the step count of timm's Lamb.
-        pairs = zip(stored["param_groups"], groups, strict=True)
-        groups = [stored_group | own_group for stored_group, own_group in pairs]
-    return {**stored, "param_groups": groups}
+    return with_groups_of(optimizer.state_dict(), stored)
 
 
 def parameters_of(optimizer: Any) -> list[torch.Tensor]:
