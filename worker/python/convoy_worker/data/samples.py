@@ -53,7 +53,7 @@ def sample_results(losses: Tensor) -> SampleResults:
     has saved the labels and log-probabilities.
     """
     nodes: list[Any] = [losses.grad_fn]
-    labels = predictions = torch.empty(0, dtype=torch.long)
+    labels = predictions = torch.empty(0, dtype=torch.long, device="cpu")
     # Search breadth-first. If the NLL loss is found, it is `nodes[0]`.
     while nodes and len(nodes) < MAX_SEARCHED_NODES and type(nodes[0]).__name__ != NLL_LOSS_NODE:
         node = nodes.pop(0)

@@ -5,9 +5,12 @@ The threads are reused for later steps, because OpenMP and oneDNN keep per-threa
 """
 
 import _thread
+import functools
 import queue
 from collections.abc import Callable
 from typing import Any
+
+from convoy_worker.distributed.thread_settings import ThreadSettings
 
 
 class RankThread:
@@ -24,9 +27,9 @@ class RankThread:
         _thread.start_new_thread(self.serve, ())
 
     def start(self, work: Callable[[], Any]) -> None:
-        """Runs `work` until it pauses or ends."""
+        """Runs `work` with the calling thread's settings, until it pauses or ends."""
         self.is_working = True
-        self.orders.put(work)
+        self.orders.put(functools.partial(ThreadSettings().run, work))
         self.pauses.get()
 
     def resume(self) -> None:

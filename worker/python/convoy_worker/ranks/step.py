@@ -70,7 +70,7 @@ def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
         return torch.tensor(float(loss or 0), device="cpu"), None
     if isinstance(loss, Tensor) and loss.shape == (samples,):
         # The labels and predictions are unknown.
-        unknown = torch.empty(0, dtype=torch.long)
+        unknown = torch.empty(0, dtype=torch.long, device="cpu")
         return loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown)
     if isinstance(loss, Tensor) and loss.numel() == 1:
         return loss.detach().float().reshape(()), None

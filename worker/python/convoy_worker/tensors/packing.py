@@ -59,7 +59,7 @@ def from_bytes(data: bytearray, dtype: str, shape: list[int]) -> Tensor:
     """Returns a tensor that shares memory with `data`. `dtype` is a key of `DTYPES`."""
     if not data:
         # `frombuffer` rejects an empty buffer.
-        return torch.empty(shape, dtype=DTYPES[dtype])
+        return torch.empty(shape, dtype=DTYPES[dtype], device="cpu")
     return torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape)
 
 
