@@ -218,6 +218,18 @@ CUDA_KERNELS = Patch(
         "aten.nll_loss2d_forward",
     ),
 )
+SHARDED_OPTIMIZER = Patch(
+    versions.TORCH,
+    "Returns the ordinary optimizer, since a lost worker would take its part of the state along.",
+    ("torch.distributed.optim.zero_redundancy_optimizer",),
+    ("ZeroRedundancyOptimizer.__new__",),
+)
+CUDA_GRAPHS = Patch(
+    versions.TORCH,
+    "With several ranks on GPUs, turns off CUDA graphs, which the ranks' threads can't share.",
+    ("torch",),
+    ("_TorchCompileInductorWrapper.__init__",),
+)
 ROI_ALIGN = Patch(
     versions.TORCHVISION,
     "The deterministic version needs hundreds of GB for Mask R-CNN's mask targets.",
