@@ -8,7 +8,8 @@ import torch
 from convoy_worker.ranks.fork import load_with_own_schedules
 from convoy_worker.state.optimization import load_optimizer, with_own_settings
 from convoy_worker.tensors.packing import unpack
-from support.groups import Group
+from support.groups import Group, ScriptFailed
+from support.projects import assert_contains
 
 WRAPPERS = """
 class Delegating:
@@ -35,6 +36,16 @@ def setup(device):
     return state | {{'sgd': {kind}(state['sgd'])}}
 def factor(state, batch, progress):
     state['sgd'].param_groups[0]['lr'] *= 0.5
+    return 1"""
+SHARDED_SETUP = """
+def setup(device):
+    from torch.distributed.optim import ZeroRedundancyOptimizer as Zero
+    model = DistributedDataParallel(nn.Sequential(nn.Linear(8, 4)))
+    sgd = {kind}(model.parameters(), torch.optim.SGD, lr=0.2, momentum=0.5, {option})
+    decay = torch.optim.lr_scheduler.ExponentialLR(sgd, 0.99)
+    return dict(model=model, sgd=sgd, decay=decay, seen=0)
+def factor(state, batch, progress):
+    state['sgd'].consolidate_state_dict(to=0)
     return 1"""
 
 
@@ -106,3 +117,32 @@ def test_fork_replays_the_schedule_of_an_inner_optimizer_from_its_start():
     )
     load_with_own_schedules(state, stored, has_same_optimizers=True, warn=None)
     assert fork.param_groups[0]["lr"] == 0.5
+
+
+def test_sharded_optimizer_runs_as_the_ordinary_one_with_a_warning(project):
+    plain = Group(project.linear()).train(3)
+    code = SHARDED_SETUP.format(kind="Zero", option="parameters_as_bucket_view=True")
+    sharded = Group(project.linear(code)).train(1)
+    sharded.add_worker()
+    assert sharded.train(2).digest() == plain.digest()
+    assert_contains(sharded.warnings(), "train.py:", "runs as a plain SGD, so it saves no memory")
+
+
+def test_sharded_optimizer_runs_without_ranks(project):
+    code = """
+from torch.distributed.optim import ZeroRedundancyOptimizer
+def optimizer(model, steps):
+    return ZeroRedundancyOptimizer(model.parameters(), optimizer_class=torch.optim.Adam)"""
+    assert_contains(project.tiny(code).warnings(), "runs as a plain Adam")
+
+
+@pytest.mark.parametrize(
+    ("kind", "option", "phrase"),
+    [
+        ("Zero", "overlap_with_ddp=True", "remove that option"),
+        ("type('Own', (Zero,), {})", "", "Own is a subclass"),
+    ],
+)
+def test_sharded_optimizer_that_has_no_ordinary_equal_is_refused(project, kind, option, phrase):
+    with pytest.raises(ScriptFailed, match=phrase):
+        Group(project.linear(SHARDED_SETUP.format(kind=kind, option=option)))

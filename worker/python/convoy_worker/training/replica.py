@@ -38,6 +38,7 @@ from convoy_worker.script.script import Adapt, Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.sources import Sources
 from convoy_worker.script.stated_batch import stated_batch
+from convoy_worker.state.sharded_optimizer import replace_sharded_optimizer
 from convoy_worker.tensors.compilation import never_run_uncompiled, prefer_native_roi_align
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
@@ -94,6 +95,7 @@ class Replica(ABC):
         path = Path(self.python["script"]).absolute()
         self.warning_log = WarningLog()
         self.join_world(path)
+        replace_sharded_optimizer(path, self.warning_log.warn)
         self.seeder.seed("import")
         # Fingerprints all code that is imported from here until `complete`, in `build`.
         self.sources = Sources(self.warning_log.warn)
