@@ -5,6 +5,7 @@ import contextvars
 import pytest
 import torch
 from convoy_worker.distributed.rank_threads import RankThread
+from convoy_worker.tensors.compilation import CUDA_GRAPHS, turn_off_cuda_graphs
 from support.groups import Group
 
 VARIABLE = contextvars.ContextVar("variable", default=0)
@@ -57,3 +58,29 @@ def factor(state, batch, progress):
     return 1"""
     expected = Group(project.linear()).train(2).digest()
     assert Group(project.linear(code), workers=2).train(2).digest() == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "asks_for_graphs"),
+    [
+        ({"mode": "reduce-overhead"}, True),
+        ({"mode": "max-autotune"}, True),
+        ({"options": {CUDA_GRAPHS: True}}, True),
+        ({}, False),
+    ],
+)
+def test_compiler_is_configured_without_cuda_graphs(monkeypatch, options, asks_for_graphs):
+    warnings = []
+    backends = []
+
+    def optimize(backend, **_options):
+        backends.append(backend)
+        return lambda function: function
+
+    monkeypatch.setattr(torch._dynamo, "optimize", optimize)
+    turn_off_cuda_graphs(lambda *warning: warnings.append(warning))
+    torch.compile(torch.sin, **options)
+    (backend,) = backends
+    assert backend.config[CUDA_GRAPHS] is False
+    assert backend.config.get("max_autotune", False) == (options.get("mode") == "max-autotune")
+    assert bool(warnings) == asks_for_graphs

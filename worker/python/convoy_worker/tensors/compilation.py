@@ -19,11 +19,15 @@ import torch
 from torch import Tensor
 
 from convoy_worker import patches
+from convoy_worker.process.errors import Code
+from convoy_worker.process.warning_log import Warn
 
 # Dynamo's limit on all graphs of one function.
 MAX_GRAPHS = 256
 # The option that makes hitting the limit an error. Its name depends on the PyTorch version.
 FAIL_AT_LIMIT = ("fail_on_recompile_limit_hit", "fail_on_cache_limit_hit")
+# Inductor's option, which the modes "reduce-overhead" and "max-autotune" set.
+CUDA_GRAPHS = "triton.cudagraphs"
 
 
 def never_run_uncompiled() -> None:
@@ -51,6 +55,33 @@ def without_compilation() -> contextlib.AbstractContextManager[Any]:
     if has_compiled() and hasattr(torch.compiler, "set_stance"):
         return torch.compiler.set_stance("force_eager")
     return contextlib.nullcontext()
+
+
+def turn_off_cuda_graphs(warn: Warn) -> None:
+    """For ranks that may share a worker. Inductor keeps its CUDA graphs for each thread, but the
+    ranks' threads share their compiled code, and one rank's replay would overwrite the outputs that
+    another still needs. Call before importing the script.
+    """
+
+    def without_cuda_graphs(_name: str, original: Callable[..., None]) -> Callable[..., None]:
+        def initialize(backend: Any, *arguments: Any, **options: Any) -> None:
+            from torch._inductor import config
+
+            original(backend, *arguments, **options)
+            if backend.config.get(CUDA_GRAPHS, config.triton.cudagraphs):
+                warn(
+                    Code.IGNORED_CODE,
+                    "torch.compile runs without CUDA graphs, because the ranks on one worker can't "
+                    "share them",
+                    'to silence this warning, use the mode "default" or '
+                    '"max-autotune-no-cudagraphs"',
+                )
+            # Always set it, since the script may turn on Inductor's global option later.
+            backend.config[CUDA_GRAPHS] = False
+
+        return initialize
+
+    patches.CUDA_GRAPHS.wrap(without_cuda_graphs)
 
 
 def prefer_native_roi_align() -> None:
