@@ -5,6 +5,7 @@ In "bitwise" mode, deterministic algorithms are on, but an operator that has non
 *strict mode* it raises an error, and only then does PyTorch make fused attention deterministic. A
 GPU worker therefore starts with strict training passes. `Checks.choose_attention` tries one batch,
 and calls `unfuse_attention` if the model fails in strict mode or has no fused attention.
+`deterministic_kernels` supplies the kernels that common models would otherwise lack.
 """
 
 import contextlib
@@ -20,6 +21,7 @@ from convoy_worker.process.errors import Code
 from convoy_worker.process.known_errors import NONDETERMINISTIC_OPERATOR
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.autograd_graph import graph_nodes, is_opaque
+from convoy_worker.tensors.deterministic_kernels import register_kernels
 
 
 class KernelSettings:
@@ -52,6 +54,7 @@ class KernelSettings:
             # cuBLAS is deterministic only with a fixed workspace.
             os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
             torch.backends.cuda.enable_cudnn_sdp(False)
+            register_kernels("CUDA")
 
     def warn_if_slow(self, warn: Warn) -> None:
         if self.on_gpu and self.precision == "f32":
