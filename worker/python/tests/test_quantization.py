@@ -27,12 +27,15 @@ class Packed(nn.Module):
         self.weight = nn.Parameter(torch.randint(16, (4, 8), dtype=torch.uint8), False)
         self.absmax = torch.rand(4, 1)
         self.offset = 8
+        self.support_avx512bf16_for_cpu = True
         self.adapter = nn.Linear(8, 4)
     def _save_to_state_dict(self, destination, prefix, keep_vars):
         super()._save_to_state_dict(destination, prefix, keep_vars)
         destination[prefix + 'weight.absmax'] = self.absmax.detach()
         destination[prefix + 'weight.offset'] = torch.tensor(self.offset)
     def forward(self, points):
+        if self.support_avx512bf16_for_cpu and not self.training:
+            self.absmax = self.absmax.bfloat16().float()
         weight = (self.weight.float() - self.offset) * self.absmax / 8
         return points @ weight.T + self.adapter(points)
 def network():

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.state.quantizers import is_quantizer_statistic, size_weight_quantizers
+from convoy_worker.state.quantizers import is_quantizer_statistic, prepare_quantized_modules
 
 # The fixed-point precision: the number of bits kept below a value's leading bit, or below 1 if the
 # value is smaller. The remaining 30 bits allow the value to grow a billionfold in one step.
@@ -144,7 +144,7 @@ class Buffers:
     """A model's buffers, grouped by dtype. Empty and complex ones are left out."""
 
     def __init__(self, model: nn.Module, device: torch.device) -> None:
-        size_weight_quantizers(model)
+        prepare_quantized_modules(model)
         slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
         for path, module in model.named_modules():
             for key, buffer in module._buffers.items():

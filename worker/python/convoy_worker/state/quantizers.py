@@ -1,7 +1,8 @@
-"""Supports the modules of PyTorch's quantization-aware training, which resize their buffers.
+"""Supports quantized modules, whose forward pass may change the layout of their own tensors.
 
-A per-channel *observer* records the range of each channel, and a *fake quantizer* holds each
-channel's scale and zero point. Both learn the number of channels only in their first forward pass.
+In PyTorch's quantization-aware training, a per-channel *observer* records the range of each
+channel, and a *fake quantizer* holds each channel's scale and zero point. Both learn the number of
+channels only in their first forward pass, and then resize their buffers.
 """
 
 import math
@@ -21,6 +22,8 @@ SIBLINGS = {
 }
 # The class of `get_default_qat_qconfig`. It is not imported, since its package is deprecated.
 FUSED_QUANTIZER = "FusedMovingAvgObsFakeQuantize"
+# An attribute of bitsandbytes' 4-bit layers, which is true on CPUs with AVX-512 BF16.
+REPACKS_WEIGHTS = "support_avx512bf16_for_cpu"
 
 
 def is_quantizer_statistic(name: str, names: Container[str]) -> bool:
@@ -29,6 +32,16 @@ def is_quantizer_statistic(name: str, names: Container[str]) -> bool:
     """
     path, dot, key = name.rpartition(".")
     return key in SIBLINGS and path + dot + SIBLINGS[key] in names
+
+
+def prepare_quantized_modules(model: nn.Module) -> None:
+    """Call this once, after the script has built the model."""
+    size_weight_quantizers(model)
+    for module in model.modules():
+        # An evaluation would repack the weights for a faster kernel. That quantizes their constants
+        # again, so only the workers that have evaluated would have the new values.
+        if vars(module).get(REPACKS_WEIGHTS):
+            vars(module)[REPACKS_WEIGHTS] = False
 
 
 @torch.no_grad()
