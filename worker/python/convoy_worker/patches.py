@@ -132,7 +132,8 @@ WORLD_SIZE = Patch(
 )
 RANK = Patch(
     versions.TORCH,
-    "With ranks, warns of a call during the import, and breaks compiled graphs.",
+    "With ranks, warns of a call during the import, and breaks compiled graphs. Without ranks, "
+    "warns of a call in the loss.",
     DISTRIBUTED,
     ("get_rank",),
 )

@@ -24,6 +24,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import Warn
 
 WORLD_SIZE = "get_world_size"
+RANK = "get_rank"
 MAX_WARNINGS = 10
 
 
@@ -48,6 +49,7 @@ class CollectiveCheck:
         if data_shards > 1 and torch.distributed.is_available():
             patches.COLLECTIVES.wrap(self.watched)
             patches.WORLD_SIZE.wrap(self.watched)
+            patches.RANK.wrap(self.watched)
 
     def watched(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         """Wraps `function`, so that each call is first passed to `note_call`."""
@@ -103,6 +105,10 @@ class CollectiveCheck:
                 caller += f" (through {package_of(callers[0])})"
         else:
             caller = package_of(callers[0])
+        if name == RANK:
+            if self.is_in_loss and own is callers[0]:
+                self.warn_of_rank(caller)
+            return
         warning = self.describe(name, caller)
         if warning not in self.warned:
             # Makes `convoy new` write this setting into the job spec that it generates.
@@ -110,6 +116,14 @@ class CollectiveCheck:
             self.warned.add(warning)
             hint = "if the result needs the whole batch, set python.ranks = true"
             self.warn(Code.CHANGED_TRAINING, warning, hint)
+
+    def warn_of_rank(self, caller: str) -> None:
+        """Does not ask `convoy new` for ranks, since most scripts only decide whether to log."""
+        self.warn(
+            Code.CHANGED_TRAINING,
+            f"{RANK}() in {caller} is 0 for all {self.data_shards} data shards",
+            "if results depend on it, as they do on a seed, set python.ranks = true",
+        )
 
     def describe(self, name: str, caller: str) -> str:
         effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"
