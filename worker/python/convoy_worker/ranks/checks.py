@@ -23,8 +23,8 @@ from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, 
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
 from convoy_worker.process.errors import Code, ConvoyError, ScriptError, list_names, noting
 from convoy_worker.process.known_errors import Note
+from convoy_worker.ranks.agreement import require_agreement
 from convoy_worker.ranks.cures import (
-    EQUAL_WEIGHTS_CURES,
     GLOBAL_CURE,
     SHARED_VALUE_CURE,
     STATE_CURE,
@@ -83,7 +83,7 @@ class RankChecks(Checks):
         self.as_built = self.attribute_snapshot()
 
     def attribute_snapshot(self) -> Snapshot:
-        """Also includes the modules and constants of rank 0, if this worker has built that rank."""
+        """Also includes the modules and unsaved entries of rank 0, if this worker has built it."""
         local = self.ranks.built.get(0)
         if not local:
             return self.attributes.snapshot()
@@ -91,19 +91,21 @@ class RankChecks(Checks):
             prefix.removesuffix(".") or "model": module
             for prefix, module in local.state.modules.items()
         }
+        unsaved = {f"state.{name}": value for name, value in local.unsaved.current().items()}
         attributes = Attributes(
-            modules | local.state.constants() | self.attributes.roots,
-            self.attributes.modules.values(),
+            modules | unsaved | self.attributes.roots, self.attributes.modules.values()
         )
         attributes.skipped_ids = local.state.saved_ids()
         # Leave out the attributes of a LightningModule that are saved with the state.
         list_saved = self.replica.script.saved_attributes
         saved = list_saved(local.state.root) if list_saved else set()
-        return {
+        snapshot = {
             path: value
             for path, value in attributes.snapshot().items()
             if model_attribute_of(path) not in saved
         }
+        # `Attributes` can't see all the changes that `UnsavedEntries` notices.
+        return snapshot | {f"state.{name}": "changed" for name in sorted(local.unsaved.changed)}
 
     def drift(self) -> Snapshot:
         # Ignore missing attributes (""), since a worker without rank 0 lacks those of that rank.
@@ -283,27 +285,7 @@ class RankChecks(Checks):
             replica.warning_log.add(error)
 
     def require_equal_weights(self, ranks: list[LocalRank]) -> None:
-        digests = [self.shared_digests(local) for local in ranks]
-        for local, other in zip(ranks[1:], digests[1:], strict=True):
-            names = differences(digests[0], other)
-            if names:
-                raise ScriptError(
-                    f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in "
-                    f"{list_names(names)}",
-                    hint=EQUAL_WEIGHTS_CURES,
-                    code=Code.RANKS_DISAGREE,
-                )
-
-    def shared_digests(self, local: LocalRank) -> Snapshot:
-        captured = local.state.capture()
-        weights = {
-            name.removeprefix(MODEL_PREFIX): self.replica.digest([tensor])
-            for name, tensor in captured.weights.items()
-        }
-        return {
-            **weights,
-            "the optimizers or schedulers": self.replica.digest(captured.shared.values()),
-        }
+        require_agreement([local.state for local in ranks], self.replica.digest)
 
     def compare_own_ranks(self) -> None:
         """Checks that this worker's ranks agree, since the snapshot stores only the first rank's

@@ -19,3 +19,26 @@ EQUAL_WEIGHTS_CURES = (
     ),
     "don't change weights only on rank 0, or with random numbers that differ between ranks",
 )
+SPLIT_OPTIMIZER_CURE = (
+    "an optimizer can't divide its state among the ranks: use its version for a single device, "
+    "such as torch.optim.Muon, which updates all parameters on each rank"
+)
+EQUAL_SETTINGS_CURE = (
+    "step each optimizer and scheduler on all ranks, and all_reduce() any value that its settings "
+    "depend on, such as a loss"
+)
+ITERATOR_CURES = (
+    (
+        "to read a second dataset, let sampler() return pairs of indexes, and dataset() the pair "
+        "of samples"
+    ),
+    "or choose the item from `progress`, as in items[progress.step % len(items)]",
+)
+UNSAVED_ENTRY_CURES = (
+    (
+        "keep the values that change in entries of their own, or in an object with state_dict() "
+        "and load_state_dict()"
+    ),
+    "if no step needs the earlier changes, create the object in each step",
+    "if it is only a log or a cache, keep it in a global variable",
+)

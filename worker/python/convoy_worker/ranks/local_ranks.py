@@ -28,6 +28,7 @@ from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
+from convoy_worker.ranks.unsaved_entries import UnsavedEntries
 from convoy_worker.script.attributes import Attributes, global_ids
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
@@ -49,6 +50,7 @@ class LocalRank:
     state: RankState
     # Seeds the global random generators, and also those in this rank's state.
     seeder: Seeder
+    unsaved: UnsavedEntries
     # The version of the snapshot that this rank's state equals; None once the state has changed.
     version: int | None = None
     # Whether the state is still exactly as `setup()` returned it.
@@ -190,7 +192,8 @@ class LocalRanks:
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)
         seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
-        self.built[index] = LocalRank(rank, state, seeder)
+        unsaved = UnsavedEntries(state, self.script, seeder.found)
+        self.built[index] = LocalRank(rank, state, seeder, unsaved)
         return self.built[index]
 
     def run_setup(self) -> Any:

@@ -12,6 +12,7 @@ import gc
 import io
 import itertools
 import numbers
+import operator
 import pickle
 import random
 import sys
@@ -143,8 +144,8 @@ class Fingerprint:
             return attributes
         if kind is itertools.count:
             self.positions.append(repr(iterator))
-        elif hasattr(kind, "__length_hint__"):
-            self.positions.append(iterator.__length_hint__())
+        else:
+            self.positions.append(operator.length_hint(iterator))
         # Wrappers such as `zip` and `cycle` show their inner iterators only to the collector.
         return gc.get_referents(iterator)
 
