@@ -54,9 +54,10 @@ def samplers(modes):
         )
 
 
-def has_replacement(name, dispatch_key):
-    lines = torch._C._dispatch_dump(f"aten::{name}").splitlines()
-    return any(line.startswith(f"{dispatch_key}:") and "convoy_worker" in line for line in lines)
+def registrations(dispatch_key):
+    """For each operator, the lines that say where its kernels were registered."""
+    dumps = [torch._C._dispatch_dump(f"aten::{name}").splitlines() for name in KERNELS]
+    return [[line for line in dump if line.startswith(dispatch_key)] for dump in dumps]
 
 
 @pytest.mark.parametrize(
@@ -198,6 +199,9 @@ EXAMPLES = [
 ]
 
 
+@pytest.mark.skipif(
+    torch.__version__ < "2.11", reason="the CPU lacks forward passes for half types"
+)
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])
 def test_half_types_are_rounded_once_and_autocast_changes_nothing(dtype):
     register_kernels("CPU")
@@ -279,13 +283,15 @@ def test_compiled_graphs_call_the_kernels_and_do_not_trace_them():
 def test_only_bitwise_jobs_on_gpus_get_the_kernels(device, reproducibility, replaced):
     training = SPEC["training"] | {"reproducibility": reproducibility}
     settings = KernelSettings(training, torch.device(device))
+    original = {key: registrations(key) for key in ("CPU", "CUDA")}
     with warnings.catch_warnings(record=True) as caught:
         settings.apply()
         settings.apply()
     assert not [warning for warning in caught if "kernel" in str(warning.message)]
     assert set(patches.CUDA_KERNELS.names) == {f"aten.{name}" for name in KERNELS}
-    for name in KERNELS:
-        assert [key for key in ("CPU", "CUDA") if has_replacement(name, key)] == replaced
+    for key, before in original.items():
+        for old, new in zip(before, registrations(key), strict=True):
+            assert (old != new) == (key in replaced)
 
 
 @pytest.mark.parametrize("detector", ["rt_detr", "deformable_detr", "mask2former"])
