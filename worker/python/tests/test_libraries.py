@@ -7,7 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.groups import Group, ScriptFailed, assert_kills_change_nothing
+import torch
+from convoy_worker.tensors.packing import unpack
+from support.groups import Group, ScriptFailed, Worker, assert_kills_change_nothing
 from support.projects import assert_contains, read_script
 
 SAVING = """
@@ -141,3 +143,30 @@ def evaluate(state, batch):
     assert labels.equal(batch[1])
     return {'label': labels.float().mean()}"""
     assert write(project, "accelerate", code).warnings() == ""
+
+
+def test_prepared_loader_in_the_state_is_refused_by_name(project, accelerate):
+    code = """
+plain_setup = setup
+def setup():
+    state = plain_setup()
+    state['loader'] = state['accelerator'].prepare(torch.utils.data.DataLoader(dataset()))
+    return state"""
+    with pytest.raises(ScriptFailed, match="the state entry loader is a prepared DataLoader"):
+        Group(write(project, "accelerate", code))
+
+
+def test_fork_gives_its_learning_rate_to_a_prepared_scheduler(project, accelerate, monkeypatch):
+    def load_as_fork(worker, packed):
+        worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
+
+    monkeypatch.setattr(Worker, "load", load_as_fork)
+    code = "def step(state, batch, progress):\n    state['decay'].step()\n"
+    code += "    Path('data/rate').write_text(str(state['decay'].get_last_lr()[0]))"
+    write(project, "accelerate", "from pathlib import Path", code)
+    parent = Group(project).train(2).workers[0].call("save")
+    fork = Group(project.set(python={"parameters": {"learning_rate": 0.5}}))
+    fork.workers[0].call("load", parent)
+    fork.train(1)
+    # A prepared scheduler advances once for each of the two ranks.
+    assert float(Path("data/rate").read_text()) == pytest.approx(0.5 * 0.98**6)

@@ -1,5 +1,5 @@
-"""Supports Lightning's `Fabric` in a script of the "step" form. Each rank sees itself as a node with
-one device, started by torchrun, whatever hardware the script asks for.
+"""Supports Lightning's `Fabric` in a script of the "step" form. Each rank sees itself as a node
+with one device, started by torchrun, whatever hardware the script asks for.
 """
 
 import functools

@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import Code, ScriptError
 
 
 class LibraryState:
@@ -16,6 +17,7 @@ class LibraryState:
 
     def __init__(self, rank: Rank, others: dict[str, Any]) -> None:
         """Call this after `setup()`. `others` are the state's objects with a `state_dict`."""
+        refuse_prepared_loaders(others)
         # The brackets keep these paths apart from those of the script's entries.
         self.parts = {
             f"<{type(part).__name__} {number}>": part
@@ -46,6 +48,20 @@ class LibraryState:
         for path, part in self.parts.items():
             part.write(copy.deepcopy(self.initial[path]) | stored.get(path, {}))
         self.schedules = {f"{path}.scheduler": stored[path] for path in self.prepared_paths}
+
+
+def refuse_prepared_loaders(others: dict[str, Any]) -> None:
+    """Accelerate's wrapper of a loader always has a `state_dict` method, which usually fails."""
+    module = sys.modules.get("accelerate.data_loader")
+    if module is None:
+        return
+    for path, value in others.items():
+        if isinstance(value, module.DataLoaderAdapter) and not value.use_stateful_dataloader:
+            raise ScriptError(
+                f"the state entry {path} is a prepared DataLoader, which can't be saved",
+                hint="remove it, and return its dataset from dataset(); step() gets the batches",
+                code=Code.UNSAVED_STATE,
+            )
 
 
 def is_prepared_scheduler(value: Any) -> bool:
