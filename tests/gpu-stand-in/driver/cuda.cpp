@@ -1,4 +1,5 @@
 // What Convoy and its tests call of CUDA's driver API.
+#include <algorithm>
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
@@ -7,6 +8,7 @@
 #include "memory.h"
 #include "report.h"
 #include "stream.h"
+#include "waits.h"
 
 using namespace stand_in;
 
@@ -47,6 +49,8 @@ constexpr unsigned MEMORY_TYPE_DEVICE = 2;
 struct Event {
   Stream* stream = nullptr;
   uint64_t mark = 0;
+  // How many of libtorch's calls precede it.
+  uint64_t calls = 0;
 };
 
 template <class T, class U>
@@ -65,6 +69,10 @@ Result error_text(int result, const char* ErrorText::*field, const char** text) 
 bool lacks_context() { return current_context() == NO_CONTEXT; }
 
 Stream* or_default(Stream* stream) { return stream != nullptr ? stream : default_stream(); }
+
+uint64_t preceding_calls(Stream* stream) {
+  return stream == nullptr ? queued_calls() : stream->awaited_calls.load();
+}
 
 Result copy_later(const char* name, const void* device, void* to, const void* from, size_t bytes,
                   Stream* stream) {
@@ -153,6 +161,11 @@ Result cuStreamWaitEvent(Stream* stream, Event* event, unsigned flags) {
   if (flags != 0 || event->stream == nullptr) return INVALID_VALUE;
   // A copy: recording the event again does not change what is waited for.
   or_default(stream)->enqueue([awaited = *event] { awaited.stream->wait_until(awaited.mark); });
+  if (stream == nullptr) {
+    release_collective_buffers(event->stream, event->mark);
+  } else {
+    stream->awaited_calls = std::max(preceding_calls(stream), event->calls);
+  }
   return SUCCESS;
 }
 
@@ -172,7 +185,8 @@ Result cuEventDestroy_v2(Event* event) {
 
 Result cuEventRecord(Event* event, Stream* stream) {
   if (lacks_context()) return INVALID_CONTEXT;
-  return answer(event, Event{or_default(stream), or_default(stream)->mark()});
+  const uint64_t mark = or_default(stream)->mark();
+  return answer(event, Event{or_default(stream), mark, preceding_calls(stream)});
 }
 
 Result cuEventQuery(Event* event) {
@@ -228,6 +242,7 @@ Result cuMemcpyHtoDAsync_v2(void* to, const void* from, size_t bytes, Stream* st
 }
 
 Result cuMemcpyDtoHAsync_v2(void* to, const void* from, size_t bytes, Stream* stream) {
+  count_wait("collective_download", preceding_calls(stream));
   return copy_later("download", from, to, on_host(from), bytes, stream);
 }
 

@@ -4,3 +4,4 @@
 #include "memory.cpp"
 #include "report.cpp"
 #include "stream.cpp"
+#include "waits.cpp"

@@ -26,10 +26,14 @@ inline char* on_host(const void* device) {
 void unregister_allocation(const void* address);
 bool is_allocated(const void* address, size_t bytes);
 size_t free_bytes(int ordinal);
+// The most that was allocated on a device since the previous call.
+size_t take_peak_bytes();
 
 // A buffer is in flight from the start of a collective to its end; nothing else may touch it.
 void begin_flight(const void* address, size_t bytes);
 void end_flight(const void* address);
-bool is_in_flight(const void* address, size_t bytes);
+// Call before a kernel uses memory, or it is freed. False if it is in a collective that neither the
+// host nor the default stream has waited for.
+[[nodiscard]] bool prepare_for_use(const void* address, size_t bytes);
 
 }  // namespace stand_in

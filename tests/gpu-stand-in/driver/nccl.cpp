@@ -9,6 +9,7 @@
 #include "group.h"
 #include "memory.h"
 #include "stream.h"
+#include "waits.h"
 
 using namespace stand_in;
 
@@ -119,6 +120,7 @@ Result begin(Communicator* comm, const Collective& collective, const void* from,
   ++comm->unfinished;
   comm->is_pending = true;
   stream->enqueue([=] { perform(comm, collective, buffer, fault); });
+  add_collective_buffer(buffer, bytes, stream);
   if (!setting("HOLD_DEFAULT_STREAM").empty()) {
     default_stream()->enqueue([stream, mark = stream->mark()] { stream->wait_until(mark); });
   }

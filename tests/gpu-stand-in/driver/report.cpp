@@ -6,6 +6,7 @@
 
 #include <cstring>
 
+#include "memory.h"
 #include "settings.h"
 
 namespace stand_in {
@@ -71,15 +72,21 @@ void trace_call(const std::string& name, size_t calls, size_t bytes_moved) {
 
 void trace_synchronisation(const std::string& cause) { trace("sync", cause, 1, 0); }
 
+void trace_wait(const std::string& cause) { trace("wait", cause, 1, 0); }
+
 void trace_collective(const std::string& name, size_t bytes) {
   trace("collective", name, 1, bytes);
 }
 
 void trace_background_upload() { trace("background", "upload", 1, 0); }
 
-void trace_clock_read() { trace("clock", "read", 1, 0); }
+void trace_clock_read() { trace("clock", "read", 1, take_peak_bytes()); }
 
 // For python/gpu_stand_in.py.
 extern "C" void stand_in_end_step() { trace_clock_read(); }
+
+extern "C" void stand_in_trace_collective(const char* name, size_t bytes) {
+  trace_collective(name, bytes);
+}
 
 }  // namespace stand_in

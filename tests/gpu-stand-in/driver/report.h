@@ -17,8 +17,10 @@ void record_host_accesses();
 
 void trace_call(const std::string& name, size_t calls, size_t bytes_moved);
 void trace_synchronisation(const std::string& cause);
+void trace_wait(const std::string& cause);
 void trace_collective(const std::string& name, size_t bytes);
 void trace_background_upload();
+// With the peak of memory since the previous one.
 void trace_clock_read();
 
 }  // namespace stand_in

@@ -1,6 +1,7 @@
 // Streams are threads that run their tasks in order.
 #pragma once
 
+#include <atomic>
 #include <condition_variable>
 #include <cstdint>
 #include <deque>
@@ -23,6 +24,9 @@ class Stream {
   bool has_reached(uint64_t mark);
   void wait_until(uint64_t mark);
 
+  // How many of libtorch's calls its next task is queued behind; see waits.h.
+  std::atomic<uint64_t> awaited_calls{0};
+
  private:
   void work();
 
@@ -33,7 +37,7 @@ class Stream {
   bool is_closed_ = false;
 };
 
-// libtorch's kernels run at once, so only host functions and faults ever wait on it.
+// libtorch's kernels run at once, unless it has to wait for a collective on their memory.
 Stream* default_stream();
 
 }  // namespace stand_in

@@ -1,5 +1,6 @@
 // A libtorch_cuda.so whose tensors are on CUDA devices and whose kernels are those of the CPU.
 // It is one translation unit, because reading libtorch's headers is most of its build.
+#include "data_parallel.h"
 #include "hooks.h"
 #include "registration.h"
 
@@ -11,6 +12,8 @@ const bool is_loaded = [] {
   record_host_accesses();
   register_hooks();
   register_kernels();
+  choose_unfused_attention();
+  register_timer();
   return true;
 }();
 

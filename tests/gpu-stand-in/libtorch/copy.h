@@ -30,6 +30,8 @@ inline Tensor& copy(Tensor& to, const Tensor& from, bool non_blocking) {
   const bool is_download = to.is_cpu();
   const std::string name = is_upload ? "upload" : is_download ? "download" : "copy_";
   trace_call(name, 1, traffic_bytes(from) + traffic_bytes(to));
+  // An upload in the background is no work that a wait for the default stream would cover.
+  if (!is_upload || current_stream != SIDE_STREAM) count_queued_call();
 
   const Tensor& host = is_upload ? from : to;
   const bool is_asynchronous =

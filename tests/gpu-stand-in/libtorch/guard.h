@@ -61,7 +61,8 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
   void record(void** event, const c10::Stream& on, c10::DeviceIndex, c10::EventFlag) const override {
     if (*event == nullptr) *event = new Event;
     const uint64_t uploads = on.id() == SIDE_STREAM ? side_uploads.mark() : 0;
-    *static_cast<Event*>(*event) = {timeline.synchronisations(), uploads, Clock::now()};
+    *static_cast<Event*>(*event) = {timeline.synchronisations(), uploads, queued_calls(),
+                                    Clock::now()};
   }
 
   void destroyEvent(void* event, c10::DeviceIndex) const noexcept override {
@@ -79,8 +80,11 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
   }
 
   void synchronizeStream(const c10::Stream&) const override { timeline.synchronise("stream"); }
-  void synchronizeEvent(void*) const override { timeline.synchronise("event"); }
   void synchronizeDevice(c10::DeviceIndex) const override { timeline.synchronise("device"); }
+
+  void synchronizeEvent(void* event) const override {
+    timeline.synchronise("event", event == nullptr ? 0 : static_cast<Event*>(event)->calls);
+  }
 
   double elapsedTime(void* from, void* to, c10::DeviceIndex) const override {
     TORCH_CHECK(from != nullptr && to != nullptr && queryEvent(from) && queryEvent(to),
@@ -99,7 +103,7 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
 
   struct Event {
     // Before it was recorded.
-    uint64_t synchronisations, uploads;
+    uint64_t synchronisations, uploads, calls;
     Clock::time_point time;
   };
 };

@@ -2,12 +2,14 @@
 // kernel on their twins, and traces the call.
 #pragma once
 
+#include <ATen/Context.h>
 #include <ATen/core/stack.h>
 #include <c10/core/DeviceGuard.h>
 
 #include <optional>
 
 #include "../driver/devices.h"
+#include "determinism.h"
 #include "operators.h"
 #include "random.h"
 #include "twins.h"
@@ -39,12 +41,16 @@ class Call {
         twins_(traits.name),
         synchronises_(traits.synchronises) {}
 
-  void run() {
+  // `on_host` computes the results from the twins.
+  void run(const c10::OperatorHandle& on_host) {
     TORCH_CHECK(!traits_.lacks_kernel,
                 "CUDA error: no kernel image is available for execution on the device");
     const c10::DeviceGuard guard(device_);
     TORCH_CHECK(!is_lost(visible_devices().at(guard.current_device().index())),
                 "CUDA error: unspecified launch failure");
+    if (at::globalContext().deterministicAlgorithms() && is_nondeterministic(op_, stack_)) {
+      at::globalContext().alertNotDeterministic(traits_.name + "_cuda");
+    }
     const BelowAutograd below;
     size_t position = first_;
     for (const auto& argument : op_.schema().arguments()) to_host(argument, stack_[position++]);
@@ -52,13 +58,16 @@ class Call {
     {
       std::optional<WithDeviceGenerator> generator;
       if (traits_.draws) generator.emplace();
-      op_.callBoxed(stack_);
+      on_host.callBoxed(stack_);
     }
     twins_.write_back();
     for (position = first_; position < stack_.size(); ++position) to_device(stack_[position]);
     // Only now, as `out=` may have resized them.
     for (const Tensor& tensor : written_) bytes_moved_ += traffic_bytes(tensor);
-    if (traits_.launches) trace_call(traits_.name, calls, bytes_moved_);
+    if (traits_.launches) {
+      count_queued_call();
+      trace_call(traits_.name, calls, bytes_moved_);
+    }
     if (synchronises_) timeline.synchronise(traits_.name);
   }
 
@@ -108,7 +117,9 @@ class Call {
     TORCH_CHECK(!traits_.refuses_integers || !c10::isIntegralType(tensor.scalar_type(), true), '"',
                 traits_.name, "_cuda\" not implemented for '", tensor.scalar_type(), "'");
     synchronises_ |= is_index && (tensor.is_cpu() || tensor.scalar_type() == at::kBool);
-    const bool is_read = !is_written || !(argument.is_out() || traits_.overwrites);
+    const bool is_overwritten = is_written && (argument.is_out() || traits_.overwrites);
+    const bool is_ignored = traits_.ignores_input && argument.name() == "input";
+    const bool is_read = !is_overwritten && !is_ignored;
     if (is_read && tensor.is_cuda()) bytes_moved_ += traffic_bytes(tensor);
     if (is_written) written_.push_back(tensor);
     return twins_.host(tensor);
@@ -174,17 +185,20 @@ class Call {
 
 class Kernel final : public c10::OperatorKernel {
  public:
+  explicit Kernel(const c10::OperatorHandle& on_host) : on_host_(on_host) {}
+
   void operator()(const c10::OperatorHandle& op, c10::DispatchKeySet, torch::jit::Stack* stack) {
     // Not at registration: a process calls few of the operators.
     std::call_once(once_, [&] { traits_.emplace(op); });
     if (traits_->is_view) {
       op.redispatchBoxed(c10::DispatchKeySet(c10::DispatchKey::CPU), stack);
     } else {
-      Call(op, *traits_, *stack).run();
+      Call(op, *traits_, *stack).run(on_host_);
     }
   }
 
  private:
+  const c10::OperatorHandle on_host_;
   std::once_flag once_;
   std::optional<OperatorTraits> traits_;
 };

@@ -80,6 +80,9 @@ struct OperatorTraits {
   const bool overwrites = is_among(name, {"fill_", "zero_", "_foreach_zero_", "_foreach_copy_",
                                           "bernoulli_", "normal_", "uniform_", "random_"});
 
+  // It takes only the type of its argument `input`.
+  const bool ignores_input = name == "batch_norm_gather_stats_with_counts";
+
   const bool is_foreach = starts_with(name, "_foreach_");
   const bool is_fused_update = starts_with(name, "_fused_");
 

@@ -3,16 +3,11 @@
 
 #include <ATen/ops/cat_ops.h>
 
-#include <optional>
 #include <tuple>
 
 #include "twins.h"
 
 namespace stand_in {
-
-using OptionalTensor = std::optional<Tensor>;
-
-inline bool is_given(const OptionalTensor& tensor) { return tensor && tensor->defined(); }
 
 inline Tensor with_bias(const Tensor& gates, const OptionalTensor& bias) {
   return is_given(bias) ? gates.add(*bias) : gates;

@@ -11,6 +11,7 @@
 
 #include "../driver/report.h"
 #include "../driver/stream.h"
+#include "../driver/waits.h"
 
 namespace stand_in {
 
@@ -26,8 +27,10 @@ class Timeline {
     deferred_.push_back(std::move(task));
   }
 
-  void synchronise(const std::string& cause) {
+  // The host waits for the first `calls` calls.
+  void synchronise(const std::string& cause, uint64_t calls = queued_calls()) {
     trace_synchronisation(cause);
+    count_wait(cause, calls);
     waiting_thread_ = std::this_thread::get_id();
     default_stream()->wait_until(default_stream()->mark());
     // Held while tasks run, so that no other thread returns from here before they are done.

@@ -6,6 +6,7 @@
 #include <ATen/core/LegacyTypeDispatch.h>
 #include <ATen/core/Tensor.h>
 
+#include <optional>
 #include <vector>
 
 #include "allocators.h"
@@ -13,6 +14,9 @@
 namespace stand_in {
 
 using at::Tensor;
+using OptionalTensor = std::optional<Tensor>;
+
+inline bool is_given(const OptionalTensor& tensor) { return tensor && tensor->defined(); }
 
 // Autograd and autocast have seen the call already, and must not see its twin.
 struct BelowAutograd {
@@ -39,7 +43,7 @@ class Twins {
     for (const auto& pair : tensors_) {
       if (pair.device.is_same(tensor)) return pair.host;
     }
-    if (is_in_flight(tensor.const_data_ptr(), extent_bytes(tensor))) {
+    if (!prepare_for_use(tensor.const_data_ptr(), extent_bytes(tensor))) {
       fatal_fault(operator_name_ + " touches memory during a collective");
     }
     side_uploads.check_use(tensor.storage().data(), operator_name_);

@@ -74,6 +74,10 @@ def _total_memory() -> int:
     return size.value
 
 
+def count_collective(name: str, size_bytes: int) -> None:
+    _STAND_IN.stand_in_trace_collective(name.encode(), ctypes.c_size_t(size_bytes))
+
+
 def end_step() -> None:
     """Ends a step for `StandIn::steps`, which leaves out all before the first call."""
     _STAND_IN.stand_in_end_step()

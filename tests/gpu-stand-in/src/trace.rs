@@ -8,17 +8,22 @@ use std::collections::BTreeMap;
 pub struct GpuCounts {
     /// Operators and copies, excluding views and allocations. Each is one or more kernel launches.
     pub calls: u64,
-    /// How often the host waited for the compute stream. Waits for collectives are not traced.
+    /// How often libtorch made the host wait for the compute stream.
     pub synchronisations: u64,
+    /// How often the host waited for calls that no earlier wait had covered, in a synchronisation
+    /// or for a collective that was queued behind them. `driver/waits.h` says how that is known.
+    pub waits: u64,
     /// The sizes of the tensors that calls read, plus those that they wrote. An operand that is
     /// changed in place counts twice.
     pub bytes_moved: u64,
     /// Uploads on another stream, from memory that was not pinned by the training thread.
     pub background_uploads: u64,
-    /// All-reduces and broadcasts.
+    /// All-reduces, broadcasts and all-gathers.
     pub collectives: u64,
     /// The total size of the collectives' buffers.
     pub collective_bytes: u64,
+    /// The most memory that was allocated at once during a step.
+    pub peak_bytes: u64,
     /// The calls by name, without overloads. Copies are `upload`, `download` and `copy_`.
     pub by_operator: BTreeMap<String, u64>,
 }
@@ -46,11 +51,13 @@ impl GpuCounts {
             }
             "background" => self.background_uploads += count,
             "sync" => self.synchronisations += count,
+            "wait" => self.waits += count,
+            "clock" => self.peak_bytes = self.peak_bytes.max(bytes),
             "collective" => {
                 self.collectives += count;
                 self.collective_bytes += bytes;
             }
-            _ => assert!(is_clock_read(line), "{line:?} is of an unknown kind"),
+            _ => panic!("{line:?} is of an unknown kind"),
         }
     }
 }
@@ -59,11 +66,11 @@ impl GpuCounts {
 /// last.
 pub(crate) fn steps(trace: &str) -> Vec<GpuCounts> {
     let lines: Vec<&str> = trace.lines().collect();
-    let mut parts = lines.split(|line| is_clock_read(line));
-    parts.next();
-    parts.next_back();
-    parts
-        .filter(|part| !part.is_empty())
+    let is_step = |part: &&[&str]| matches!(part, [_, .., last] if is_clock_read(last));
+    lines
+        .split_inclusive(|line| is_clock_read(line))
+        .skip(1)
+        .filter(is_step)
         .map(|part| GpuCounts::from_lines(part.iter().copied()))
         .collect()
 }
@@ -80,14 +87,16 @@ mod tests {
     fn clock_reads_delimit_steps() {
         let trace = "call loading 1 9\nclock read 1 0\nclock read 1 0\n\
                      call add 1 12\ncall _foreach_mul_ 3 8\ncollective all_reduce 1 64\n\
-                     sync stream 1 0\nclock read 1 0\ncall evaluating 1 9\n";
+                     sync stream 1 0\nwait stream 1 0\nclock read 1 80\ncall evaluating 1 9\n";
         let expected = GpuCounts {
             calls: 4,
             synchronisations: 1,
+            waits: 1,
             bytes_moved: 20,
             background_uploads: 0,
             collectives: 1,
             collective_bytes: 64,
+            peak_bytes: 80,
             by_operator: [("add".to_owned(), 1), ("_foreach_mul_".to_owned(), 3)].into(),
         };
         assert_eq!(steps(trace), [expected]);
