@@ -113,7 +113,9 @@ impl Area {
                 "allocation built_in_tasks checks faults forks gallery health inference not_finite \
                  options pixels replay stages startup step submit training varying"
             }
-            Self::GpuScripts => "counts python pytorch sandbox script_steps",
+            Self::GpuScripts => {
+                "counts python pytorch rank_counts rank_steps sandbox script_operators script_steps"
+            }
         };
         modules.split_whitespace()
     }
