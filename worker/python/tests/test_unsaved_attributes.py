@@ -94,12 +94,29 @@ def factor(model, progress):
     history.append(next(calls))
     logger.info('step')
     return 1""",
+    "lazy mapping": """
+import collections
+class Lazy(collections.OrderedDict):
+    items = values = keys = __iter__ = None
+models = Lazy()""",
     "extra state": """
 Network.get_extra_state = lambda self: {'gain': self.gain}
 Network.set_extra_state = lambda self, state: vars(self).update(state)
 def after_step(model, progress):
     model.gain *= 0.9
 factor = lambda model, progress: model.gain
+score = lambda model: model.gain""",
+    "value that loading sets": """
+plain_model = model
+def model():
+    network = plain_model()
+    network.register_load_state_dict_post_hook(after_step)
+    return network
+def after_step(model, _):
+    model.gain = model.rare.sum().item()
+def optimizer(model, steps):
+    model.gain = 0
+    return torch.optim.SGD(model.parameters())
 score = lambda model: model.gain""",
     "saved values under other names": """
 plain_optimizer = optimizer

@@ -76,8 +76,9 @@ OTHERS = {
     "library's object": ("entry", "make, use = lambda _: queue.Queue(), lambda e: e.put(1)"),
     "partial": (
         "entry",
-        "make = lambda _: functools.partial(torch.add, torch.ones(2), 1)\n"
-        "use = lambda entry: entry.args[0].mul_(2)",
+        """
+make = lambda _: functools.partial(torch.add, torch.ones(2), 1)
+use = lambda entry: entry.args[0].mul_(2)""",
     ),
     "file": ("entry", "make = lambda _: open('train.py', 'rb')"),
     "replaced function": (

@@ -10,7 +10,7 @@ import contextlib
 import copy
 import sys
 import types
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator
 from typing import Any
 
@@ -61,7 +61,11 @@ class Holder:
         if is_searched(self.owner):
             return dict(items)
         # Of a library's object, take only the settings, which no thread or cache is tied to.
-        return {name: item for name, item in items if isinstance(item, PLAIN) and name[0] != "_"}
+        return {
+            name: item
+            for name, item in items
+            if issubclass(type(item), PLAIN) and not str(name).startswith("_")
+        }
 
     def write(self, entries: Entries) -> None:
         # Bypass `__setattr__`, which may forbid or redirect assignments.
@@ -90,8 +94,12 @@ class Holder:
 
 class ContainerHolder(Holder):
     def read(self) -> Entries:
-        is_dict = isinstance(self.owner, dict)
-        return dict(self.owner.items() if is_dict else enumerate(self.owner))
+        # Bypass a subclass's `items`, which may build its entries, as transformers' mappings do.
+        if isinstance(self.owner, OrderedDict):
+            return dict(OrderedDict.items(self.owner))
+        if isinstance(self.owner, dict):
+            return dict(dict.items(self.owner))
+        return dict(enumerate(self.owner))
 
     def write(self, entries: Entries) -> None:
         if not self.keys_differing_from(entries):
@@ -233,19 +241,19 @@ class StartupValues:
             for watched in self.watched:
                 if watched.has_changed():
                     stack.enter_context(watched.reverted())
-            if state:
-                self.model.load_state_dict(state)
+            # The weights are loaded from themselves, but loading may also set attributes.
+            self.model.load_state_dict(state)
             yield
 
-    def model_state(self) -> dict[str, Any] | None:
-        """The model's `state_dict`, if it holds attributes, as with `get_extra_state`."""
+    def model_state(self) -> dict[str, Any]:
+        """The model's `state_dict`, with copies of the entries that `reverted` could change."""
         state = self.model.state_dict()
         weights = dict(self.model.named_parameters(remove_duplicate=False))
         buffers = dict(self.model.named_buffers(remove_duplicate=False))
         extra = state.keys() - weights.keys() - buffers.keys()
         for name in extra:
             state[name] = copy.deepcopy(state[name])
-        return state if extra else None
+        return state
 
 
 def is_searched(value: Any) -> bool:

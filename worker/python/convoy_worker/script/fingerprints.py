@@ -128,7 +128,7 @@ class Fingerprint:
             return value.get_state().tolist()
         if kind is random.Random:
             return value.getstate()
-        if is_numpy(kind, "ndarray"):
+        if is_numpy(kind, "ndarray") or is_numpy(kind, "generic"):
             return value.shape, value.flat[:MAX_ELEMENTS].tobytes()
         if is_numpy(kind, "random.Generator") or is_numpy(kind, "random.RandomState"):
             return pickle.dumps(value)
@@ -185,7 +185,7 @@ def parts_of(value: Any) -> Iterable[Any]:
     return [
         item
         for name, item in attributes.items()
-        if not name.startswith("_") and not is_cached(kind, name)
+        if not str(name).startswith("_") and not is_cached(kind, name)
     ]
 
 
